@@ -46,4 +46,6 @@ class StatusCode(Enum):
     DATA_LOSS = 15, "data loss"
     UNAUTHENTICATED = 16, "unauthenticated"
 
-    __hash__ = object.__hash__  # faster than Enum's, which is written in Python; a Counter counts each call's status
+    __hash__ = (
+        object.__hash__
+    )  # faster than Enum's, which is written in Python; each call's status is counted in a dict

@@ -25,6 +25,8 @@ STREAM_WINDOW: Final = 1 << 20
 """The flow-control window of a call, in bytes."""
 CONNECTION_WINDOW: Final = 64 << 20
 """The flow-control window of a connection, for all its calls together."""
+_OK: Final = StatusCode.OK  # constants, because reading a member of an Enum calls a function
+_CANCELLED: Final = StatusCode.CANCELLED
 _TOO_MUCH: Final = "too much arrives at once, from all clients or from this address (MAX_SHARE_PER_ADDRESS)"
 
 
@@ -149,7 +151,7 @@ class Call(Stream):
 
     def __init__(self, connection: Carrier, id: int) -> None:
         super().__init__(id, headers.BEGIN_ANSWER)
-        self.code = StatusCode.CANCELLED
+        self.code = _CANCELLED
         """The status in the server's answer. It stays CANCELLED if the call ends without one, for example because the
         client cancels it."""
         self.deadline: float | None = None
@@ -255,7 +257,7 @@ class Call(Stream):
         connection = self._connection
         with connection.lock:
             if not self.is_ending:
-                self.code = StatusCode.OK
+                self.code = _OK
             connection.http2.send(self, data, headers.END_WELL, self.end)
         connection.push(may_wait=True)
 
@@ -354,10 +356,9 @@ class Call(Stream):
         """Process a piece of the requests. Only the thread that reads the connection calls this."""
         if self.is_ending:
             return  # the call has been answered already
-        self._taken = size = len(data)
+        self._taken = len(data)
         limit = self._connection.limits.max_message_bytes
-        is_usual = self._assembly is None and messages.HEAD_BYTES <= size <= limit
-        if is_usual and messages.unpack_head(data) == (0, size - messages.HEAD_BYTES):
+        if self._assembly is None and messages.is_one_message(data, limit):
             self._has_requests = True
             self.receiver.received(data[messages.HEAD_BYTES :])
         elif data:

@@ -13,6 +13,8 @@ from raftkv.compiling import mypyc_attr
 from raftkv.rpc.frames import Outgoing
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
+_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)
+
 
 class ConnectionLost(Exception):
     """The text is the reason."""
@@ -74,7 +76,7 @@ class Channel(ABC):
                         self._await_room()
                     break
                 try:
-                    size = self.socket.send(data, socket.MSG_DONTWAIT)
+                    size = self.socket.send(data, _DONT_WAIT)
                 except BlockingIOError:
                     size = 0
                 except OSError:
@@ -142,15 +144,16 @@ class SentTogether:
     connection. When an entry is committed, many calls are answered at once, and a system call for each would take most
     of the time."""
 
-    __slots__ = ("_outer",)
+    __slots__ = ("_channels", "_outer")
 
     def __enter__(self) -> None:
         self._outer: set[Channel] | None = getattr(_thread, "together", None)
-        _thread.together = set()
+        self._channels: set[Channel] = set()
+        _thread.together = self._channels
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
         try:
-            while error is None and _thread.together:  # the functions that `push` calls may write more
-                _thread.together.pop().push()
+            while error is None and self._channels:  # the functions that `push` calls may write more
+                self._channels.pop().push()
         finally:
             _thread.together = self._outer

@@ -7,8 +7,17 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-"""The types of frames."""
+# The types of frames.
+DATA: Final = 0
+HEADERS: Final = 1
+PRIORITY: Final = 2
+RST_STREAM: Final = 3
+SETTINGS: Final = 4
+PUSH_PROMISE: Final = 5
+PING: Final = 6
+GOAWAY: Final = 7
+WINDOW_UPDATE: Final = 8
+CONTINUATION: Final = 9
 
 END_STREAM: Final = 0x1
 """A flag of DATA and HEADERS: the sender has ended its side of the stream."""
@@ -38,10 +47,8 @@ DEFAULT_FRAME: Final = 16384
 LARGEST_FRAME: Final = (1 << 24) - 1
 LARGEST_WINDOW: Final = (1 << 31) - 1
 
-_HEAD: Final = struct.Struct(">HBBBI")
-unpack_head: Final = _HEAD.unpack_from
-"""Decodes the head of a frame into its five fields; the first two are the length of the payload. `Http2.receive` uses
-this in place of `head_at`, to save a call."""
+_pack_head: Final = struct.Struct(">IBI").pack
+"""Takes `payload_length << 8 | type`, the flags, and the stream."""
 _NUMBER: Final = struct.Struct(">I")
 _SETTING: Final = struct.Struct(">HI")
 pack_message_head: Final = struct.Struct(">IBIBI").pack
@@ -58,14 +65,14 @@ class ProtocolError(Exception):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
-    size = len(payload)
-    return _HEAD.pack(size >> 8, size & 255, kind, flags, stream) + payload
+    return _pack_head(len(payload) << 8 | kind, flags, stream) + payload
 
 
-def head_at(data: bytes, position: int) -> tuple[int, int, int, int]:
-    """Decode the head of the frame at `position`: the length of the payload, the type, the flags and the stream."""
-    high, low, kind, flags, stream = unpack_head(data, position)
-    return high << 8 | low, kind, flags, stream & LARGEST_WINDOW
+def head_at(data: bytes, at: int) -> tuple[int, int, int, int]:
+    """Decode the head of the frame at `data[at:]`: the length of the payload, the type, the flags and the stream."""
+    size = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
+    stream = data[at + 5] << 24 | data[at + 6] << 16 | data[at + 7] << 8 | data[at + 8]
+    return size, data[at + 3], data[at + 4], stream & LARGEST_WINDOW
 
 
 def settings(*values: tuple[int, int]) -> bytes:

@@ -11,9 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import quote, unquote
 
+from raftkv.compiling import dataclass
 from raftkv.rpc import StatusCode
 from raftkv.rpc.hpack import ENTRY_BYTES, Decoder, Field
 from raftkv.rpc.messages import ENCODINGS, MAX_HEADER_BYTES
@@ -28,7 +29,8 @@ server check hundreds of thousands of fields by sending references of one byte e
 _USUAL_BYTES: Final = 4096
 _USUAL_FIELDS: Final = 50
 """Larger header blocks are not cached, because a client could fill the memory with them."""
-_UNITS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_UNITS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
+"""The last byte of a timeout -> seconds."""
 _CODES: Final[Mapping[str, StatusCode]] = {str(code.value[0]): code for code in StatusCode}
 _GRPC: Final = "application/grpc"
 _TIMEOUT: Final = b"grpc-timeout"
@@ -39,7 +41,8 @@ _OF_CONNECTIONS: Final = frozenset(
 _OF_REQUESTS: Final = frozenset([b":method", b":scheme", b":path", b":authority"])
 
 
-class Request(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Request:
     """The headers with which a call begins."""
 
     path: str
@@ -56,12 +59,14 @@ class Request(NamedTuple):
 class Reader:
     """Decodes the headers of the requests on one connection."""
 
-    __slots__ = ("_decoder", "_requests")
+    __slots__ = ("_decoder", "_latest", "_requests")
 
     def __init__(self) -> None:
         self._decoder = Decoder()
         self._requests: dict[bytes, Request] | None = None
         """Header block -> decoded request. Cleared whenever the decoder's dynamic table may have changed."""
+        self._latest: tuple[list[Field], Request] | None = None
+        """The fields of the latest call without its timeout, and the request that they stand for."""
 
     def request(self, block: bytes) -> Request:
         """Raises ProtocolError."""
@@ -71,13 +76,17 @@ class Reader:
                 return known
         fields = self._decoder.decode(block)[:_ENOUGH_FIELDS]
         is_usual = len(fields) <= _USUAL_FIELDS and len(block) <= _USUAL_BYTES
-        find = _request if is_usual else _request.__wrapped__
-        timeouts = [value for name, value in fields if name == _TIMEOUT]
-        if timeouts:  # almost every call with a deadline has a new timeout, which changes the table
+        timeout = _remove_timeouts(fields)
+        if self._latest is not None and self._latest[0] == fields:
+            request = self._latest[1]
+        elif is_usual:
+            request = _request(tuple(fields))
+            self._latest = fields, request
+        else:
+            request = _request.__wrapped__(tuple(fields))
+        if timeout is not None:  # almost every call with a deadline has a new timeout, which changes the table
             self._requests = None
-            path, _, encoding, others, refusal = find(tuple([field for field in fields if field[0] != _TIMEOUT]))
-            return Request(path, _seconds(timeouts[-1]), encoding, others, refusal)
-        request = find(tuple(fields))
+            return Request(request.path, _seconds(timeout), request.encoding, request.fields, request.refusal)
         if not _keeps_table(block):
             self._requests = None
         elif is_usual:
@@ -86,6 +95,17 @@ class Reader:
             if len(self._requests) < _MAX_REMEMBERED:
                 self._requests[block] = request
         return request
+
+
+def _remove_timeouts(fields: list[Field]) -> bytes | None:
+    """Remove the timeouts from the fields. Returns the last one, or None."""
+    timeout = None
+    for position in range(len(fields) - 1, -1, -1):
+        name, value = fields[position]
+        if name == _TIMEOUT:
+            timeout = value if timeout is None else timeout
+            fields.pop(position)
+    return timeout
 
 
 def _keeps_table(block: bytes) -> bool:
@@ -132,8 +152,16 @@ def _is_malformed(pairs: tuple[Field, ...], fields: Mapping[bytes, bytes]) -> bo
 
 def _seconds(timeout: bytes) -> float | None:
     """Parse a timeout, which has up to eight digits and a unit. Returns None if it is invalid."""
-    number, unit = timeout[:-1], _UNITS.get(timeout[-1:])
-    return int(number) * unit if unit is not None and len(number) <= 8 and number.isdigit() else None
+    digits, number = len(timeout) - 1, 0
+    if not 1 <= digits <= 8:
+        return None
+    for position in range(digits):
+        digit = timeout[position] - 0x30
+        if not 0 <= digit <= 9:
+            return None
+        number = 10 * number + digit
+    unit = _UNITS.get(timeout[digits])
+    return None if unit is None else number * unit
 
 
 # ---- encoding --------------------------------------------------------------------------------------------------------

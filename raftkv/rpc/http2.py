@@ -311,8 +311,7 @@ class Http2(Generic[S]):
         try:
             position, end = 0, len(data)
             while end - position >= frames.HEAD_BYTES:
-                high, low, kind, flags, id = frames.unpack_head(data, position)
-                size, id = high << 8 | low, id & frames.LARGEST_WINDOW
+                size, kind, flags, id = frames.head_at(data, position)
                 start = position + frames.HEAD_BYTES
                 if start + size > end:
                     break

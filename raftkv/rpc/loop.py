@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 
 _LONGEST_READING_S: Final = 0.005
 """After this time, a round stops reading and processes the data. The next round reads the rest."""
+_WRITABLE: Final = select.POLLOUT
 _HAS_EPOLL: Final = hasattr(select, "epoll")
 """Systems without epoll() have poll(), whose cost grows with the number of connections. Python's `selectors` would make
 the same choice, but a client's write of a key would take 3% longer."""
@@ -119,7 +120,7 @@ class Loop:
         return self._max_connections is None or len(self._readables) < self._max_connections
 
     def watch_writing(self, readable: Readable, is_watched: bool) -> None:
-        self._poll.modify(readable, select.POLLIN | (select.POLLOUT if is_watched else 0))
+        self._poll.modify(readable, select.POLLIN | (_WRITABLE if is_watched else 0))
 
     def forget(self, readable: Readable) -> None:
         self._poll.unregister(readable)
@@ -150,9 +151,9 @@ class Loop:
             descriptor, events = ready.popleft()
             readable = self._readables.get(descriptor)
             if readable is not None:
-                if events & select.POLLOUT:
+                if events & _WRITABLE:
                     readable.can_write()
-                if events != select.POLLOUT:
+                if events != _WRITABLE:
                     readable.can_read(now)
             elif descriptor == self._awoken.fileno():
                 self._awoken.recv(4096)

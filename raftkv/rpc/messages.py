@@ -3,14 +3,10 @@ is compressed, and four bytes with its length. A message may begin and end anywh
 
 from __future__ import annotations
 
-import struct
 import zlib
 from typing import Final
 
 HEAD_BYTES: Final = 5
-unpack_head: Final = struct.Struct(">BI").unpack_from
-"""Decodes the head of a message: whether it is compressed, and its length. If this gives (0, len(data) - HEAD_BYTES),
-`data` is exactly one uncompressed message. This is the usual case, which needs no `Assembly`."""
 MAX_HEADER_BYTES: Final = 16384
 """The limit on the headers of a call, counted as for HTTP/2's setting MAX_HEADER_LIST_SIZE."""
 ENCODINGS: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
@@ -27,6 +23,13 @@ class Damaged(Exception):
 
 def head(size: int) -> bytes:
     return b"\0" + size.to_bytes(4, "big")
+
+
+def is_one_message(data: bytes, max_bytes: int) -> bool:
+    """Whether `data` is exactly one uncompressed message of at most `max_bytes`, with its head. This is the usual case,
+    which needs no `Assembly`."""
+    size = len(data) - HEAD_BYTES
+    return 0 <= size <= max_bytes and not data[0] and data[1] << 24 | data[2] << 16 | data[3] << 8 | data[4] == size
 
 
 def decompress(data: bytes, encoding: str, max_bytes: int) -> bytes:

@@ -329,15 +329,13 @@ class Stream(Channel):
 
     def _take_data(self, data: bytes) -> None:
         self._pings_from = 0.0
-        size = len(data) - messages.HEAD_BYTES
         self._unclaimed += len(data)
         if self._unclaimed > _WINDOW // 4:
             with self.lock:
                 self._http2.consumed(self._call, self._unclaimed)
             self.push()
             self._unclaimed = 0
-        is_usual = self._assembly is None and 0 <= size <= self._max_message_bytes
-        if is_usual and messages.unpack_head(data) == (0, size):
+        if self._assembly is None and messages.is_one_message(data, self._max_message_bytes):
             if self._answered < self._sent:  # the server may also send messages without a request
                 self._answered += 1
             self._received(data[messages.HEAD_BYTES :])

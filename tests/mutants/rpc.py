@@ -67,7 +67,7 @@ RPC = [
     ),
     _mutant(
         "answers that are collected to be sent together are never sent",
-        (_CHANNEL, "SentTogether.__exit__", "_thread.together.pop().push()", "_thread.together.pop()"),
+        (_CHANNEL, "SentTogether.__exit__", "self._channels.pop().push()", "self._channels.pop()"),
         by="server",
     ),
     _mutant(
@@ -210,7 +210,7 @@ RPC = [
     ),
     _mutant(
         "a message in one frame may have any size",
-        (_CALL, "Call.take", "<= size <= limit", "<= size"),
+        (_MESSAGES, "is_one_message", "<= size <= max_bytes", "<= size"),
         by="server",
     ),
     _mutant(
@@ -231,7 +231,7 @@ RPC = [
     ),
     _mutant(
         "a timeout with too many digits is accepted",
-        (_HEADERS, "_seconds", "len(number) <= 8 and", ""),
+        (_HEADERS, "_seconds", "1 <= digits <= 8", "1 <= digits"),
         by="headers",
     ),
     _mutant(

@@ -215,3 +215,12 @@ def test_headers_that_expand_to_gigabytes_take_neither_memory_nor_time() -> None
         assert tracemalloc.get_traced_memory()[1] < 5 << 20
     finally:
         tracemalloc.stop()
+
+
+def test_last_timeout_counts_and_calls_differ_only_by_their_own_fields() -> None:
+    reader, encoder = Reader(), hpack.Encoder()
+    for token, timeouts, seconds in [("a", ["1S", "2S"], 2), ("a", ["3S"], 3), ("b", ["3S"], 3), ("b", [], None)]:
+        fields = [*REQUEST, *(("grpc-timeout", timeout) for timeout in timeouts), ("token", token)]
+        request = reader.request(encoder.encode(fields))
+        assert (request.timeout, request.fields[b"token"]) == (seconds, token.encode())
+        assert b"grpc-timeout" not in request.fields

@@ -31,10 +31,12 @@ def test_messages_are_assembled_from_any_parts(many: list[bytes], data: st.DataO
 
 
 @given(st.binary(max_size=30))
-def test_head_has_compression_and_length(one: bytes) -> None:
+def test_only_one_whole_uncompressed_message_within_the_limit_needs_no_assembly(one: bytes) -> None:
     data = written([one])
-    assert messages.unpack_head(data) == (0, len(one))
-    assert messages.unpack_head(b"\1" + data[1:]) == (1, len(one))
+    assert messages.is_one_message(data, len(one))
+    assert not messages.is_one_message(data, len(one) - 1)
+    for other in (b"\1" + data[1:], data[:-1], data + b"\0", data + data):
+        assert not messages.is_one_message(other, len(other))
 
 
 def test_a_message_beyond_the_limit_is_refused_as_soon_as_its_length_is_known() -> None:

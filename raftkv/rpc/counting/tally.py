@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
@@ -19,7 +18,7 @@ class Tally:
         self.kind = kind
         """"unary", "server_stream" or "bidi_stream"."""
         self.started = 0
-        self.ended: Counter[StatusCode] = Counter()
+        self.ended: dict[StatusCode, int] = {}
         self._lock = threading.Lock()
         """Guards `started` and `ended`, and lets only one thread at a time report a duration."""
         self.time_next: Callable[[float], None] | None = None
@@ -40,8 +39,9 @@ class Tally:
             self._measure(call, self.time_next)
 
     def end(self, call: AnyCall) -> None:
+        code = call.code
         with self._lock:
-            self.ended[call.code] += 1
+            self.ended[code] = self.ended.get(code, 0) + 1
 
     def _measure(self, call: AnyCall, report: Callable[[float], None]) -> None:
         self.time_next, began = None, time.monotonic()
