@@ -26,6 +26,7 @@ one of these names."""
 _TEXT: Final = EntryKind.TEXT  # constants, because reading a member of an Enum calls a function
 _BATCH: Final = EntryKind.BATCH
 _CHECKED: Final = EntryKind.CHECKED
+_CHECKED_OPERATION: Final = OPERATIONS[_CHECKED].encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,8 +87,8 @@ def encode_request(request: AppendEntries, identities: Identities, is_strict: bo
 
 
 def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> AppendEntries | None:
-    """Decode a request of this leader that has only BATCH entries. Returns None for all others, and for malformed data.
-    The caller still has to call `check_append_entries`."""
+    """Decode a request of this leader whose entries are all of the kinds BATCH or CHECKED. Returns None for all others,
+    and for malformed data. The caller still has to call `check_append_entries`."""
     end = len(data) - len(leader.identity)
     if end < 0 or data[end:] != leader.identity:
         return None
@@ -141,12 +142,15 @@ def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> Appe
 
 def _decode_entry(data: bytes, position: int, end: int, index: int) -> Entry | None:
     term = time_ms = 0
-    payload = b""
+    kind, payload = _BATCH, b""
     while position < end:
         tag = data[position]
         number, position = _number(data, position + 1)
         if tag == 0x08:
             term = number
+        elif tag == 0x12 and data[position : position + number] == _CHECKED_OPERATION:
+            kind = _CHECKED
+            position += number
         elif tag == 0x1A:
             payload = data[position : position + number]
             position += number
@@ -154,7 +158,7 @@ def _decode_entry(data: bytes, position: int, end: int, index: int) -> Entry | N
             time_ms = number
         else:
             return None
-    return Entry(index, term, _BATCH, payload, time_ms) if position == end else None
+    return Entry(index, term, kind, payload, time_ms) if position == end else None
 
 
 def encode_reply(

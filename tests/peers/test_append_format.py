@@ -22,11 +22,12 @@ from raftkv.wire import raft_pb2 as wire
 IDENTITY = wire.Identity(cluster_id=b"c" * 16, sender=2, recipient=1, incarnation=b"d" * 16, protocol=2, joined=70)
 FIELD = wire.AppendEntriesRequest(identity=IDENTITY).SerializeToString()
 IDENTITIES = Identities(FIELD, b"strict")
+OPERATIONS = {EntryKind.BATCH: "", EntryKind.CHECKED: "CHECKED"}
 LEADER = KnownLeader(2, FIELD, b"d" * 16, 70, membership=None)
 
 a_count = st.one_of(st.integers(0, 300), st.integers(0, 2**62))
 u64 = st.one_of(a_count, st.integers(0, 2**64 - 1))
-batches = st.builds(Entry, st.just(0), a_count, st.just(EntryKind.BATCH), st.binary(max_size=300), a_count)
+batches = st.builds(Entry, st.just(0), a_count, st.sampled_from([*OPERATIONS]), st.binary(max_size=300), a_count)
 
 
 def requests(entries: st.SearchStrategy[Entry] = batches) -> st.SearchStrategy[AppendEntries]:
@@ -42,13 +43,15 @@ def requests(entries: st.SearchStrategy[Entry] = batches) -> st.SearchStrategy[A
 
 
 def by_library(request: AppendEntries) -> bytes:
-    assert all(entry.kind is EntryKind.BATCH for entry in request.entries)
     return wire.AppendEntriesRequest(
         term=request.term,
         leader_id=request.sender,
         prev_log_index=request.prev.index,
         prev_log_term=request.prev.term,
-        entries=[wire.LogEntry(term=e.term, payload=e.payload, time_ms=e.time_ms) for e in request.entries],
+        entries=[
+            wire.LogEntry(term=e.term, operation=OPERATIONS[e.kind], payload=e.payload, time_ms=e.time_ms)
+            for e in request.entries
+        ],
         leader_commit=request.leader_commit,
         lease_duration=request.lease_duration_ms,
         round=request.round,
@@ -58,7 +61,7 @@ def by_library(request: AppendEntries) -> bytes:
 
 @given(requests())
 def test_request_has_the_bytes_of_the_library_and_is_decoded_to_itself(request: AppendEntries) -> None:
-    data = encode_request(request, IDENTITIES)
+    data = encode_request(request, Identities(FIELD, FIELD))
     assert data == by_library(request)
     assert decode_request(data, 1, 5, LEADER) == replace(request, disk=b"d" * 16, joined=70)
 
@@ -79,7 +82,7 @@ def test_request_that_is_cut_or_changed_is_never_misread(request: AppendEntries,
 
 def test_entry_of_another_kind_names_it_and_its_request_is_left_to_the_library() -> None:
     entry = Entry(1, 1, EntryKind.TEXT, "SET kä 1".encode(), 9)
-    kinds = {EntryKind.TEXT: "SET kä 1", EntryKind.NO_OP: "NO-OP", EntryKind.CHECKED: "CHECKED"}
+    kinds = {EntryKind.TEXT: "SET kä 1", EntryKind.NO_OP: "NO-OP", EntryKind.SETTINGS: "SETTINGS"}
     for kind, operation in kinds.items():
         request = AppendEntries(2, 1, 1, LogPosition(0, 0), (replace(entry, kind=kind),), 0, 0, 0)
         data = encode_request(request, Identities(FIELD, FIELD))
