@@ -207,7 +207,7 @@ class EtcdApi:
         kv, leases, cluster, maintenance = self._kv, self._leases, self._cluster, self._maintenance
         concurrency = self._concurrency
         return {
-            "etcdserverpb.KV/Range": (rpc.RangeRequest, kv.range),
+            "etcdserverpb.KV/Range": (rpc.RangeRequest, kv.encoded_range),
             "etcdserverpb.KV/Put": (cast(type[Message], PutRequest), kv.put),
             "etcdserverpb.KV/DeleteRange": (rpc.DeleteRangeRequest, kv.delete_range),
             "etcdserverpb.KV/Txn": (cast(type[Message], TransactionRequest), kv.txn),

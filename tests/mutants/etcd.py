@@ -332,6 +332,16 @@ _SERVICES = [
         *("services/http/origins.py", "Origins._is_own", "name in map(_name, self._addresses())", "True"),
         "tests/services/http/test_origins.py",
     ),
+    _mutant(
+        "a read of one key does not ask the leader",
+        *("services/etcd/kv.py", "KV.encoded_range", "read, reply, is_serializable", "read, reply, True"),
+        "tests/services/etcd/test_kv.py",
+    ),
+    _mutant(
+        "a read of one key ignores a short option, such as its revision",
+        *("services/etcd/kv.py", "KV.encoded_range", "!= len(key) + (4 if is_serializable else 2)", "> len(key) + 4"),
+        "tests/services/etcd/test_kv.py",
+    ),
 ]
 
 ETCD = [*_SERVICES, *_STATE, *_WATCHES, *_OF_LEASES, *_FORWARDING]

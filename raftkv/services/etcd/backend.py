@@ -22,6 +22,7 @@ from raftkv.replica.inputs import Applied, Input, LocalQuery, NotLeader, Outcome
 from raftkv.replica.replica import Status
 from raftkv.services import failures
 from raftkv.services.access.revision import CHECKED
+from raftkv.services.etcd.encoding import field_head
 from raftkv.services.failures import Failure
 from raftkv.state.auth.checked_batch import checked_batch
 from raftkv.state.machine import StateMachine
@@ -44,18 +45,8 @@ _ENTRY_BYTES: Final = 1 << 18
 """The most bytes of keys and values in an entry, unless it holds a single large write."""
 
 
-_REVISION: Final = bytes([ResponseHeader.REVISION_FIELD_NUMBER << 3])
+_REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
 """The tag of the field `revision` in an encoded header."""
-
-
-def varint(number: int) -> bytes:
-    """Encode a positive number as protobuf does."""
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
 
 
 class Host(Protocol):
@@ -151,7 +142,7 @@ class Backend:
             end = ResponseHeader(raft_term=current).SerializeToString()
             if is_final:
                 self._header = current, start, end
-        return b"".join((start, _REVISION, varint(revision + 1), end))
+        return start + field_head(_REVISION, revision + 1) + end
 
     def write(self, operation: Operation, done: Done) -> None:
         """Apply an operation once, and call `done` with its Result."""
@@ -333,8 +324,9 @@ class _Writers:
     def answer(self, outcome: Outcome) -> None:
         backend = self._backend
         if isinstance(outcome, Applied):
-            for write, result in zip(self._writes, outcome.results, strict=True):
-                backend.finish(write[1], result)
+            assert len(outcome.results) == len(self._writes), "each write has a result"
+            for position, write in enumerate(self._writes):
+                backend.finish(write[1], outcome.results[position])
         elif isinstance(outcome, NotLeader) and not self._term:
             for write in self._writes:
                 if backend.is_open(write[1]):

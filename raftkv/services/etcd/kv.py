@@ -13,6 +13,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.services.context import RunInBackground
 from raftkv.services.etcd.backend import Backend
+from raftkv.services.etcd.encoding import only_header, range_of_one_key
 from raftkv.services.etcd.sorting import Sorter
 from raftkv.services.failures import AUTH_ENABLED, TOO_LARGE, Failure, failure_of, too_large_message
 from raftkv.state.etcd import checks
@@ -32,8 +33,6 @@ _ENCODING_BYTES: Final = 110
 the hash of a password: changes of user accounts are writes, too, and have it in the operation's field `expected`."""
 _MAX_MESSAGE_BYTES: Final = 2 << 20
 """In etcd, the gRPC library refuses larger messages, with an error of its own."""
-_HEADER: Final = bytes([rpc.PutResponse.HEADER_FIELD_NUMBER << 3 | 2])
-"""The tag of the header in an encoded response."""
 _DEEPEST: Final = 49
 """How many levels of transactions may be inside the outermost one. protobuf decodes at most 100 levels of nested
 messages, and every transaction, the outermost one too, needs two: for its operations, and for their requests."""
@@ -138,6 +137,20 @@ class KV:
         checks.check_range(request)
         self._read_ranges([request], lambda store: read_range(store, request), reply, request.serializable)
 
+    def encoded_range(self, request: rpc.RangeRequest, reply: Reply) -> None:
+        """Like `range`, but faster for the usual read of one key, whose response it encodes itself."""
+        key, is_serializable = request.key, request.serializable
+        # A tag and a length precede a short key, and the flag has two bytes. Any other field would add more.
+        if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
+            self.range(request, reply)
+            return
+        backend = self._backend
+
+        def read(machine: StateMachine) -> bytes:
+            return range_of_one_key(backend.encoded_header(machine.revision), key, machine.find(key))
+
+        backend.read(read, reply, is_serializable)
+
     def put(self, request: rpc.PutRequest | Operation, reply: Reply) -> None:
         if isinstance(request, Operation):
             operation = request
@@ -185,8 +198,7 @@ class KV:
             elif outcome.status is Status.FAILED:
                 reply(failure_of(ERRORS[outcome.value]))
             elif outcome.response is None and response is rpc.PutResponse:
-                header = self._backend.encoded_header(outcome.revision)
-                reply(_HEADER + bytes((len(header),)) + header)
+                reply(only_header(self._backend.encoded_header(outcome.revision)))
             else:
                 self._reply(outcome.response or response(), outcome.revision, reply)
 

@@ -5,15 +5,17 @@ from types import SimpleNamespace
 import pytest
 from bcrypt import gensalt, hashpw
 from google.protobuf.message import DecodeError
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftkv.replica.inputs import Served
 from raftkv.services.etcd.backend import Backend
 from raftkv.services.etcd.kv import _ENCODING_BYTES, KV, PutRequest
+from raftkv.services.etcd.methods import serve
 from raftkv.services.etcd.sorting import Sorter
 from raftkv.services.failures import AUTH_ENABLED
 from raftkv.state.auth.checked_batch import checked_batch
+from raftkv.state.etcd.leases import Lease
 from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
 from raftkv.state.operations import Operation, encode_operations
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -91,6 +93,42 @@ def test_put_is_decoded_as_protobuf_does(key, value, lease, prev_kv, damage):
     assert decoded == (put_operation(expected) if isinstance(decoded, Operation) else expected)
     is_usual = 0 < len(key) < 128 and 0 < len(value) < 128 and not (lease or prev_kv or damage)
     assert isinstance(decoded, Operation) or not is_usual
+
+
+OPTIONS_OF_A_RANGE = {
+    "serializable": st.booleans(),
+    "range_end": st.binary(max_size=2),
+    **dict.fromkeys(["keys_only", "count_only"], st.booleans()),
+    **dict.fromkeys(["limit", "revision", "min_mod_revision", "max_create_revision", "sort_order"], st.integers(0, 2)),
+}
+
+
+@given(
+    st.sampled_from([0, 1, 126, 127, 128, 300]).map(lambda size: b"k" * size),
+    st.lists(st.sampled_from([b"", b"v", b"v" * 127, b"v" * 20_000]), max_size=3),
+    st.sampled_from([0, 1, -1, 2**63 - 1, -(2**63)]),
+    st.just({}) | st.just({"serializable": True}) | st.fixed_dictionaries({}, optional=OPTIONS_OF_A_RANGE),
+)
+@example(b"k", [b"old", b"new"], 0, {})
+@example(b"k", [b"v"], -1, {"keys_only": True})
+def test_encoded_range_has_the_bytes_of_the_usual_response(key, values, lease, options):
+    machine = Machine()
+    machine.revision = 126  # the next ones need a second byte
+    machine.leases[lease] = Lease(10)
+    for value in values:
+        machine.revision += 1
+        machine.put(key or b"other", value, lease, machine.revision)
+    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
+    inputs, replies = [], []
+    host.enqueue = lambda item: (inputs.append(type(item)), item.caller.answer(Served(item.read(machine))))
+    kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
+    for method in (kv.range, kv.encoded_range):
+        serve(method, rpc.RangeRequest(key=key, **options), replies.append)
+    usual, encoded = (each.SerializeToString() if isinstance(each, rpc.RangeResponse) else each for each in replies)
+    assert encoded == usual
+    assert len(set(inputs)) <= 1, "both are linearizable, or both serializable"
+    if 0 < len(key) < 128 and set(options) <= {"serializable"}:
+        assert isinstance(replies[1], bytes)
 
 
 @pytest.mark.parametrize("revision", [0, 126, 127, 1 << 40])

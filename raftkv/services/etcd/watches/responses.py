@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from typing import Final
 
-from raftkv.services.etcd.backend import varint
+from raftkv.services.etcd.encoding import field_head
 from raftkv.services.etcd.watches.watchers import Watcher
 from raftkv.state.etcd.ranges import key_value
 from raftkv.state.history import Change
@@ -21,7 +21,7 @@ from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchResponse
 _MAX_RESPONSE_BYTES: Final = 3 << 20
 """Most gRPC clients accept at most 4 MiB by default. Only a response with a single revision may exceed these 3 MiB."""
 _FRAGMENT_BYTES: Final = 2 << 20
-_EVENTS_FIELD: Final = b"\x5a"
+_EVENTS_FIELD: Final = 0x5A
 
 
 class Encoder:
@@ -75,7 +75,7 @@ class Encoder:
         encoded = self._events.get(key)
         if encoded is None:
             event = _event(change, with_previous).SerializeToString()
-            encoded = self._events[key] = _EVENTS_FIELD + varint(len(event)) + event
+            encoded = self._events[key] = field_head(_EVENTS_FIELD, len(event)) + event
         return encoded
 
 
