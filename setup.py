@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -31,7 +32,8 @@ GROUPS = {
         *("raftkv/raft/reads.py", "raftkv/raft/replication.py", "raftkv/raft/types.py"),
         *("raftkv/raft/tracker/lease.py", "raftkv/raft/tracker/progress.py", "raftkv/raft/tracker/quorum.py"),
         *("raftkv/raft/tracker/quorum_first.py", "raftkv/replica/inputs.py", "raftkv/replica/replica.py"),
-        *("raftkv/replica/snapshots.py", "raftkv/storage/durations.py", "raftkv/storage/entry_cache.py"),
+        *("raftkv/replica/commit_times.py", "raftkv/replica/snapshots.py"),
+        *("raftkv/storage/durations.py", "raftkv/storage/entry_cache.py"),
         *("raftkv/storage/interface.py", "raftkv/storage/log_index.py", "raftkv/storage/segment_format.py"),
         *("raftkv/storage/segmented_log.py", "raftkv/storage/storage.py"),
     ],
@@ -39,7 +41,7 @@ GROUPS = {
         *("raftkv/state/copy_on_write_dict.py", "raftkv/state/history.py", "raftkv/state/key_index.py"),
         *("raftkv/state/machine.py", "raftkv/state/operations.py", "raftkv/state/record.py", "raftkv/state/store.py"),
         *("raftkv/state/etcd/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
-        "raftkv/state/etcd/writes.py",
+        *("raftkv/state/etcd/writes.py", "raftkv/state/term_settings.py"),
     ],
     "raftkv._client": [
         *("raftkv/client/pipeline/answers.py", "raftkv/client/pipeline/calls.py"),
@@ -48,7 +50,7 @@ GROUPS = {
     ],
     "raftkv._services": [
         *("raftkv/services/limits.py", "raftkv/services/etcd/admission.py", "raftkv/services/etcd/backend.py"),
-        *("raftkv/services/etcd/kv.py", "raftkv/services/etcd/methods.py"),
+        *("raftkv/services/etcd/encoding.py", "raftkv/services/etcd/kv.py", "raftkv/services/etcd/methods.py"),
     ],
     "raftkv._node": [
         *("raftkv/node/clock.py", "raftkv/node/node.py", "raftkv/node/replica_lock.py"),
@@ -83,8 +85,11 @@ def compiled_modules(directory: str) -> list[Extension]:
         )
     finally:
         os.chdir(root)
+    flags = ["-include", f"{root}/scripts/cold.h"]
+    if sys.platform == "linux":
+        flags.append("-fno-plt")  # saves a jump in each of the many calls of the interpreter's functions
     for extension in extensions:
-        extension.extra_compile_args += ["-include", f"{root}/scripts/cold.h"]
+        extension.extra_compile_args = [*extension.extra_compile_args, *flags]  # all extensions share the first list
     return extensions
 
 

@@ -51,7 +51,7 @@ from raftkv.node.measurements import certificate_files, examine, measure
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.settings import core_config, full_settings, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
-from raftkv.peers.conversion import AUTH_VERSION, REQUESTS_VERSION, Request
+from raftkv.peers.conversion import AUTH_VERSION, REQUESTS_VERSION
 from raftkv.peers.membership import Membership
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.sender import PeerSender
@@ -59,7 +59,7 @@ from raftkv.peers.snapshot_protocol import IncomingSnapshot
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.raft.member import Follower
-from raftkv.raft.messages import InstallSnapshot, Message, Reply
+from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
 from raftkv.raft.types import Configuration, EntryKind, Proposal, SnapshotMeta
 from raftkv.replica.commit_times import CommitTimes
 from raftkv.replica.inputs import (
@@ -368,7 +368,7 @@ class RaftNode:
                 self._snapshots.send(message, sender.address)
             else:
                 self.unreachable(message.recipient)  # else the leader would wait for a snapshot that is never sent
-        elif not isinstance(message, Request):
+        elif not isinstance(message, (AppendEntries, RequestVote, TimeoutNow)):
             self._peer_calls.deliver(message)
         elif sender := self._peers.sender(message.recipient):
             sender.send(message)

@@ -167,8 +167,9 @@ def _request_vote_from_wire(request: wire.RequestVoteRequest, me: int, call: int
 def require_possible(*numbers: int) -> None:
     """Refuse numbers that no cluster can have reached. If the algorithm adopted one, later numbers would not fit into
     the fields of the messages."""
-    if max(numbers) > _MAX_COUNT:
-        raise Malformed(f"{max(numbers)} is not a term, an index or a round that a cluster can have reached")
+    for number in numbers:
+        if number > _MAX_COUNT:
+            raise Malformed(f"{number} is not a term, an index or a round that a cluster can have reached")
 
 
 def _check_position(position: LogPosition) -> None:

@@ -30,6 +30,7 @@ from raftkv.peers.conversion import (
 )
 from raftkv.peers.membership import Membership
 from raftkv.raft.messages import AppendEntries, RequestVote, TimeoutNow
+from raftkv.raft.types import payload_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.connecting import avoid
 from raftkv.rpc.stream import Stream
@@ -273,8 +274,7 @@ class PeerSender:
         return appends
 
     def _timeout_of(self, request: AppendEntries) -> float:
-        size = sum([len(entry.payload) for entry in request.entries])
-        return self._limits.timeout + size / SLOWEST_LINK
+        return self._limits.timeout + payload_bytes(request.entries) / SLOWEST_LINK
 
     # ---- called by the threads of streams ----------------------------------------------------------------------------
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Final
 
 from raftkv.raft import configuration_change, elections, reads, replication, transfer
 from raftkv.raft.configuration import Change
@@ -34,9 +34,6 @@ from raftkv.raft.messages import (
 )
 from raftkv.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta
 
-Urgent = AppendEntries | InstallSnapshot
-"""The messages that need not wait for this member's own disk (see `Raft.ready`)."""
-
 
 @dataclass(slots=True)
 class Ready:
@@ -52,7 +49,8 @@ class Ready:
     So a crash loses nothing that a message or an answer depends on.
     """
 
-    urgent: list[Urgent] = field(default_factory=list)
+    urgent: list[AppendEntries | InstallSnapshot] = field(default_factory=list)
+    """The messages that need not wait for this member's own disk (see `Raft.ready`)."""
     hard_state: HardState | None = None
     """None: it has not changed."""
     snapshot: SnapshotMeta | None = None
@@ -242,7 +240,7 @@ class Raft(Member):
         # snapshots (dissertation, 10.2.1). Their term has been durable since before the election was won, and the
         # leader's own copy of the entries counts only after `advance`.
         for message in self.outbox:
-            if not isinstance(message, Urgent):
+            if not isinstance(message, (AppendEntries, InstallSnapshot)):
                 ready.messages.append(message)
             elif message.term <= self.durable_hard_state.term:
                 ready.urgent.append(message)
@@ -346,7 +344,7 @@ def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:
         configuration_change.promote_if_caught_up(member, member.role, reply.sender)
 
 
-_HANDLERS: dict[type[Message], Callable[[Member, Any], None]] = {
+_HANDLERS: Final[dict[type[Message], Callable[[Member, Any], None]]] = {
     AppendEntries: replication.handle_append_entries,
     AppendEntriesReply: _handle_append_reply,
     RequestVote: elections.handle_request_vote,

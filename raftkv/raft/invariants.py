@@ -10,8 +10,6 @@ from raftkv.raft.log import InvariantBroken
 from raftkv.raft.member import Candidate, Leader, Member, Observed
 from raftkv.raft.tracker.lease import Lease
 
-_ELECTED = Candidate | Leader
-
 
 def check_state(member: Member) -> None:
     """Raise InvariantBroken if the state is impossible."""
@@ -24,7 +22,7 @@ def check_state(member: Member) -> None:
         raise InvariantBroken(f"durable {log.durable_index} <= last {last}")
     if not log.configurations.latest_index <= last:
         raise InvariantBroken("the latest configuration must be in the log")
-    if isinstance(role, _ELECTED) and not member.hard_state.voted_for == member.id:
+    if isinstance(role, (Candidate, Leader)) and not member.hard_state.voted_for == member.id:
         raise InvariantBroken(f"a {type(role).__name__} must have voted for itself, not for {member.voted_for}")
     if isinstance(role, Leader):
         _check_leader(member, role, last)
@@ -36,9 +34,9 @@ def check_state(member: Member) -> None:
 
 def _check_leader(member: Member, leader: Leader, last: int) -> None:
     configurations, configuration = member.log.configurations, member.log.configurations.latest
-    others = configuration.members.union(leader.removed) - {member.id}
-    if not leader.progress.keys() == others:
-        raise InvariantBroken(f"a leader must track {sorted(others)}, not {sorted(leader.progress)}")
+    known = configuration.members.union(leader.removed) if leader.removed else configuration.members
+    if not _tracks_all_others(leader, known, member.id):
+        raise InvariantBroken(f"a leader must track {sorted(known - {member.id})}, not {sorted(leader.progress)}")
     if member.id not in configuration.voters and member.applying_index >= configurations.latest_index:
         raise InvariantBroken("a leader must step down once its removal is applied")
     if configurations.latest_index > member.log.committed_index >= leader.term_start_index:
@@ -49,6 +47,14 @@ def _check_leader(member: Member, leader: Leader, last: int) -> None:
         if not progress.match_index < progress.next_index <= last + 1:
             indexes = f"match {progress.match_index} < next {progress.next_index} <= {last + 1}"
             raise InvariantBroken(f"member {peer}: {indexes}")
+
+
+def _tracks_all_others(leader: Leader, members: frozenset[int], me: int) -> bool:
+    """Whether the leader tracks exactly these members, except itself. Comparing sets takes several times as long."""
+    for peer in leader.progress:
+        if peer == me or peer not in members:
+            return False
+    return len(leader.progress) == len(members) - (1 if me in members else 0)
 
 
 def _check_lease(member: Member, lease: Lease) -> None:
@@ -88,6 +94,6 @@ def check_transition(before: Observed, after: Observed) -> None:
 def _check_same_leader(before: Observed, after: Observed) -> None:
     if not after.last_index >= before.last_index:
         raise InvariantBroken("a leader's log must only grow (Leader Append-Only, 5.3)")
-    changed = len(before.voters ^ after.voters)
+    changed = 0 if before.voters is after.voters else len(before.voters ^ after.voters)
     if not changed <= 1:
         raise InvariantBroken(f"the voters must change one at a time, not {changed} (dissertation, 4.1)")

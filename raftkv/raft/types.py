@@ -5,10 +5,10 @@ All are immutable. Indexes and terms begin with 1; 0 means "before the first" or
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import field
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftkv.compiling import dataclass
 
@@ -43,7 +43,7 @@ class LogPosition:
     index: int
 
 
-ORIGIN = LogPosition(term=0, index=0)
+ORIGIN: Final = LogPosition(term=0, index=0)
 """The position before the first entry of every log."""
 
 
@@ -62,6 +62,13 @@ class Entry:
     @property
     def position(self) -> LogPosition:
         return LogPosition(self.term, self.index)
+
+
+def payload_bytes(entries: Sequence[Entry]) -> int:
+    size = 0
+    for entry in entries:
+        size += len(entry.payload)
+    return size
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +130,7 @@ class Configuration:
 
     @property
     def members(self) -> frozenset[int]:
-        return self.voters | self.learners
+        return self.voters | self.learners if self.learners else self.voters
 
     def disk_of(self, member: int) -> bytes:
         """The disk that a member's vote is bound to; empty: none."""

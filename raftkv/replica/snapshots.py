@@ -20,7 +20,7 @@ from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.raft.tracker.progress import ProgressState
-from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, SnapshotMeta
+from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, SnapshotMeta, payload_bytes
 from raftkv.replica.inputs import SnapshotRequest
 from raftkv.replica.saving import Save, Saver, SnapshotFailed, SnapshotSaved, short_reason
 from raftkv.state.machine import StateMachine
@@ -113,7 +113,7 @@ class Snapshots:
         """Merge some keys, or begin a save if one is due. `applied` are the entries that the round has applied."""
         if self._is_idle and not applied:
             return
-        growth = sum([len(entry.payload) for entry in applied]) + _ENTRY_BYTES * len(applied)
+        growth = payload_bytes(applied) + _ENTRY_BYTES * len(applied)
         self._growth += growth
         self._merge_or_save(growth, now)
 

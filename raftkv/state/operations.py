@@ -21,6 +21,8 @@ from raftkv.compiling import dataclass
 FORMAT_VERSION: Final = 1
 _BATCH: Final = struct.Struct("<BQQI")
 _HEADER: Final = struct.Struct("<BQIII")
+_BATCH_BYTES: Final = _BATCH.size
+_HEADER_BYTES: Final = _HEADER.size
 
 
 class Malformed(ValueError):
@@ -255,11 +257,11 @@ def _decode_headers(data: bytes) -> tuple[int, int, bytes, Iterator[tuple[int, i
         raise Malformed(f"a batch of {len(data)} bytes is too short") from None
     if version != FORMAT_VERSION:
         raise Malformed(f"batch format {version} is not known here, only {FORMAT_VERSION}")
-    end = _BATCH.size + count * _HEADER.size
+    end = _BATCH_BYTES + count * _HEADER_BYTES
     if end > len(data):
         raise Malformed(f"a batch of {len(data)} bytes is too short for {count} operations")
-    headers = data[_BATCH.size : end]
-    codes = headers[:: _HEADER.size]
+    headers = data[_BATCH_BYTES:end]
+    codes = headers[::_HEADER_BYTES]
     unknown = codes.translate(None, _CODES)
     if unknown:
         raise Malformed(f"the code of operation {codes.index(unknown[0])} of the batch is unknown")

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from typing import Final
 
 LIMITS_S: Final = tuple(0.001 * 2**n for n in range(14))
 """The upper limits of the buckets for disk syncs, from 1 ms to 8 s."""
-FINE_LIMITS_S: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
-"""The upper limits of the buckets for calls, round trips and commits, which may take far less than 1 ms."""
+FINE_LIMITS_S: Final[tuple[float, ...]] = (
+    *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
+    *(0.1, 0.25, 0.5, 1.0, 2.5, 5.0),
+)
+"""The upper limits of the buckets for calls, round trips and commits, which may take far less than 1 ms. The type
+has no length, because mypyc compiles the reading of a constant tuple of fixed length wrongly if it has floats."""
 
 
 class Durations:
@@ -22,5 +25,8 @@ class Durations:
         self.total_s = 0.0
 
     def add(self, seconds: float) -> None:
-        self.counts[bisect_left(self.limits_s, seconds)] += 1
+        bucket = 0  # most durations belong to one of the first buckets, so bisection would take longer
+        while bucket < len(self.limits_s) and self.limits_s[bucket] < seconds:
+            bucket += 1
+        self.counts[bucket] += 1
         self.total_s += seconds

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from typing import Final
 
-from raftkv.raft.types import Entry
+from raftkv.raft.types import Entry, payload_bytes
 
 
 class EntryCache:
     """The last entries of the log, up to a number of bytes."""
 
-    _ENTRY_BYTES = 150
+    _ENTRY_BYTES: Final = 150
     """The approximate size of an entry without its payload."""
 
     def __init__(self, capacity_bytes: int) -> None:
@@ -29,12 +30,12 @@ class EntryCache:
         if self._bytes > self._capacity_bytes:
             self._shrink()
 
-    def read(self, first: int, last: int) -> Iterator[Entry] | None:
+    def read(self, first: int, last: int) -> list[Entry] | None:
         """The entries first..last, or None if the cache lacks some of them."""
         if not self._entries or first < self._entries[0].index:
             return None
         start = self._entries[0].index
-        return map(self._entries.__getitem__, range(first - start, last - start + 1))
+        return self._entries[first - start : last - start + 1]
 
     def clear(self) -> None:
         self._entries.clear()
@@ -49,4 +50,4 @@ class EntryCache:
         del self._entries[:dropped]
 
     def _size_of(self, entries: Sequence[Entry]) -> int:
-        return sum([len(entry.payload) for entry in entries]) + self._ENTRY_BYTES * len(entries)
+        return payload_bytes(entries) + self._ENTRY_BYTES * len(entries)

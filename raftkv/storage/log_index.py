@@ -10,13 +10,14 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
-from typing import NamedTuple
 
+from raftkv.compiling import dataclass
 from raftkv.raft.log import Compacted
 from raftkv.raft.types import ORIGIN, LogPosition
 
 
-class Place(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Place:
     """Where the entries first..last are: in which segment (file of the log), and in which frame (one encoded batch) of
     it. The frame may also hold entries before and after them."""
 
@@ -45,8 +46,8 @@ class LogIndex:
         self._frame_bytes = array("Q")
         # Two columns of a table with a row for each run, that is, consecutive entries of the same term. Both are
         # ascending.
-        self._run_first = array("Q")
-        self._run_term = array("Q")
+        self._run_first: list[int] = []
+        self._run_term: list[int] = []
         self.configurations: list[int] = []
         """The indexes of the entries of the kind CONFIGURATION, ascending."""
 
@@ -65,7 +66,7 @@ class LogIndex:
         """The number of batches that are still needed."""
         return len(self._first)
 
-    def append(self, place: Place, terms: Iterable[int], configurations: Iterable[int] = ()) -> None:
+    def append(self, place: Place, terms: list[int], configurations: Iterable[int] = ()) -> None:
         """Add a batch, which replaces all entries from its first one on. `terms` has the term of each entry, and
         `configurations` the indexes of those of the kind CONFIGURATION."""
         assert self.previous.index < place.first <= self.last_index + 1, f"{place} does not fit {self}"
@@ -76,9 +77,9 @@ class LogIndex:
         self._offset.append(place.offset)
         self._frame_bytes.append(place.frame_bytes)
         latest = self._run_term[-1] if self._run_term else None
-        for index, term in enumerate(terms, place.first):
+        for offset, term in enumerate(terms):
             if term != latest:
-                self._run_first.append(index)
+                self._run_first.append(place.first + offset)
                 self._run_term.append(term)
                 latest = term
         self.configurations.extend(configurations)
@@ -101,6 +102,8 @@ class LogIndex:
             raise Compacted(f"entry {index} of {self}")
         if not 0 <= index <= self.last_index:
             raise IndexError(f"no entry {index} in {self}")
+        if index >= self._run_first[-1]:
+            return self._run_term[-1]
         return self._run_term[bisect_right(self._run_first, index) - 1]
 
     def places(self, first: int, last: int) -> Iterator[Place]:

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from dataclasses import field
+from typing import Final
 
-from google_crc32c import extend as extend_checksum
 from google_crc32c import value as checksum_of
 
+from raftkv.compiling import dataclass
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.storage.interface import RESTORE, OtherVersion, StorageError
 
@@ -79,8 +79,13 @@ class SegmentHeader:
 def version_for(entries: Sequence[Entry]) -> int:
     """The lowest format version, from 2 on, that can store these entries. As long as no entry needs a newer version, an
     older program can read the log, so a member's upgrade can be reverted."""
-    kinds = {entry.kind for entry in entries}
-    return 4 if EntryKind.CHECKED in kinds else 3 if EntryKind.SETTINGS in kinds else _USUAL_VERSION
+    version = _USUAL_VERSION
+    for entry in entries:
+        if entry.kind is EntryKind.CHECKED:
+            return 4
+        if entry.kind is EntryKind.SETTINGS:
+            version = 3
+    return version
 
 
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
@@ -94,9 +99,9 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     return SegmentHeader(number, incarnation, first_batch, LogPosition(term, index), version)
 
 
-class FrameHeader(NamedTuple):
-    """The header of a frame, without its own checksum. It is a tuple, because a starting node creates one for each
-    batch that it reads, and creating a frozen dataclass takes three times as long."""
+@dataclass(frozen=True, slots=True)
+class FrameHeader:
+    """The header of a frame, without its own checksum."""
 
     body_checksum: int
     body_bytes: int
@@ -115,8 +120,8 @@ class FrameHeader(NamedTuple):
         return _FRAME_BYTES + self.body_bytes
 
 
-def _place_checksum(segment: SegmentHeader, offset: int) -> int:
-    checksum: int = checksum_of(_PLACE.pack(segment.number, segment.incarnation, offset))
+def _header_checksum(segment: SegmentHeader, offset: int, fields: bytes) -> int:
+    checksum: int = checksum_of(_PLACE.pack(segment.number, segment.incarnation, offset) + fields)
     return checksum
 
 
@@ -127,18 +132,18 @@ def encode_frame(
     table = [_ENTRY.pack(entry.term, entry.time_ms, len(entry.payload), entry.kind) for entry in entries]
     body = b"".join(table + [entry.payload for entry in entries])
     header = FrameHeader(checksum_of(body), len(body), len(entries), batch, commit_index, entries[0].index)
-    fields = _FRAME.pack(*header)
-    checksum = extend_checksum(_place_checksum(segment, offset), fields)
+    fields = _FRAME.pack(header.body_checksum, len(body), len(entries), batch, commit_index, header.first_index)
+    checksum = _header_checksum(segment, offset, fields)
     return header, b"".join([_FRAME_START.pack(_FRAME_MAGIC, checksum), fields, body])
 
 
 def decode_frame_header(data: bytes, segment: SegmentHeader, offset: int, at: int) -> FrameHeader | None:
     """Decode the header at `data[at:]`, which was read from `offset` of that segment. None if it is not valid."""
     start, fields = data[at : (fields_at := at + _START_BYTES)], data[fields_at : at + _FRAME_BYTES]
-    checksum = extend_checksum(_place_checksum(segment, offset), fields)
+    checksum = _header_checksum(segment, offset, fields)
     if start != _FRAME_START.pack(_FRAME_MAGIC, checksum) or len(fields) < _FRAME.size:
         return None
-    return FrameHeader._make(_FRAME.unpack(fields))
+    return FrameHeader(*_FRAME.unpack(fields))
 
 
 def decode_frame(data: bytes, segment: SegmentHeader, offset: int, at: int) -> tuple[FrameHeader, bytes] | None:
@@ -147,9 +152,8 @@ def decode_frame(data: bytes, segment: SegmentHeader, offset: int, at: int) -> t
     header = decode_frame_header(data, segment, offset, at)
     if header is None:
         return None
-    body_checksum, body_bytes = header[:2]
-    body = data[(body_at := at + _FRAME_BYTES) : body_at + body_bytes]
-    if len(body) != body_bytes or checksum_of(body) != body_checksum:
+    body = data[(body_at := at + _FRAME_BYTES) : body_at + header.body_bytes]
+    if len(body) != header.body_bytes or checksum_of(body) != header.body_checksum:
         return None
     return header, body
 

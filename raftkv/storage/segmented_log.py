@@ -246,7 +246,7 @@ class SegmentedLog:
         except OSError as error:
             raise disk_error(error, self.path(segment.number)) from error
 
-    def _add_to_index(self, header: FrameHeader, terms: Iterable[int], configurations: Iterable[int]) -> None:
+    def _add_to_index(self, header: FrameHeader, terms: list[int], configurations: Iterable[int]) -> None:
         frame_bytes, commit_index, first = header.frame_bytes, header.commit_index, header.first_index
         place = Place(self.last_segment, self._end, frame_bytes, first, first + header.entries - 1)
         self.index.append(place, terms, configurations)

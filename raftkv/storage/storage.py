@@ -189,10 +189,10 @@ class Storage:
         if first < self.first_index():
             raise Compacted(f"entry {first} of a log that begins with {self.first_index()}")
         assert 1 <= first <= last <= self.last_index(), f"entries {first}..{last} of a log of {self.last_index()}"
-        found = self._cache.read(first, last)
-        if found is None:
-            found = self._log.read(first, last, min(max_bytes, READ_BYTES))
-        return limit_size(found, max_bytes)
+        cached = self._cache.read(first, last)
+        if cached is None:
+            return limit_size(self._log.read(first, last, min(max_bytes, READ_BYTES)), max_bytes)
+        return cached if first == last else limit_size(cached, max_bytes)
 
     def configurations(self) -> list[Entry]:
         self._refuse_if_unusable()

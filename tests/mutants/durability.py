@@ -64,11 +64,11 @@ DURABILITY = [
             Patch(
                 _CORE,
                 "Raft.ready",
-                "if not isinstance(message, Urgent):",
+                "if not isinstance(message, (AppendEntries, InstallSnapshot)):",
                 (
                     "if isinstance(message, RequestVoteReply):\n"
                     "    ready.urgent.append(message)\n"
-                    "elif not isinstance(message, Urgent):"
+                    "elif not isinstance(message, (AppendEntries, InstallSnapshot)):"
                 ),
             ),
         ),
@@ -155,11 +155,11 @@ DURABILITY = [
             Patch(
                 _CORE,
                 "Raft.ready",
-                "if not isinstance(message, Urgent):",
+                "if not isinstance(message, (AppendEntries, InstallSnapshot)):",
                 (
                     "if isinstance(message, AppendEntriesReply):\n"
                     "    ready.urgent.append(message)\n"
-                    "elif not isinstance(message, Urgent):"
+                    "elif not isinstance(message, (AppendEntries, InstallSnapshot)):"
                 ),
             ),
         ),
@@ -259,7 +259,7 @@ DURABILITY = [
     ),
     Mutant(
         "a batch's checksum is not checked",
-        (Patch(_SEGMENT, "decode_frame", "checksum_of(body) != body_checksum", "False"),),
+        (Patch(_SEGMENT, "decode_frame", "checksum_of(body) != header.body_checksum", "False"),),
         _RECOVERY,
     ),
     Mutant(
@@ -276,12 +276,12 @@ DURABILITY = [
     ),
     Mutant(
         "a batch is valid at any offset of its segment",
-        (Patch(_SEGMENT, "_place_checksum", "segment.incarnation, offset", "segment.incarnation, 0"),),
+        (Patch(_SEGMENT, "_header_checksum", "segment.incarnation, offset", "segment.incarnation, 0"),),
         _RECOVERY,
     ),
     Mutant(
         "a batch of another member is valid",
-        (Patch(_SEGMENT, "_place_checksum", "segment.incarnation, offset", "bytes(16), offset"),),
+        (Patch(_SEGMENT, "_header_checksum", "segment.incarnation, offset", "bytes(16), offset"),),
         _RECOVERY,
     ),
     Mutant(

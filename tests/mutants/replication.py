@@ -219,7 +219,7 @@ REPLICATION = [
     ),
     Mutant(
         "one voter less than a quorum commits an entry",
-        (Patch(_QUORUM, "reached_by_quorum", "len(voters) // 2", "max(0, len(voters) // 2 - 1)"),),
+        (Patch(_QUORUM, "reached_by_quorum", "-quorum_size(reached)", "-max(1, quorum_size(reached) - 1)"),),
         ("tests/raft/tracker/test_quorum.py",),
     ),
     Mutant(

@@ -461,7 +461,7 @@ SHARED = [
     ),
     Mutant(
         "a large batch gets no more time than a heartbeat",
-        (Patch(_PEER_SENDER, "PeerSender._timeout_of", "+ size / SLOWEST_LINK", ""),),
+        (Patch(_PEER_SENDER, "PeerSender._timeout_of", "+ payload_bytes(request.entries) / SLOWEST_LINK", ""),),
         _SENDER,
     ),
     Mutant(

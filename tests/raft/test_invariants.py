@@ -67,6 +67,14 @@ def forget_a_follower(lone: LoneMember) -> None:
     del lone.leader.progress[2]
 
 
+def track_a_stranger(lone: LoneMember) -> None:
+    lone.leader.progress[4] = lone.leader.progress.pop(2)
+
+
+def track_itself(lone: LoneMember) -> None:
+    lone.leader.progress[1] = lone.leader.progress.pop(2)
+
+
 def keep_a_released_lease(lone: LoneMember) -> None:
     lone.leader.has_released_lease = True
 
@@ -79,6 +87,8 @@ def apply_less_than_was_compacted(lone: LoneMember) -> None:
     ("corrupt", "message"),
     [
         (forget_a_follower, r"a leader must track \[2, 3\], not \[3\]"),
+        (track_a_stranger, r"a leader must track \[2, 3\], not \[3, 4\]"),
+        (track_itself, r"a leader must track \[2, 3\], not \[1, 3\]"),
         (keep_a_released_lease, "a leader that has sent TimeoutNow must hold no lease"),
         (apply_less_than_was_compacted, "compacted up to 0 <= applying -1"),
         (corrupt_commit_index, "committed 4 <= last 3"),

@@ -39,15 +39,15 @@ class Promises:
 
     def __init__(self, clock_drift: float) -> None:
         self._clock_drift = clock_drift
-        self._until: dict[Leadership, float] = {}
-        """When each promise ends. Each is for one term of a leader. If the leader transfers its leadership, it gives up
+        self._until: dict[tuple[int, int], float] = {}
+        """(leader, term) -> when the promise to this leader ends. If the leader transfers its leadership, it gives up
         its lease for this term. Then the promise for this term no longer counts, but all others do."""
 
     def promise(self, leader: int, term: int, duration_ms: int, now: float) -> None:
         """Promise `duration_ms` from now. A shorter promise does not shorten an earlier one."""
         for expired in [to for to, until in self._until.items() if until <= now]:
             del self._until[expired]
-        to, until = Leadership(leader, term), self._end(duration_ms, now)
+        to, until = (leader, term), self._end(duration_ms, now)
         self._until[to] = max(until, self._until.get(to, until))
 
     def are_covered_by(self, duration_ms: int, now: float) -> bool:

@@ -8,7 +8,7 @@ quorum (Raft paper, 5.2 and 5.4.3).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 
 
 def quorum_size(voters: Collection[int]) -> int:
@@ -21,12 +21,12 @@ def is_quorum(voters: Collection[int], members: Collection[int]) -> bool:
     return len(set(voters) & set(members)) >= quorum_size(voters)
 
 
-def reached_by_quorum(voters: Collection[int], values: Mapping[int, int]) -> int:
+def reached_by_quorum(voters: Collection[int], values: dict[int, int]) -> int:
     """The greatest number that a quorum of the voters has reached. A voter without a value has reached 0.
 
     For match indexes this is the index that could be committed (5.3); for rounds, the last round that a quorum has
     acknowledged.
     """
     reached = [values.get(voter, 0) for voter in voters]
-    reached.sort(reverse=True)
-    return reached[len(voters) // 2]  # `quorum_size` voters have reached at least this
+    reached.sort()
+    return reached[-quorum_size(reached)]
