@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from raftkv.client.access.access import FilePath, make_access
 from raftkv.client.administration import Administration, ClusterMember, NodeStatus
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 
 __all__ = ["AsyncClient"]
 
-T = TypeVar("T")
 
 _OTHER_LOOP: Final = "FAILED_PRECONDITION", "a client belongs to one event loop: create another client for this loop"
 _ROUND_S: Final = 0.05

@@ -102,11 +102,11 @@ class View:
         return [member for member in self.answering if member.id in ids & self.voters]
 
 
-def look(client: Client, pause_s: float = PAUSE_S) -> View:
-    """Look at the cluster. Takes a little longer than `pause_s`, and a second more if a member does not answer."""
+def look(client: Client) -> View:
+    """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not answer."""
     rows = client.status()
     known = {member.id: member for member in client._cluster.search.members if member.id and not member.error}
-    asked = {row.id: start(_examine, client, known[row.id], pause_s) for row in rows if row.id in known}
+    asked = {row.id: start(_examine, client, known[row.id]) for row in rows if row.id in known}
     seen = []
     for row in rows:
         if row.role == "unreachable" or row.id not in asked:
@@ -117,10 +117,10 @@ def look(client: Client, pause_s: float = PAUSE_S) -> View:
     return View(seen)
 
 
-def _examine(client: Client, member: Member, pause_s: float) -> tuple[StatusReply | None, Sequence[ClockReading], str]:
+def _examine(client: Client, member: Member) -> tuple[StatusReply | None, Sequence[ClockReading], str]:
     reply, clocks = None, list[ClockReading]()
     try:
-        for pause in (0.0, pause_s):
+        for pause in (0.0, PAUSE_S):
             time.sleep(pause)
             asked = time.monotonic()
             data = client._cluster.call(member, "Status", StatusRequest(examine=True), asked + client._timeout)

@@ -38,14 +38,12 @@ class Lessor:
         read_leases: Callable[[], LeaseTable],
         revoke: Callable[[Mapping[int, Lease], int], None],
         election_timeout: float,
-        interval_s: float = _CHECK_INTERVAL_S,
     ) -> None:
         """`revoke` gets leases by id, and a term. It proposes to revoke the leases if this member still leads that
         term."""
         self._read_leases = read_leases
         self._revoke = revoke
         self._election_timeout = election_timeout
-        self._interval_s = interval_s
         self._lock = threading.Lock()  # guards the next two
         self._term = 0
         """The term in which the deadlines are valid. The first check in a new term sets new ones."""
@@ -79,7 +77,7 @@ class Lessor:
         return lease.ttl if deadline is None else max(int(deadline - time.monotonic()), 0)
 
     def _run(self) -> None:
-        while not self._stopping.wait(self._interval_s):
+        while not self._stopping.wait(_CHECK_INTERVAL_S):
             self.check()
 
     def check(self) -> None:

@@ -77,19 +77,13 @@ def read_changes(machine: StateMachine, first: int, limit: int = _MAX_CHANGES) -
 
 
 class WatchHub:
-    def __init__(
-        self,
-        read: Callable[[Callable[[StateMachine], Changes]], Changes | None],
-        encoder: Encoder,
-        progress_s: float = _PROGRESS_S,
-    ) -> None:
+    def __init__(self, read: Callable[[Callable[[StateMachine], Changes]], Changes | None], encoder: Encoder) -> None:
         """`read` calls a function with this member's state, under the replica's lock. It returns None if the node is
         stopping, or if the replica has not answered in time."""
         self.revision = -1
         """Live watchers have received all changes up to this revision."""
         self._read = read
         self._encoder = encoder
-        self._progress_s = progress_s
         self._live = WatcherIndex()
         self._behind: dict[Watcher, None] = {}
         self._tasks: deque[Callable[[], None]] = deque()
@@ -168,7 +162,7 @@ class WatchHub:
 
     def _run(self) -> None:
         while not self._stopping:
-            self._wake.wait(None if not self._live else self._progress_s / 10)
+            self._wake.wait(None if not self._live else _PROGRESS_S / 10)
             self.run_round()
 
     def _read_soon(self) -> None:
@@ -317,9 +311,9 @@ class WatchHub:
         now = time.monotonic()
         if now < self._next_progress:
             return
-        self._next_progress = now + self._progress_s / 10
+        self._next_progress = now + _PROGRESS_S / 10
         for watcher in self._live:
-            if watcher.notifies and now - watcher.notified_at >= self._progress_s and not watcher.sink.is_full:
+            if watcher.notifies and now - watcher.notified_at >= _PROGRESS_S and not watcher.sink.is_full:
                 if self.is_current(watcher):
                     self._encoder.send_progress(watcher, self.revision)
                 watcher.notified_at = now
