@@ -1,7 +1,7 @@
 """What each gRPC method requires of its caller while authentication is on.
 
 A method that is not in `NEEDS` can't be registered, so none can be forgotten. HTTP pages check their callers
-themselves. The lists of pages below are only for a test, which fails if a page is in neither.
+themselves: tests/services/access/test_every_call.py lists them, and fails if a page is missing from its lists.
 """
 
 from __future__ import annotations
@@ -61,7 +61,3 @@ LONG_METHODS: Final = frozenset(
 )
 """These methods may wait for other clients for ever. So guard.py checks their callers again after each change of users
 or roles."""
-OPEN_PAGES: Final = frozenset(["/version", "/health", "/livez", "/readyz", "/metrics", "/"])
-"""The HTTP pages that need no user, as in etcd. Only raftkv has "/", which has no data: it loads /raft.json."""
-USER_PAGES: Final = frozenset(["/raft.json"])
-"""The HTTP pages for any user."""

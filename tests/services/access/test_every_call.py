@@ -6,7 +6,7 @@ A new method, page, text command or kind of request fails here until it has a ch
 import pytest
 from google.protobuf.message import Message
 
-from raftkv.services.access.needs import NEEDS, OPEN_PAGES, USER_PAGES, Need
+from raftkv.services.access.needs import NEEDS, Need
 from raftkv.services.clients.checked_requests import _CALLS
 from raftkv.services.http.gateway import PATHS
 from raftkv.state.etcd.requests import RequestKind
@@ -17,6 +17,11 @@ from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.services.access.members import USERS, change_users, members_with_users, outcome_of, token_of
+
+OPEN_PAGES = frozenset(["/version", "/health", "/livez", "/readyz", "/metrics", "/"])
+"""The HTTP pages that need no user, as in etcd. Only raftkv has "/", which has no data: it loads /raft.json."""
+USER_PAGES = frozenset(["/raft.json"])
+"""The HTTP pages for any user."""
 
 KEY = b"a/key"
 PUT = rpc.PutRequest(key=KEY, value=b"v")
