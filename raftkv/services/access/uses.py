@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from google.protobuf.message import Message
 
 from raftkv.client.arguments import range_of_prefix
+from raftkv.client.tools.coordination.line_keys import bounds, key_of
 from raftkv.services import text_form
 from raftkv.services.limits import invalid
 from raftkv.state.auth.rights import Rights
@@ -157,21 +158,16 @@ def _of_place(request: locks.LockRequest | elections.CampaignRequest) -> Iterato
     """Each caller who wants the lock, or wants to win the election, writes the key `name/<lease>`, and waits until the
     keys of earlier callers are gone. If the request has no lease, the server creates one later. The key is not known
     yet, so the caller needs the right to write all such keys."""
-    yield Read(*_line(request.name))
+    yield Read(*bounds(request.name))
     if request.lease:
-        yield Write(b"%s/%x" % (request.name, request.lease))
+        yield Write(key_of(request.name, request.lease))
         yield WriteLease(request.lease)
     else:
-        yield Write(*_line(request.name))
-
-
-def _line(name: bytes) -> tuple[bytes, bytes]:
-    """The range of all callers' keys, `name/...`."""
-    return name + b"/", name + b"0"
+        yield Write(*bounds(request.name))
 
 
 def _of_leader(request: elections.LeaderRequest) -> Iterator[Use]:
-    yield Read(*_line(request.name))
+    yield Read(*bounds(request.name))
 
 
 def _of_own_place(request: elections.ProclaimRequest | elections.ResignRequest) -> Iterator[Use]:

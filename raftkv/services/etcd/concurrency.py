@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from raftkv.client.tools.coordination.line_keys import bounds, key_of
 from raftkv.services import failures
 from raftkv.services.etcd.kv import KV, Reply
 from raftkv.services.etcd.leases.service import Leases
@@ -115,7 +116,7 @@ class Place(Pending):
     def _write_key(self, lease: int, create_revision: int = 0) -> None:
         """Write the key if it has this create revision, which is 0 if the key does not exist."""
         self.lease = lease
-        self.key = b"%s/%x" % (self.name, lease)
+        self.key = key_of(self.name, lease)
         self.revision = create_revision
         request = rpc.TxnRequest(
             compare=[rpc.Compare(key=self.key, target=rpc.Compare.CREATE, create_revision=create_revision)],
@@ -137,9 +138,10 @@ class Place(Pending):
 
     def _find_predecessor(self) -> None:
         """Find the key that was created just before the caller's, if there is one."""
+        start, end = bounds(self.name)
         request = rpc.RangeRequest(
-            key=self.name + b"/",
-            range_end=self.name + b"0",
+            key=start,
+            range_end=end,
             sort_order=rpc.RangeRequest.DESCEND,
             sort_target=rpc.RangeRequest.CREATE,
             limit=1,
@@ -222,8 +224,7 @@ class Observer:
         """Wait for the next change."""
         with self._lock:
             if not self._is_over:
-                line = first_in_line(self._name)
-                self._change = await_change(self._hub, line.key, line.range_end, self._read_revision, self._read_leader)
+                self._change = await_change(self._hub, *bounds(self._name), self._read_revision, self._read_leader)
 
     def stop(self) -> None:
         with self._lock:
@@ -351,9 +352,10 @@ class Concurrency:
 
 
 def first_in_line(name: bytes) -> rpc.RangeRequest:
+    start, end = bounds(name)
     return rpc.RangeRequest(
-        key=name + b"/",
-        range_end=name + b"0",
+        key=start,
+        range_end=end,
         sort_order=rpc.RangeRequest.ASCEND,
         sort_target=rpc.RangeRequest.CREATE,
         limit=1,

@@ -16,7 +16,8 @@ from raftkv.client.arguments import as_bytes
 from raftkv.client.errors import NotApplied
 from raftkv.client.tools.coordination.holding import AsyncHolding, Holding
 from raftkv.client.tools.coordination.leases import OnLost
-from raftkv.client.tools.coordination.line import Lines, Place, bounds
+from raftkv.client.tools.coordination.line import Lines, Place
+from raftkv.client.tools.coordination.line_keys import bounds
 from raftkv.client.tools.portal import Portal
 from raftkv.client.tools.watches.change import next_change
 from raftkv.wire.etcd import rpc_pb2 as rpc

@@ -17,6 +17,7 @@ from typing import Final
 
 from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.tools.coordination.leases import Keeper
+from raftkv.client.tools.coordination.line_keys import bounds, key_of
 from raftkv.client.tools.store import Store
 from raftkv.client.tools.watches.change import next_change
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -164,12 +165,3 @@ class Place:
             self._lines.keeper.lose(self.lease)
             raise NotHeld("lost: the lease has ended, or the key was deleted; nothing was done")
         return response
-
-
-def key_of(name: bytes, lease: int) -> bytes:
-    return b"%s/%x" % (name, lease)
-
-
-def bounds(name: bytes) -> tuple[bytes, bytes]:
-    """Return the bounds of the range that contains all places of a name."""
-    return name + b"/", name + b"0"

@@ -16,7 +16,8 @@ from types import TracebackType
 from typing import Final, TypeVar
 
 from raftkv.client.errors import NotHeld
-from raftkv.client.tools.coordination.line import Lines, Place, bounds, key_of
+from raftkv.client.tools.coordination.line import Lines, Place
+from raftkv.client.tools.coordination.line_keys import bounds, key_of
 from raftkv.client.tools.coordination.locks import AsyncLock, Lock
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
