@@ -69,7 +69,8 @@ class Leases:
             if isinstance(ttl, Failure):
                 reply(ttl)
             else:
-                self._reply(rpc.LeaseKeepAliveResponse(ID=request.ID, TTL=ttl), reply)
+                header = self._backend.header(self._backend.host.revision)
+                reply(rpc.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl))
 
         self.renew(request.ID, answer)
 
@@ -175,10 +176,6 @@ class Leases:
             self._backend.read_as_leader(lambda machine: machine.leases.get(lease), answer)
         else:
             ask_leader(lease, done)
-
-    def _reply(self, response: rpc.LeaseKeepAliveResponse, reply: Reply) -> None:
-        response.header.CopyFrom(self._backend.header(self._backend.host.revision))
-        reply(response)
 
 
 def _with_ttl(response: rpc.LeaseTimeToLiveResponse, seconds: int | Failure) -> rpc.LeaseTimeToLiveResponse | Failure:

@@ -95,8 +95,7 @@ class WatchStream:
             self._hub.run_soon(self._go_on)  # after this task, the hub also sends the events that have waited
 
     def _respond(self, response: WatchResponse) -> None:
-        if not response.HasField("header"):
-            response.header.CopyFrom(self._header(self._hub.revision))
+        response.header.CopyFrom(self._header(self._hub.revision))
         self.send(response.SerializeToString())
 
     # ---- requests ----------------------------------------------------------------------------------------------------
@@ -190,6 +189,4 @@ class WatchStream:
         oldest readable one, in the state machine's numbering: one lower than in etcd's API."""
         del self._watchers[watcher.id]
         self._ended.add(watcher.id)
-        response = WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=revision + 1)
-        response.header.CopyFrom(self._header(self._hub.revision))
-        self._respond(response)
+        self._respond(WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=revision + 1))
