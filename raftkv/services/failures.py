@@ -27,6 +27,12 @@ def failure_of(error: RequestError) -> Failure:
     return Failure(error.status, error.text)
 
 
+def go_name(code: StatusCode) -> str:
+    """The name of a status in Go, as in "DeadlineExceeded"."""
+    special = {StatusCode.OK: "OK", StatusCode.CANCELLED: "Canceled"}
+    return special.get(code) or code.name.title().replace("_", "")
+
+
 def too_large_message(size: int, limit: int) -> Failure:
     return Failure(_RESOURCE_EXHAUSTED, f"{_LARGER_THAN_MAX} ({size} vs. {limit})")
 

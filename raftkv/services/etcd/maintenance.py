@@ -19,7 +19,7 @@ from raftkv.services.etcd.admission import refusal_with
 from raftkv.services.etcd.backend import Backend
 from raftkv.services.etcd.database.auth_buckets import auth_buckets
 from raftkv.services.etcd.database.bolt_file import write_database
-from raftkv.services.etcd.database.contents import Contents, changes_in, copy_at, hash_of
+from raftkv.services.etcd.database.contents import Contents, changes_in, copy_at, encode_revision, hash_of
 from raftkv.services.etcd.kv import KV, Reply, Response
 from raftkv.services.failures import Failure, failure_of
 from raftkv.services.host import Host
@@ -181,7 +181,7 @@ def alarm_name(kind: int) -> str:
 
 
 def _write_snapshot(file: BinaryIO, contents: Contents) -> None:
-    compacted = struct.pack(">Q1sQ", max(contents.history.compacted + 1, 0), b"_", 0)
+    compacted = encode_revision(max(contents.history.compacted + 1, 0))
     leases = ((struct.pack(">q", id), _encode_lease(id, lease.ttl)) for id, lease in _by_unsigned_id(contents))
     buckets = {
         b"key": changes_in(contents, has_overwritten=True),

@@ -17,6 +17,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.counting.tally import Tally
 from raftkv.services.etcd.backend import Backend
 from raftkv.services.etcd.maintenance import CLUSTER_VERSION, VERSION, alarm_name
+from raftkv.services.failures import go_name
 from raftkv.services.host import Host, Measurements, PeerLink
 from raftkv.services.http.certificates import expiry_times
 from raftkv.services.http.exposition import Metric, Sample, counter, gauge, histogram, labels, page
@@ -176,7 +177,7 @@ class Metrics:
             "counter",
             "Refused requests of the Python library, and of members that forward requests. For other calls see "
             "grpc_server_handled_total.",
-            [Sample(count, labels(grpc_code=_go_name(code))) for code, count in [*server.refused.items()]],
+            [Sample(count, labels(grpc_code=go_name(code))) for code, count in [*server.refused.items()]],
         )
         yield counter(
             "raftkv_internal_errors_total", server.bugs, "Calls that have failed because of a bug. See the node's log."
@@ -191,7 +192,7 @@ class Metrics:
             names = {"grpc_service": service, "grpc_method": method, "grpc_type": tally.kind}
             started.append(Sample(tally.started, labels(**names)))
             handled += [
-                Sample(count, labels(grpc_code=_go_name(code), **names)) for code, count in [*tally.ended.items()]
+                Sample(count, labels(grpc_code=go_name(code), **names)) for code, count in [*tally.ended.items()]
             ]
             times = self._call_times.get(path)
             if times is not None and times.total_s:
@@ -272,12 +273,6 @@ def _of_certificates(files: Mapping[str, Path]) -> Metric:
         "When the certificates in the file of this setting expire, in seconds since 1970.",
         samples,
     )
-
-
-def _go_name(code: StatusCode) -> str:
-    """The name of a status in Go, as in "DeadlineExceeded"."""
-    special = {StatusCode.OK: "OK", StatusCode.CANCELLED: "Canceled"}
-    return special.get(code) or code.name.title().replace("_", "")
 
 
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")

@@ -83,8 +83,13 @@ def _sorted(items: Iterable[tuple[bytes, bytes]]) -> Iterator[Change]:
         yield from sorted(changes, key=lambda change: (mod_revision_of(change.record), change.key))
 
 
+def encode_revision(revision: int, place: int = 0) -> bytes:
+    """Encode a revision of etcd's API, and the position of a change within it."""
+    return _REVISION.pack(revision, b"_", place)
+
+
 def _encode(revision: int, place: int, change: Change) -> tuple[bytes, bytes]:
-    name = _REVISION.pack(revision, b"_", place)
+    name = encode_revision(revision, place)
     if not version_of(change.record):
         return name + _DELETION, KeyValue(key=change.key).SerializeToString()
     return name, key_value(change.key, change.record).SerializeToString()

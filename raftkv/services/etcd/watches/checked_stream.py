@@ -14,7 +14,7 @@ from raftkv.services.access.callers import Caller, Callers, Denied
 from raftkv.services.access.uses import Read, uses_of
 from raftkv.services.etcd.watches.hub import WatchHub
 from raftkv.services.etcd.watches.stream import WatchStream
-from raftkv.services.failures import STATUSES, Failure
+from raftkv.services.failures import STATUSES, Failure, go_name
 from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest
 
 
@@ -63,5 +63,4 @@ class CheckedWatchStream(WatchStream):
 
 def _print(failure: Failure) -> str:
     """The error as Go prints it. Clients look for parts of this text."""
-    code = STATUSES[failure.status].name.title().replace("_", "")
-    return f"rpc error: code = {code} desc = {failure.text}"
+    return f"rpc error: code = {go_name(STATUSES[failure.status])} desc = {failure.text}"
