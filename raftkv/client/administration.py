@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass
 from typing import Any, Final
 
-from raftkv.client.cluster import CallFailed, Cluster
+from raftkv.client.cluster import NO_EFFECT, NOT_READ, CallFailed, Cluster
 from raftkv.client.errors import NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.search import NOT_ASKED, Backoff, Member, same_cluster
 from raftkv.peers.addresses import AddressError, parse_members
@@ -21,18 +21,9 @@ from raftkv.wire import raft_pb2 as wire
 
 _ROUND_S: Final = 1.0
 """How long the leader may take to answer a status request. Then the client searches for another leader."""
-_NOT_DONE: Final = (
-    StatusCode.FAILED_PRECONDITION,
-    StatusCode.INVALID_ARGUMENT,
-    StatusCode.UNIMPLEMENTED,
-    StatusCode.PERMISSION_DENIED,
-    StatusCode.UNAUTHENTICATED,
-)
-"""With these statuses, the request was not carried out, and never will be."""
-_NOT_TRANSFERRED: Final = (*_NOT_DONE, StatusCode.RESOURCE_EXHAUSTED, StatusCode.ABORTED)
+_NOT_TRANSFERRED: Final = (*NO_EFFECT, StatusCode.RESOURCE_EXHAUSTED, StatusCode.ABORTED)
 """With these statuses, the transfer has failed. ABORTED: the target has not taken over in time."""
 _NOTHING: Final = "nothing has been done"
-_NOT_READ: Final = "nothing was read"
 _UNKNOWN: Final = "the change may have been made: look at the list of members"
 
 
@@ -93,7 +84,7 @@ class Administration:
         self._cluster = cluster
 
     def status(self) -> list[NodeStatus]:
-        statuses = self._cluster.statuses(self._deadline(_NOT_READ))
+        statuses = self._cluster.statuses(self._deadline(NOT_READ))
         replies = [reply for _, reply in statuses if reply is not None]
         if not replies:
             return [NodeStatus(m.id, m.address, "unreachable", error=self._error_of(m)) for m, _ in statuses]
@@ -106,16 +97,16 @@ class Administration:
         ]
 
     def members(self) -> list[ClusterMember]:
-        deadline, backoff = self._deadline(_NOT_READ), Backoff()
+        deadline, backoff = self._deadline(NOT_READ), Backoff()
         while True:
-            leader = self._cluster.leader(deadline, _NOT_READ)
+            leader = self._cluster.leader(deadline, NOT_READ)
             reply = self._leads(leader, deadline)
             if reply is not None:
                 return [
                     ClusterMember(m.id, m.address, m.is_learner, m.id == reply.id, m.is_wiped)
                     for m in sorted(reply.members, key=lambda m: m.id)
                 ]
-            self._pause(backoff, deadline, self._cluster.no_leader(_NOT_READ))
+            self._pause(backoff, deadline, self._cluster.no_leader(NOT_READ))
 
     def add_member(self, member: int, address: str) -> None:
         _check_id(member)
@@ -208,7 +199,7 @@ class Administration:
             data = self._cluster.call(leader, "ChangeMembership", request, deadline)
         except CallFailed as error:
             text, is_refused, _ = error.details.partition(f"; {_NOTHING}")
-            if error.code in _NOT_DONE:
+            if error.code in NO_EFFECT:
                 raise NotApplied(f"{text}; {_NOTHING}", error.code.name) from None
             if is_refused or error.code is StatusCode.RESOURCE_EXHAUSTED:
                 return text

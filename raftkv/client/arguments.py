@@ -83,8 +83,7 @@ def checked_addresses(addresses: Iterable[str]) -> tuple[list[str], bool]:
 
 def check_wait(timeout: float) -> None:
     """Check the longest time to wait for a lock. As for `threading.Lock`, -1 means for ever."""
-    if not isinstance(timeout, int | float):
-        raise WrongType(f"timeout must be a number of seconds, not {type(timeout).__name__}", "INVALID_ARGUMENT")
+    check_seconds(timeout)
     if not (timeout >= 0 or timeout == -1):
         raise WrongValue(
             f"timeout must be a number of seconds, or -1 to wait for ever, not {timeout}", "INVALID_ARGUMENT"

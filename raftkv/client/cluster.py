@@ -27,6 +27,16 @@ _GRACE_S: Final = 0.2
 _MAX_MESSAGES: Final = 16
 """If this many messages of a stream wait for the caller, no more are read from the connection."""
 
+NO_EFFECT: Final = (
+    StatusCode.FAILED_PRECONDITION,
+    StatusCode.INVALID_ARGUMENT,
+    StatusCode.UNIMPLEMENTED,
+    StatusCode.PERMISSION_DENIED,
+    StatusCode.UNAUTHENTICATED,
+)
+"""With these statuses, the request was not carried out, and never will be."""
+NOT_READ: Final = "nothing was read"
+
 
 class CallFailed(Exception):
     """A gRPC call to a member has ended with another status than OK."""
@@ -164,7 +174,7 @@ class Cluster:
 
     def ask_status(self, member: Member, callback: Callable[[StatusReply | None], object]) -> None:
         """Let the client's thread call `callback` with the member's status, or with None if it does not answer."""
-        self._post(lambda: self._ask_each([member], lambda answer: callback(answer[1])), "nothing was read")
+        self._post(lambda: self._ask_each([member], lambda answer: callback(answer[1])), NOT_READ)
 
     def statuses(self, deadline: float) -> list[tuple[Member, StatusReply | None]]:
         """Return the status of each member, or None for a member that does not answer within a second."""
@@ -174,7 +184,7 @@ class Cluster:
         while True:
             # Each answer may list more members. Ask these before the other answers arrive: some may never come.
             if unasked := [member for member in self.search.members if member not in replies]:
-                self._post(lambda members=unasked: self._ask_each(members, answers.put), "nothing was read")  # type: ignore[misc]
+                self._post(lambda members=unasked: self._ask_each(members, answers.put), NOT_READ)  # type: ignore[misc]
                 replies.update(dict.fromkeys(unasked))
                 until, missing = min(deadline, time.monotonic() + _STATUS_S), missing + len(unasked)
             answer = self.worker.wait(answers, until) if missing else None

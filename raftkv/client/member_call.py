@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from raftkv.rpc import StatusCode
 from raftkv.rpc.stream import Ended, Stream
 
-_CONNECT_S: Final = 1.0
+CONNECT_S: Final = 1.0
 """The timeout for connecting. It is short, because the host name may still resolve to an old address, at which no host
 answers. The next call may get the new one."""
 _TOKEN_REFUSALS: Final = "invalid auth token", "user name is empty"
@@ -76,7 +76,7 @@ class MemberCall:
         self._may_repeat = has_login
         path = method if method.startswith("/") else f"/RaftNode/{method}"
         self._open: Callable[[], OpenedStream] = partial(
-            open_stream, address, path, self._take, self._ended, _CONNECT_S, silence_s=silence_s
+            open_stream, address, path, self._take, self._ended, CONNECT_S, silence_s=silence_s
         )
         self._begin()
 

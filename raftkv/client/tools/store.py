@@ -19,7 +19,7 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from raftkv.client.access.refusals import explain
-from raftkv.client.cluster import Cluster
+from raftkv.client.cluster import NO_EFFECT, NOT_READ, Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.member_call import MemberCall
 from raftkv.client.pipeline.answers import plain
@@ -35,8 +35,6 @@ from raftkv.state.etcd.requests import RequestKind, put_operation, request_opera
 from raftkv.state.operations import Operation
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_MAX_OPERATIONS: Final = 128
-"""The most conditions in a transaction, and the most operations in each of its branches."""
 _GRACE_S: Final = 0.2
 """At the deadline, the client's background thread (worker.py) reports that it has found no leader. A task waits this
 long for the report. Also, a call may end this long after its deadline, so that few calls need
@@ -45,15 +43,6 @@ _PATIENCE_S: Final = 1.0
 """How long to wait for the answer to a lease's renewal or to a status request, before another attempt begins. Also, how
 long a `set` or `delete` of an `AsyncClient` waits behind earlier calls of etcd's API while not all members can apply
 those (`Store.is_served`)."""
-_REFUSALS: Final = (
-    StatusCode.FAILED_PRECONDITION,
-    StatusCode.INVALID_ARGUMENT,
-    StatusCode.PERMISSION_DENIED,
-    StatusCode.UNAUTHENTICATED,
-    StatusCode.UNIMPLEMENTED,
-)
-"""With these statuses, a call has had no effect."""
-NOT_READ: Final = "nothing was read"
 NOT_DONE: Final = "nothing was done"
 
 
@@ -155,7 +144,7 @@ class Store:
         """Carry out a transaction at most once, even if it is sent again. `deadline` is in seconds of time.monotonic;
         without it, the call may take `timeout`."""
         try:
-            check_transaction(request, _MAX_OPERATIONS)
+            check_transaction(request)
         except RequestFailed as failed:
             raise WrongValue(f"{plain(str(failed))}; {NOT_DONE}", "INVALID_ARGUMENT") from None
         outcome = await self._write(request_operation(RequestKind.TXN, request), deadline)
@@ -341,7 +330,7 @@ class Store:
             return answer
         code, details = answer or (StatusCode.DEADLINE_EXCEEDED, "no answer in time")
         text, is_refused, advice = details.partition("; nothing has been done")
-        if code in _REFUSALS:
+        if code in NO_EFFECT:
             text = plain(text)
             raise NotApplied(f"{explain(text) or text}; {meaning}{advice}", code.name)
         if is_refused or meaning == NOT_READ:

@@ -8,25 +8,26 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal, TypeVar, get_args
 
 from google.protobuf.message import Message
 
 from raftkv.client.arguments import as_bytes, checked_range
+from raftkv.client.cluster import NOT_READ
 from raftkv.client.errors import NotApplied, WrongType, WrongValue
 from raftkv.client.pipeline.answers import plain
 from raftkv.client.tools.portal import Portal
-from raftkv.client.tools.store import NOT_READ, Store
+from raftkv.client.tools.store import Store
+from raftkv.client.tools.transactions import Text
 from raftkv.state.etcd.errors import RequestError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission as PermissionMessage
 
 Response = TypeVar("Response", bound=Message)
 Rights = Literal["read", "write", "readwrite"]
-Text = str | bytes
 
 _SERVICE: Final = "/etcdserverpb.Auth/"
-_RIGHTS: Final[Sequence[Rights]] = ("read", "write", "readwrite")
+_RIGHTS: Final[Sequence[Rights]] = get_args(Rights)
 """In the order of their numbers in etcd's API."""
 _NOT_FOUND: Final = RequestError.USER_NOT_FOUND, RequestError.ROLE_NOT_FOUND
 

@@ -12,11 +12,10 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
-from raftkv.client.member_call import OpenStream
+from raftkv.client.member_call import CONNECT_S, OpenStream
 from raftkv.rpc import StatusCode
 from raftkv.wire.etcd.rpc_pb2 import WatchRequest, WatchResponse
 
-_CONNECT_S: Final = 1.0
 _MAX_WAITING_BYTES: Final = 4 << 20
 """If this many bytes wait for the loop, the thread stops reading."""
 _CHECK_INTERVAL_S: Final = 1.0
@@ -44,7 +43,7 @@ class MemberStream:
         self._room.acquire()
         """The loop releases this lock when it has taken messages. The thread waits for it."""
         self._why_ended = ""
-        self._stream = open_stream(address, "/etcdserverpb.Watch/Watch", self._received, self._ended, _CONNECT_S)
+        self._stream = open_stream(address, "/etcdserverpb.Watch/Watch", self._received, self._ended, CONNECT_S)
 
     def send(self, request: WatchRequest) -> None:
         """Send a request without blocking. If the call has ended, the request is dropped."""
