@@ -18,6 +18,7 @@ from raftkv.cli.startup import INTERRUPTED
 from raftkv.cli.tools.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
 from raftkv.cli.top.live import Observed
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
+from raftkv.client.search import CONNECTION_REFUSED
 from raftkv.client.threads import start
 
 T = TypeVar("T")
@@ -26,8 +27,6 @@ _SLOW_S: Final = 1.0
 """How long a call may take before the terminal shows why it waits, and how often that text is updated."""
 _WAITING: Final = {name for name in COMMANDS if name not in ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")}
 """Commands that need a leader."""
-_REFUSED: Final = "connection refused"
-"""The error of a member (`NodeStatus.error`) if no program listens at its address."""
 _INTERRUPTED_S: Final = 1.0
 """How long to wait until an interrupted call fails with its own error, which says whether the write may have been
 applied. Nearly always it fails at once, because its client is being closed."""
@@ -193,7 +192,9 @@ class _Waiting:
         if not self._line.is_visible:
             members = self._client._cluster.search.members
             # With a shorter timeout, the error itself comes soon enough.
-            if self._client._cluster.timeout > 2 * _SLOW_S and all(member.error == _REFUSED for member in members):
+            if self._client._cluster.timeout > 2 * _SLOW_S and all(
+                member.error == CONNECTION_REFUSED for member in members
+            ):
                 addresses = ", ".join(member.address for member in members)
                 self._note(f"nothing answers at {addresses} yet; the client goes on trying")
         elif self._rows is not None and self._rows.done():

@@ -53,7 +53,9 @@ SHORTEST_ATTEMPT_S: Final = 0.1
 left. With less, a call might be sent and then time out: a definite failure would become an unknown outcome."""
 NOT_ASKED: Final = "not asked yet"
 _NO_LOGIN: Final = "has not checked the password: it needs a leader for that"
-_OTHER_CLUSTER: Final = "belongs to another cluster"
+OTHER_CLUSTER: Final = "belongs to another cluster"
+CONNECTION_REFUSED: Final = "connection refused"
+"""The error of a member (`NodeStatus.error`) if no program listens at its address."""
 
 OnStatus = Callable[["Member", "StatusReply | None", bool], object]
 
@@ -292,7 +294,7 @@ class Search:
         def answered(reply: StatusReply | None, error: str, refusals: int, identifies_cluster: bool) -> None:
             with self._worker.lock:
                 if reply is not None and not self._is_ours(reply):
-                    reply, error = None, _OTHER_CLUSTER
+                    reply, error = None, OTHER_CLUSTER
                     avoid(member.address)
                 member.error = "" if reply is not None else error
                 member.refusals = refusals
@@ -359,7 +361,7 @@ def _parsed(data: bytes) -> StatusReply | None:
 
 _KNOWN_FAILURES: Final = {
     "cannot resolve": "cannot resolve {host}",
-    "connection refused": "connection refused",
+    "connection refused": CONNECTION_REFUSED,
     "not a grpc server": "not a raftkv node",
     "can't start new thread": "can't start new thread",
     "max_connections_per_address": "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)",

@@ -7,13 +7,13 @@ from typing import Final
 
 from raftkv.cli.doctor.report import CRITICAL, NOTICE, WARNING, Finding
 from raftkv.cli.doctor.view import MemberView, View
+from raftkv.client.search import CONNECTION_REFUSED, OTHER_CLUSTER
 
 _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
 _CLOCK_DIFFERENCE_S: Final = 1.0
 _CLOCK_DRIFT: Final = 0.01
 """The default of the setting CLOCK_DRIFT."""
-_OTHER_CLUSTER: Final = "belongs to another cluster"
 
 
 def check_majority(view: View) -> Iterator[Finding]:
@@ -55,11 +55,11 @@ def _advice_on(silent: Iterable[MemberView]) -> str:
     errors = {member.error for member in silent}
     if advice := next(filter(None, map(_own_advice, silent)), ""):
         return f"{advice[0].upper()}{advice[1:]}."
-    if errors == {"connection refused"}:
+    if errors == {CONNECTION_REFUSED}:
         return "Start the node; the last line of its log says why it has stopped."
     if any(error.startswith("cannot resolve") for error in errors):
         return "Correct the name in DNS or /etc/hosts, or give the member another address (ADD id=address)."
-    if _OTHER_CLUSTER in errors:
+    if OTHER_CLUSTER in errors:
         return "A node of another cluster listens there: start the right one, with its own data directory."
     return "Check whether the node runs, what its log says, and whether the network or a firewall is in the way."
 
