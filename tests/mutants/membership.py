@@ -160,6 +160,28 @@ MEMBERSHIP = [
         ("tests/peers/test_registry.py",),
     ),
     Mutant(
+        "a node that joins a copy of a cluster forwards writes to the original",
+        (
+            Patch(
+                *("peers/registry.py", "PeerRegistry._is_catching_up"),
+                "raft_log.configurations.latest_index < membership.directory_joined",
+                "False",
+            ),
+        ),
+        ("tests/node/test_copied_cluster.py",),
+    ),
+    Mutant(
+        "a node that was added before a cluster was copied directs clients to the original",
+        (
+            Patch(
+                *("peers/registry.py", "PeerRegistry._is_catching_up"),
+                "raft_log.last_index < self._leader_commit",
+                "False",
+            ),
+        ),
+        ("tests/node/test_copied_cluster.py",),
+    ),
+    Mutant(
         "a member gets no messages at its old address while it moves",
         (
             Patch(
