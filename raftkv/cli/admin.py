@@ -18,7 +18,16 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.arguments import ADMIN, SET_ADDRESSES, Parser, WrongUsage, member_id, path
+from raftkv.cli.arguments import (
+    ADMIN,
+    SET_ADDRESSES,
+    Parser,
+    WrongUsage,
+    check_is_member,
+    default_directory,
+    member_id,
+    path,
+)
 from raftkv.cli.replies import shown_keys, write
 from raftkv.cli.restore import (
     Survivor,
@@ -126,12 +135,10 @@ def _bump(text: str) -> int:
 def _restore(arguments: argparse.Namespace) -> list[str]:
     members = parse_members(arguments.addresses)
     member = arguments.id
-    if member not in members:
-        ids = ", ".join(map(str, sorted(members)))
-        raise WrongUsage(f"node {member} is not one of the members that are given ({ids})")
+    check_is_member(member, members)
     check_reachable(members)
     backup = str(arguments.backup)
-    directory = str(arguments.data_dir or Path("data", f"node-{member}"))
+    directory = str(arguments.data_dir or default_directory(member))
     check_directory(directory)
     found, bump = read_backup(backup), arguments.bump_revision
     # All members need the same bump. It is part of the checksum in the cluster's id, so a different bump is refused.
@@ -173,7 +180,7 @@ def _directory_of(other: int, member: int, directory: Path) -> str:
 
 def _start(member: int, addresses: Sequence[str], directory: str) -> str:
     words = ["raftkv-node", str(member), *addresses]
-    if Path(directory) != Path("data", f"node-{member}"):
+    if Path(directory) != default_directory(member):
         words += ["--data-dir", directory]
     return shlex.join(words)
 

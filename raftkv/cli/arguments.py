@@ -54,6 +54,18 @@ def path(text: str) -> Path:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
+def default_directory(member: int) -> Path:
+    """The data directory of a node for which the user names none."""
+    return Path("data", f"node-{member}")
+
+
+def check_is_member(member: int, members: Mapping[int, str]) -> None:
+    """Raises WrongUsage."""
+    if member not in members:
+        ids = ", ".join(map(str, sorted(members)))
+        raise WrongUsage(f"node {member} is not one of the members that are given ({ids})")
+
+
 # ---- TLS and users ---------------------------------------------------------------------------------------------------
 
 

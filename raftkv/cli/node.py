@@ -25,7 +25,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NoReturn
 
-from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage
+from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, default_directory
 from raftkv.cli.process.arguments import AUTO, parse_arguments
 from raftkv.cli.process.node_log import JsonLog, TextLog
 from raftkv.cli.process.service_manager import ServiceManager
@@ -72,7 +72,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         if is_auto := arguments.id == AUTO:
             words = arguments.addresses or arguments.join or []
             arguments.id = find_id(socket.gethostname(), words, parse_members(words))
-        directory = arguments.data_dir or Path("data", f"node-{arguments.id}")
+        directory = arguments.data_dir or default_directory(arguments.id)
         known = read_identity(directory)
         if known is not None and known.member_id != arguments.id:
             known = None  # the directory will be refused when it is opened
@@ -164,9 +164,7 @@ def _members_given(arguments: argparse.Namespace, known: Identity | None) -> dic
         parse_members(arguments.join)
         return None
     members = parse_members(arguments.addresses)
-    if arguments.id not in members:
-        ids = ", ".join(map(str, sorted(members)))
-        raise WrongUsage(f"node {arguments.id} is not one of the members that are given ({ids})")
+    check_is_member(arguments.id, members)
     # Check only a new node: an earlier version may have accepted addresses that this check refuses.
     if known is None and len(members) > 1:
         check_reachable(members)

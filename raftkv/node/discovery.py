@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
-from raftkv.node.joining import AGAIN_S, access_of_newcomer
+from raftkv.node.joining import AGAIN_S, access_of_newcomer, entry_of
 from raftkv.peers.addresses import RANGE, AddressError, canonical
 from raftkv.rpc.tls.client import Connector
 from raftkv.storage.interface import Identity
@@ -64,5 +64,5 @@ def has_to_join(member: int, known: Identity | None, founders: Mapping[int, str]
         status = max(answers, key=lambda answer: answer.last_log_index)
     finally:
         cluster.close()
-    place = next((each for each in status.members if each.id == member), None) if status else None
+    place = entry_of(member, status) if status else None
     return place is None or bool(place.joined) or place.is_wiped

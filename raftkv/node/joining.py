@@ -83,7 +83,7 @@ def find_place(member: int, known: Identity | None, addresses: Iterable[str], tl
             f"cannot join the cluster at {leader.address}: this node's directory belongs to another cluster; "
             "name members of that cluster, or give this node an empty directory"
         )
-    place = _entry_of(member, status)
+    place = entry_of(member, status)
     if place is None:
         raise CannotJoin(
             f"cannot join the cluster: node {member} is not one of its members "
@@ -116,7 +116,7 @@ def _explain_lost_directory(place: wire.Member) -> str:
     return f"cannot join the cluster: node {place.id} {lost}; {advice}"
 
 
-def _entry_of(member: int, status: wire.StatusReply) -> wire.Member | None:
+def entry_of(member: int, status: wire.StatusReply) -> wire.Member | None:
     return next((m for m in status.members if m.id == member), None)
 
 
@@ -133,7 +133,7 @@ def _as_committed(member: int, cluster: Cluster, deadline: float) -> wire.Status
             cluster.suspect(leader)
             error = cluster.no_leader()
         else:
-            place = _entry_of(member, status)
+            place = entry_of(member, status)
             if place is None or place.joined <= status.commit_index:
                 return status
             what = f"the entry that adds node {member} has not been committed yet"
