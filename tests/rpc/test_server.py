@@ -615,6 +615,7 @@ def test_client_that_answers_pings_keeps_its_calls(rpc: Serving) -> None:
         client.begin(1, "/Test/Single")
         client.hear_until(frames.SETTINGS)
         (connection,) = rpc.server._connections
+        wait_until(lambda: connection.has_calls, "the call has arrived")
         for _ in range(5):
             let_time_pass(rpc, 12.0)
             ping = client.hear_until(frames.PING)
