@@ -1,8 +1,6 @@
 """A cluster of an earlier release is upgraded one node at a time, under load: with the released program itself."""
 
-import io
 import subprocess
-import tarfile
 import threading
 
 import grpc
@@ -22,8 +20,7 @@ def program_of(commit, directory):
     archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("this checkout lacks the release's commit")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as tar:
-        tar.extractall(directory, filter="data")
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
     return directory / "raft_node.py"
 
 
