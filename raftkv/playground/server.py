@@ -33,16 +33,17 @@ class Refused(Exception):
         self.status = status
 
 
+View = Callable[[str, int, float | None], object]
+
+
 class PageServer(ThreadingHTTPServer):
     daemon_threads = True
 
-    def __init__(
-        self, port: int, page: Callable[[str], str], view: Callable[[str, int], object], act: Callable[[object], None]
-    ) -> None:
+    def __init__(self, port: int, page: Callable[[str], str], view: View, act: Callable[[object], None]) -> None:
         """`port` 0: any free one. `page` makes the HTML document with the secret that its requests need. `view` gets
-        the id of a run of the playground, and the number of the last event that the page got from this run. It returns
-        the present state of the cluster and all later events. `act` carries out an action, or raises Impossible. Raises
-        OSError if the port can't be used."""
+        the id of a run of the playground, the number of the last event that the page got from this run, and the time of
+        its last state. It returns the present state of the cluster, with all later events and messages. `act` carries
+        out an action, or raises Impossible. Raises OSError if the port can't be used."""
         super().__init__((HOST, port), _Handler)
         self.secret = secrets.token_urlsafe()
         self.html = page(self.secret)
@@ -77,7 +78,11 @@ class _Handler(BaseHTTPRequestHandler):
             after = asked.get("after", "0")
             if not (after.isdecimal() and after.isascii() and len(after) <= _MAX_DIGITS):
                 raise Refused(HTTPStatus.BAD_REQUEST, "after is the number of an event")
-            self._send_json(HTTPStatus.OK, self.server.view(asked.get("run", ""), int(after)))
+            try:
+                since = float(asked["since"]) if "since" in asked else None
+            except ValueError:
+                raise Refused(HTTPStatus.BAD_REQUEST, "since is a time in seconds") from None
+            self._send_json(HTTPStatus.OK, self.server.view(asked.get("run", ""), int(after), since))
         else:
             raise Refused(HTTPStatus.NOT_FOUND, "there is only / and /raft.json")
 

@@ -21,10 +21,10 @@ def server():
             raise Impossible("node 9 does not run")
         done.append(action)
 
-    def view(run, after):
+    def view(run, after, since):
         if run == "bug":
             raise ZeroDivisionError
-        return [run, after]
+        return [run, after, since]
 
     with PageServer(0, lambda secret: document("playground", data={"secret": secret}), view, act) as server:
         server.done = done
@@ -75,8 +75,9 @@ def test_page_may_not_be_framed(server):
 
 
 def test_state_after_an_event_is_answered(ask):
-    assert ask("GET", "/raft.json?after=7&run=ab") == (200, '["ab", 7]')
-    assert ask("GET", "/raft.json") == (200, '["", 0]')
+    assert ask("GET", "/raft.json?after=7&run=ab&since=1.5") == (200, '["ab", 7, 1.5]')
+    assert ask("GET", "/raft.json") == (200, '["", 0, null]')
+    assert ask("GET", "/raft.json?since=then")[0] == 400
 
 
 def test_bug_shows_its_traceback(ask, capsys):
