@@ -43,8 +43,8 @@ class Measure:
 
     cases: tuple[Case, ...]
     turns: int = 1
-    """How often the rounds run forwards and backwards. In short rounds, single writes need several, because each waits
-    for the disk, whose speed changes within seconds."""
+    """How often the rounds run forwards and backwards. Short rounds need several, because a machine's speed changes
+    within seconds. Single writes need the most, since each of them also waits for the disk."""
 
     @property
     def is_single(self) -> bool:
@@ -133,9 +133,9 @@ LEFT_OUT: Final = (
 def quick(have: Have, seconds: float = 1.0, fill: int = 1_000_000) -> Plan:
     """3 members and values of 100 bytes: what the targets need, in a few minutes."""
     measures = [
-        *_reads(have, 3, 100, LEVELS, ("lease",)),
-        *_watches(have),
-        *[replace(measure, turns=4 if measure.is_single else 1) for measure in _writes(have, 3, 100, LEVELS)],
+        *[replace(measure, turns=2) for measure in _reads(have, 3, 100, LEVELS, ("lease",))],
+        *[replace(measure, turns=2) for measure in _watches(have)],
+        *[replace(measure, turns=8 if measure.is_single else 2) for measure in _writes(have, 3, 100, LEVELS)],
         *_open_loops(have, 3, 100, "set"),
         *_unary(),
         *_transactions(have, 3, TRANSACTIONS, with_writes=True),
