@@ -1,7 +1,7 @@
 """The commands of the interactive client: their names, their arguments, and the calls that they make.
 
-`parse` turns a line into a `Request`. If a user types a command of redis-cli or etcdctl that does not exist here, the
-error names the command to use instead. `note` explains a result that a user of these programs may not expect.
+`parse` turns a line into a `Request`. For common commands of redis-cli and etcdctl that do not exist here, the error
+says what to use instead. `note` explains a result that a user of these programs may not expect.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Command:
     last_is_raw: bool = False
     """The last argument is the unchanged rest of the line, unless it begins with a quote."""
     changes: bool = False
-    """The command writes. So its outcome is unknown if it is interrupted before the answer."""
+    """The command may write. So its outcome is unknown if it is interrupted before the answer."""
     options: Options = field(default_factory=dict)
     """The options that may follow the command. `run` gets them as keyword arguments."""
     runs_program: bool = False
@@ -292,8 +292,8 @@ _COUNTER: Final = (
 )
 _EXPIRY: Final = "PUT key value --ttl SECONDS sets a key that expires"
 _TIME_LEFT: Final = (
-    "raftkv ADDRESS RANGE key --limit 1 --json shows the number of the key's lease in decimal; LEASE TTL, with this "
-    "number in hexadecimal, shows the seconds left"
+    "raftkv ADDRESS RANGE key --limit 1 --json shows the key's lease id (the next key's, if the key does not exist); "
+    "LEASE TTL id shows the seconds left; convert an id of fewer than 17 digits to hexadecimal first"
 )
 _DELETE_ALL: Final = 'in Python, client.transaction(then=Delete(prefix="")) deletes all keys'
 _WITHOUT_COMMAND: Final = {
@@ -360,7 +360,7 @@ def parse(line: str) -> Request | None:
 def advice(command: Command, given: Sequence[str]) -> str:
     """Return what to add to the error if a command does not take all the given words. Often it is empty."""
     if command.name == "GET" and "--prefix" in given:
-        return "; KEYS prefix lists the keys that begin so"
+        return "; KEYS prefix lists the keys that begin with the prefix"
     if command.last_is_raw and _OPTIONS_OF_SET.search(" ".join(given)):
         return f"; {_NO_OPTIONS}"
     if command.name == "DEL":
@@ -404,7 +404,7 @@ def _split_raw(text: str) -> list[str]:
 
 
 def unknown(name: str) -> str:
-    """Return the error text for a name that is no command, with the command to use instead."""
+    """Return the error text for an unknown command, with a hint: a similar command, what to do instead, or HELP."""
     from difflib import get_close_matches
 
     upper = name.upper()

@@ -1,6 +1,7 @@
 """What the reader of the playground's web page can change about a node, besides killing or pausing it.
 
-A Raft cluster has to cope with all of it: random timers allow any order of elections, and any message may be lost.
+Raft has to cope with all these faults, since they can occur by themselves: election timers may run out in any order,
+and any message may be lost.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ class Faults:
     cut: tuple[int, ...] = ()
     """The ports of the other nodes that this node can't reach."""
     has_timer: bool = True
-    """False: the election timer runs out only when the reader says so, or after this node has lost its leadership: the
-    other nodes' timers are stopped too, so none of them would start an election."""
+    """False: the election timer runs out only when the reader says so. But with `asks_first`, a node that has lost its
+    leadership starts an election itself, because the other nodes' timers are stopped too."""
     asks_first: bool = True
     """False: elections begin without pre-votes, as in section 5 of the Raft paper."""
     starved: tuple[int, ...] = ()

@@ -97,8 +97,8 @@ class Add:
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """Make a learner a voter. Its vote is valid only with the data directory whose random id is `disk`; empty: with
-    any."""
+    """Make a learner a voter. It may vote only while it has the data directory whose random id is `disk`. If `disk` is
+    empty, any directory will do."""
 
     member: int
     disk: bytes = b""
@@ -194,7 +194,8 @@ class Configurations:
         """`base`: the configuration as of entry `base_index`."""
         self._history = [(base_index, base)]
         self.latest_index, self.latest = base_index, base
-        """The configuration in use, and the index of its entry, or `base_index`."""
+        """`latest` is the configuration in use. `latest_index` is the index of its entry, or `base_index` if it is the
+        base."""
 
     @property
     def previous(self) -> Configuration:

@@ -38,7 +38,8 @@ def start_pre_vote(member: Member) -> None:
 
 def _may_start_election(member: Member) -> bool:
     """Whether this member has a vote, or had one before its removal, which is not committed yet. In the second case its
-    own vote does not count, but perhaps no other member can win (dissertation, 4.2.2)."""
+    own vote does not count, but it must be able to stand, because it may be the only member that can win (dissertation,
+    4.2.2)."""
     return any(member.id in c.voters and member.belongs_to(c) for c in member.recent_configurations())
 
 
@@ -128,11 +129,11 @@ def _reason_to_refuse(member: Member, request: RequestVote) -> str:
     if request.term < member.current_term:
         return f"term {request.term} is over"
     if request.term > member.current_term:
-        # Otherwise it would have entered the request's term before it answered (`is_disruptive`).
-        return "it leads, or hears the leader"
+        # A member adopts a later term before it answers, unless the request is disruptive (`is_disruptive`).
+        return "the voter leads, or hears the leader"
     if member.voted_for not in (0, request.sender):
-        return f"it has voted for {member.voted_for}"
-    return "its log is more up-to-date" if request.last < member.log.last else "it has no vote"
+        return f"the voter has voted for {member.voted_for}"
+    return "the voter's log is more up-to-date" if request.last < member.log.last else "the member asked may not vote"
 
 
 def is_disruptive(member: Member, request: RequestVote) -> bool:
@@ -153,9 +154,9 @@ def _hears_leader(member: Member) -> bool:
 def _longest_silence(member: Member, follower: Follower) -> float:
     """For how long the leader may send nothing before this member takes part in another election.
 
-    If the leader seems to have stopped, this is the time in which a working leader would send two heartbeats. Each of
-    them ends the suspicion, so a working leader stays. Waiting for two heartbeats does not delay the new leader, which
-    usually has to wait longer for the old leader's lease to end.
+    If the leader seems to have stopped, this is the time in which a working leader would send two heartbeats. Any
+    heartbeat that arrives clears `leader_seems_stopped`, so a working leader is not deposed. Waiting for two heartbeats
+    does not delay the new leader, which usually has to wait longer for the old leader's lease to end.
     """
     config = member.config
     if follower.leader_seems_stopped:

@@ -181,7 +181,10 @@ def test_setting_for_reduced_motion_stops_animations(show):
 
 
 def test_selected_event_is_explained_by_its_rule_and_its_code(show):
-    events = [event(1, "candidate", 2, term=4), event(2, "no vote", 1, term=4, peer=2, reason="it has voted for 3")]
+    events = [
+        event(1, "candidate", 2, term=4),
+        event(2, "no vote", 1, term=4, peer=2, reason="the voter has voted for 3"),
+    ]
     page = show(moment(1.0, [member(n) for n in (1, 2, 3)], events))
 
     page.run("document.querySelector('[data-event=\"1\"]').click()")
@@ -194,7 +197,7 @@ def test_selected_event_is_explained_by_its_rule_and_its_code(show):
     assert "paper, 5.2" in explained
     assert "raftkv/raft/elections.py:" in explained
     assert "def start_election(member: Member" in explained
-    assert "it has voted for 3" in refusal
+    assert "the voter has voted for 3" in refusal
     assert "RequestVote 2" in refusal
     assert page.run(EXPLANATION) == ""
 

@@ -66,7 +66,7 @@ def test_blank_line_is_no_command(line):
         ("store k v", "unknown command 'store': do you mean SET key value"),
         ("ping", r"do you mean STATUS\?"),
         ("member list", r"do you mean MEMBERS\?"),
-        ("get k --prefix", "expected GET key; KEYS prefix lists the keys that begin so"),
+        ("get k --prefix", "expected GET key; KEYS prefix lists the keys that begin with the prefix"),
         ("DEL a t", "expected DEL key, and quotes around a key with blanks in it; TXN DEL a AND DEL b deletes several"),
         ("DEL k --prefix", r"expected DEL key; TXN .*; in Python, Delete\(prefix=...\) in a transaction"),
         ("INCR hits", "read the number with GET, then write the next one with CAS key expected new"),

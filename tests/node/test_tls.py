@@ -70,7 +70,7 @@ def test_files_that_cannot_work_are_refused_with_what_to_do(tmp_path: Path, auth
         (tmp_path, own.key, "TLS_CERT", "Is a directory"),
         (empty, own.key, "TLS_CERT", "no certificate in PEM format"),
         (own.cert, other.key, "TLS_KEY", "name the key made for it"),
-        (own.key, own.cert, "TLS_CERT", "has a private key, but no certificate; name the other file"),
+        (own.key, own.cert, "TLS_CERT", "has a private key, but no certificate; name a file with a certificate"),
         (own.cert, own.cert, "TLS_KEY", "has a certificate, but no private key"),
         (late.cert, late.key, "TLS_CERT", "certificate has expired; name a valid certificate, or set the clock"),
         (secret.cert, secret.key, "TLS_KEY", "openssl pkey -in"),

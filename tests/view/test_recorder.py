@@ -56,9 +56,9 @@ def test_deposed_leader_and_its_lost_entries_are_noted(cluster, recorders):
 @pytest.mark.parametrize(
     ("term", "last", "reason"),
     [
-        (5, LogPosition(1, 1), "its log is more up-to-date"),
+        (5, LogPosition(1, 1), "the voter's log is more up-to-date"),
         (1, LogPosition(3, 9), "term 1 is over"),
-        (2, LogPosition(3, 9), "it has voted for 3"),
+        (2, LogPosition(3, 9), "the voter has voted for 3"),
     ],
 )
 def test_refused_vote_has_a_reason(term, last, reason):

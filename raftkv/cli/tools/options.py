@@ -68,8 +68,10 @@ def _read(name: str, read: Callable[[str], Any], value: str) -> Any:
 
 def number(text: str) -> int:
     """Parse a whole number above 0."""
-    if not (text.isascii() and text.isdigit() and len(text) < 20 and 0 < int(text) < 1 << 63):
+    if not (text.isascii() and text.isdigit() and text.strip("0")):
         raise ValueError(f"{shown(text)} is not a whole number from 1 on")
+    if len(text) >= 20 or int(text) >= 1 << 63:
+        raise ValueError(f"{shown(text)} is too large")
     return int(text)
 
 
@@ -84,8 +86,9 @@ def seconds(text: str) -> float:
 
 
 def lease_id(text: str) -> int:
-    """Parse the id of a lease, which is hexadecimal as in etcdctl. `RANGE --json` shows it in decimal, so a number that
-    is too long for a hexadecimal id is a decimal one."""
+    """Parse the id of a lease, which is hexadecimal as in etcdctl. `RANGE --json` shows ids in decimal, so a number of
+    more than 16 digits, too long for a hexadecimal id, is read as decimal. Ids that the cluster chooses always have
+    that many."""
     try:
         id = int(text, 10 if text.isdigit() and len(text.lstrip("0")) > 16 else 16)
     except ValueError:

@@ -4,8 +4,8 @@ The write fails if another caller has written the key since it was read. If many
 key at once, most of their writes would fail. So they take turns.
 
 Turns only prevent useless work: updates are correct without them. So a turn can have a time limit. Without a limit, a
-caller might wait for ever: an exception may prevent the thread that has the turn from ending it, or the caller's
-function may update the same key, and so wait for the end of the caller's own turn.
+turn might never end, and later updates of the key would time out. An exception may keep a thread from ending its turn.
+Or the caller's function may update the same key, and so wait for its own turn to end.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class Update:
                 await asyncio.sleep(random.uniform(0, min(_FIRST_PAUSE_S * 2**self._conflicts, _LONGEST_PAUSE_S)))
                 is_current = False
             if time.monotonic() > self._last_start:
-                raise _late("other clients changed the key before each attempt to write it")
+                raise _late("another write changed the key before each attempt to update it")
             if not is_current:
                 await self._read()
             self._limit_turn()

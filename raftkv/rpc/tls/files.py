@@ -52,14 +52,14 @@ def add_pair(context: ssl.SSLContext, pair: Pair) -> None:
             text = f"the key does not belong to the certificate in {certificate.path}; name the key made for it"
             raise wrong(key, text) from None
         if error.reason in (None, "PEM_LIB"):
-            raise wrong(certificate, f"damaged, here or in {key.path}; copy both files again") from None
+            raise wrong(certificate, f"this file or {key.path} is damaged; copy both files again") from None
         raise wrong(certificate, f"{reason_of(error)}; make another certificate") from None
     except OSError as error:
         raise _unreadable(certificate, error) from None
 
 
 def add_authorities(context: ssl.SSLContext, authorities: PemFile) -> None:
-    """Accept peers' certificates of these authorities. Raises TlsError."""
+    """Accept a peer's certificate if one of these authorities has signed it. Raises TlsError."""
     _check(authorities, "certificate")
     try:
         context.load_verify_locations(authorities.path)
@@ -86,8 +86,8 @@ def _check(file: PemFile, kind: str) -> None:
         return
     other = next((other for other, head in _HEADS.items() if head.search(data)), None)
     if other is not None:
-        raise wrong(file, f"has a {other}, but no {kind}; name the other file")
-    if data.startswith(b"0"):  # the first byte of all such files in DER
+        raise wrong(file, f"has a {other}, but no {kind}; name a file with a {kind}")
+    if data.startswith(b"0"):  # in DER, every certificate and key begins with this byte
         mend = f"{_TOOLS[kind]} -inform DER -in {file.path} -out NEW_FILE"
         raise wrong(file, f"is in DER format; convert it: {mend}")
     if b"-----BEGIN" in data.replace(b"\0", b""):

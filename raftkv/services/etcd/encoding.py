@@ -1,8 +1,8 @@
 """Encodes the most frequent responses of etcd's API as protobuf does (wire/etcd/rpc.proto), but without its library,
 which looks up each field by its name and so takes several times as long.
 
-Before each field stands its tag: the field's number times 8, plus 2 for bytes or a message. `header` is an encoded
-ResponseHeader.
+Before each field stands its tag: the field's number times 8, plus 2 for bytes or a message. In the functions below, the
+argument `header` is a ResponseHeader that is already encoded.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ _COUNT_OF_ONE: Final = b"\x20\x01"
 
 
 def field_head(tag: int, number: int) -> bytes:
-    """Encode a field that is a number, or the beginning of a field that has `number` bytes. `number` must not be
-    negative."""
+    """Encode the tag, then `number`, which must not be negative. For an integer field, it is the value. For bytes or a
+    message, it is the length, and the caller appends the contents."""
     encoded = [tag]
     while number > 0x7F:
         encoded.append(number & 0x7F | 0x80)
@@ -39,7 +39,7 @@ def range_of_one_key(header: bytes, key: bytes, record: bytes | None) -> bytes:
 
 
 def _key_value(key: bytes, record: bytes) -> bytes:
-    """The encoded form of `ranges.key_value`."""
+    """Encode the KeyValue that `key_value` in state/etcd/ranges.py builds."""
     created, modified, version = unpack_head(record)
     parts = [field_head(0x0A, len(key)), key, field_head(0x10, created + 1), field_head(0x18, modified + 1)]
     parts.append(field_head(0x20, version & ~LEASED))

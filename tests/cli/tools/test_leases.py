@@ -78,7 +78,7 @@ def test_lease_lasts_as_long_as_a_program(run, client, capfd):
         ("LEASE", "expected LEASE GRANT"),
         ("LEASE GRANT", "expected LEASE GRANT seconds [-- program ...], LEASE KEEPALIVE id,"),
         ("LEASE GRANT soon", "'soon' is not a whole number from 1 on"),
-        ("LEASE GRANT " + 5000 * "9", "9' is not a whole number from 1 on"),
+        ("LEASE GRANT " + 5000 * "9", "9' is too large"),
         ("LEASE REVOKE x", "'x' is not the number of a lease: LEASE LIST shows the numbers of all leases"),
         ("LEASE REVOKE " + 5000 * "9", "9' is not the number of a lease"),
         ("LEASE KEEPALIVE 1", "there is no such lease"),

@@ -96,7 +96,7 @@ def test_update_that_never_had_its_turn_was_not_applied(addresses, monkeypatch):
 def test_update_that_always_meets_another_write_was_not_applied(client, addresses):
     """The function itself takes the part of the other clients."""
     with Client(addresses, timeout=0.5) as late:
-        with pytest.raises(NotApplied, match="other clients changed the key before each attempt to write it"):
+        with pytest.raises(NotApplied, match="another write changed the key before each attempt to update it"):
             late.update("always", lambda value: client.set("always", "other") or "own")
         assert late.get("always") == b"other"
 

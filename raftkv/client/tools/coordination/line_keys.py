@@ -1,7 +1,8 @@
 """Names the keys with which clients wait for a lock or an election, as etcd's Go package `concurrency` does.
 
-The client library (line.py), the node's services Lock and Election, and the check of their callers' rights have to
-agree on these keys. The module imports nothing, so that a node need not import asyncio.
+Three places must use the same keys: the client library (line.py), the node's services Lock and Election
+(services/etcd/concurrency.py), and the permission check for these services (services/access/uses.py). The functions are
+not in line.py because it imports asyncio, which a node does not need.
 """
 
 
@@ -11,5 +12,6 @@ def key_of(name: bytes, lease: int) -> bytes:
 
 
 def bounds(name: bytes) -> tuple[bytes, bytes]:
-    """Return the bounds of the range that contains the keys of all clients."""
+    """Return the start and the exclusive end of the range of all keys that begin with `name/`. In ASCII, `0` follows
+    `/`."""
     return name + b"/", name + b"0"

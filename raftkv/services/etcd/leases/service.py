@@ -48,8 +48,8 @@ class Leases:
         if request.TTL > _MAX_TTL_S:
             raise RequestFailed(RequestError.LEASE_TTL_TOO_LARGE)
         # Some clients use only the low bits of an id, so these must differ from lease to lease. In etcd they contain a
-        # time; here they are random. With 17 digits or more, an id can't be taken for a hexadecimal one
-        # (cli/tools/options.py).
+        # time; here they are random. An id has at least 17 decimal digits, so that the interactive client can tell its
+        # decimal form from a hexadecimal id, which has at most 16 (cli/tools/options.py).
         id = request.ID or self._random.randrange(10**16, 1 << 63)
         granted = rpc.LeaseGrantRequest(ID=id, TTL=max(request.TTL, self._min_ttl))
         self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted), rpc.LeaseGrantResponse, reply)
@@ -132,10 +132,10 @@ class Leases:
         self._backend.run()
 
     def _end(self, leases: list[int], term: int, done: Callable[[object], None] = lambda _: None) -> None:
-        """`done` gets the outcome of each revocation. The caller holds the replica's lock, and has just found the
-        leases in the state. So if a client has revoked one of them too, this is not applied yet, and the client has no
-        answer. If it waits for the answer before it grants a new lease with the same id, the grant enters the log after
-        these revocations, and the new lease stays."""
+        """Propose to revoke the leases in `term`. `done` gets the outcome of each revocation. These revocations must
+        not end a new lease with the same id. The caller holds the replica's lock, and has just found the leases in the
+        state, so no client's revocation of them has been answered yet. If a client waits for that answer before it
+        grants the id again, its grant enters the log after these revocations, and the new lease stays."""
         for lease in leases:
             revocation = request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease))
             self._backend.write_in_term(revocation, term, done)
