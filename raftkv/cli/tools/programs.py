@@ -126,6 +126,7 @@ def run_program(held: Held, stdin: int | None, stdout: int | None) -> tuple[int,
     # The helper starts before the program: if it can't start, the program has done nothing yet.
     with caught(_PASSED_ON) as received, _helper() as its_input:
         shares_terminal = _is_in_foreground()
+        sign = 1 if shares_terminal else -1  # a negative id stands for the process group
         try:
             process = Popen(
                 held.program,
@@ -133,13 +134,14 @@ def run_program(held: Held, stdin: int | None, stdout: int | None) -> tuple[int,
                 stdin=stdin,
                 stdout=stdout,
                 start_new_session=not shares_terminal,
+                # The new process tells the helper its id before it becomes the program. If this process did so
+                # afterwards, it could be killed in between, and the program would go on without the lease.
+                preexec_fn=lambda: its_input.write(b"%d\n" % (sign * os.getpid())),
             )
         except (OSError, ValueError) as error:  # ValueError: a zero byte in a word
             raise _not_started(held.program[0], error) from None
-        target = process.pid if shares_terminal else -process.pid
+        target = sign * process.pid
         try:
-            with suppress(BrokenPipeError):  # somebody has killed the helper
-                its_input.write(b"%d\n" % target)
             _watch_over(held, process, partial(_send, target), received, _FROM_TERMINAL if shares_terminal else ())
         except BaseException:
             _send(target, signal.SIGKILL)
@@ -205,7 +207,7 @@ def _helper() -> Iterator[IO[bytes]]:
     try:
         yield helper.stdin
     finally:
-        # The helper ends after the id and one more line. If the program did not start, an empty line replaces the id.
+        # The helper ends after the id and one more line. If no process was created, an empty line replaces the id.
         helper.communicate(b"\n\n")
 
 

@@ -128,6 +128,28 @@ def test_signals_reach_all_processes_of_the_program(node, is_free, tmp_path):
     assert is_free("signals")
 
 
+def test_program_is_killed_when_the_client_is_killed_just_after_starting_it(node, tmp_path):
+    client = """
+import os, subprocess, sys
+from raftkv.cli import client
+from raftkv.cli.tools import programs
+
+def start(*arguments, **options):
+    process = subprocess.Popen(*arguments, **options)
+    if "env" in options:
+        print(process.pid, flush=True)
+        os._exit(1)
+    return process
+
+programs.Popen = start
+sys.exit(client.main())
+"""
+    command = [sys.executable, "-c", client, *node.addresses, "LOCK", "killed early", *shell("exec sleep 60")]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=ROOT, start_new_session=True) as process:
+        pid = int(process.stdout.readline())
+    wait_until(lambda: not is_running(pid), "the program has ended")
+
+
 def test_program_is_killed_when_the_client_is(node, tmp_path):
     script = f"echo $$ > {tmp_path}/pid; mv {tmp_path}/pid {tmp_path}/up; sleep 1000; true"
     command = [*PROGRAM, *node.addresses, "LOCK", "killed", *shell(script)]
