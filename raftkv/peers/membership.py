@@ -80,9 +80,6 @@ class Membership:
     new_addresses: Mapping[int, str] = field(default_factory=dict)
     """The members' new addresses after all of them have moved at the same time. They replace those in the log, until a
     committed configuration has them."""
-    is_catching_up: bool = False
-    """This member has joined the cluster, and the addresses in its log may still be those of another cluster, of which
-    this one is a copy. They must not be used, and `addresses` does not have them."""
     digest: bytes = field(init=False)
     """A hash of `founders`, which distinguishes clusters that have no id yet. Empty if there are no founders."""
 

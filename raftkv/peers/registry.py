@@ -20,7 +20,6 @@ thread may call. Any thread may read `membership`, a frozen object that is repla
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -88,8 +87,6 @@ class PeerRegistry:
         """The addresses in the log when this node was started."""
         self._configuration: Configuration | None = None
         """The configuration from which `membership` was created."""
-        self._leader_commit: float = math.inf
-        """The lowest commit index that a leader has sent while this node was catching up."""
         self.follow_configuration(is_placed)
 
     def close(self) -> None:
@@ -110,13 +107,13 @@ class PeerRegistry:
 
     def follow_configuration(self, is_placed: bool = False) -> None:
         """Adopt the members and addresses of the latest configuration in the log. With `is_placed`, do not replace the
-        stored address of this node, which may be newer. A node that joins adopts nothing until it has caught up."""
+        stored address of this node, which may be newer."""
         configuration = self._raft.log.configurations.latest
         if configuration is self._configuration:
             return
-        if self._is_catching_up():
-            if not self.membership.is_catching_up:
-                self.membership = replace(self.membership, is_catching_up=True)
+        if self._raft.log.configurations.latest_index < self.membership.directory_joined:
+            # The log does not have the entry that added this node yet. If the cluster is a copy of another one, earlier
+            # entries have the addresses of the original, which would accept the writes of this node's clients.
             return
         is_first = self._configuration is None
         former, me = self.membership, self.membership.me
@@ -144,7 +141,6 @@ class PeerRegistry:
             addresses={me: before[me], **configuration.addresses},
             former_addresses=former_addresses,
             new_addresses=self.new_addresses,
-            is_catching_up=False,
             joined=configuration.joined,
             wiped=frozenset(p for p in former.wiped if configuration.joined.get(p) == former.joined.get(p)),
         )
@@ -153,16 +149,6 @@ class PeerRegistry:
         new = [m for m in members_to_wire(self.membership, configuration) if m.address != before.get(m.id)]
         if new:
             self._announce(new)
-
-    def _is_catching_up(self) -> bool:
-        """Whether this node has joined the cluster, and its log may still end before the entry that moved all members.
-        If the cluster is a copy, such a log has the addresses of the original, which would accept clients' writes.
-
-        The entry that added this node is not enough for a learner: it may have been added before the copy was made."""
-        raft_log, membership = self._raft.log, self.membership
-        if raft_log.configurations.latest_index < membership.directory_joined:
-            return True
-        return membership.me in raft_log.configurations.latest.learners and raft_log.last_index < self._leader_commit
 
     def _unseen_configurations(self) -> list[Configuration]:
         """The configuration from which `membership` was created, and all later ones. If the log does not have it any
@@ -235,8 +221,6 @@ class PeerRegistry:
         if not isinstance(item, Envelope):
             return True
         if self._raft.log.configurations.latest is not self._configuration:
-            if self.membership.is_catching_up and isinstance(item, AppendEntries):
-                self._leader_commit = min(self._leader_commit, item.leader_commit)
             self.follow_configuration()
         peer, incarnation, membership = item.sender, item.disk, self.membership
         if not incarnation or peer not in membership.addresses:

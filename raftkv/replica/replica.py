@@ -67,6 +67,8 @@ class Status:
     """The last entry that the latest snapshot includes; 0: there is none."""
     configuration: Configuration = NO_MEMBERS
     is_removed: bool = False
+    belongs: bool = True
+    """False if this member's id in `configuration` stands for an earlier member with the same id."""
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""
@@ -144,6 +146,7 @@ class Replica:
             snapshot_index=self._storage.snapshot.last.index if self._storage.snapshot else 0,
             configuration=raft.configuration,
             is_removed=raft.is_removed,
+            belongs=raft.belongs_to(raft.configuration),
         )
 
     # ---- inputs ------------------------------------------------------------------------------------------------------

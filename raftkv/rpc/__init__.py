@@ -46,6 +46,5 @@ class StatusCode(Enum):
     DATA_LOSS = 15, "data loss"
     UNAUTHENTICATED = 16, "unauthenticated"
 
-    __hash__ = (
-        object.__hash__
-    )  # faster than Enum's, which is written in Python; each call's status is counted in a dict
+    # Each call's status is counted in a dict, and Enum's own method is written in Python.
+    __hash__ = object.__hash__

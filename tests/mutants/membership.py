@@ -163,22 +163,16 @@ MEMBERSHIP = [
         "a node that joins a copy of a cluster forwards writes to the original",
         (
             Patch(
-                *("peers/registry.py", "PeerRegistry._is_catching_up"),
-                "raft_log.configurations.latest_index < membership.directory_joined",
+                *("peers/registry.py", "PeerRegistry.follow_configuration"),
+                "self._raft.log.configurations.latest_index < self.membership.directory_joined",
                 "False",
             ),
         ),
         ("tests/node/test_copied_cluster.py",),
     ),
     Mutant(
-        "a node that was added before a cluster was copied directs clients to the original",
-        (
-            Patch(
-                *("peers/registry.py", "PeerRegistry._is_catching_up"),
-                "raft_log.last_index < self._leader_commit",
-                "False",
-            ),
-        ),
+        "a node that replaces a voter serves etcd's clients as that voter",
+        (Patch("services/etcd/admission.py", "Admission._find_refusal", "status.belongs and ", ""),),
         ("tests/node/test_copied_cluster.py",),
     ),
     Mutant(

@@ -123,11 +123,12 @@ def test_node_that_replaces_a_voter_forwards_writes_only_to_the_copy(
     remove_node_2(original)
     node = join_a_copy(original, copy, tmp_path, last_index)
     with Calls(copy.addresses[2]) as calls:
-        listed = once_served(calls.Cluster.MemberList).members
-        with pytest.raises(grpc.RpcError):
-            calls.KV.Put(key=b"early", value=b"v", timeout=0.2)
+        node._etcd._admission.tick()  # it looks at its log only ten times a second
+        for call in (calls.Cluster.MemberList, lambda: calls.KV.Put(key=b"early", value=b"v")):
+            with pytest.raises(grpc.RpcError) as refused:
+                call()
+            assert refused.value.code() is grpc.StatusCode.UNAVAILABLE, "so the client tries another member"
         assert original.ask_leader("KEYS").data == ""
-        assert [member.peerURLs for member in listed] == [[f"http://{copy.addresses[2]}"]]
         identity = read_identity(tmp_path / "copy/2")
         assert identity is not None
         assert identity.address == copy.addresses[2], "it would listen there after a restart"
@@ -137,14 +138,8 @@ def test_node_that_replaces_a_voter_forwards_writes_only_to_the_copy(
     assert copy.ask_leader("GET late").data == "v"
 
 
-@pytest.mark.parametrize("is_added_before", [False, True], ids=["added to the copy", "added before the copy was made"])
-def test_joining_node_directs_clients_only_to_the_copy(
-    original: Members, copy: Members, tmp_path: Path, is_added_before: bool
-) -> None:
+def test_joining_node_directs_clients_only_to_the_copy(original: Members, copy: Members, tmp_path: Path) -> None:
     remove_node_2(original)
-    if is_added_before:
-        with Client([original.addresses[1]]) as client:
-            client.add_member(2, original.addresses[2])
     node = join_a_copy(original, copy, tmp_path, original.leader().status().last_log_index)
     stub = RaftNodeStub(copy.channel_to(node))  # type: ignore[no-untyped-call]
 

@@ -55,7 +55,7 @@ class Admission:
         status = self._status()
         if status.is_removed:
             return SERVER_STOPPED
-        return None if status.membership_of(self._member) == "voter" else NOT_FOR_LEARNERS
+        return None if status.belongs and status.membership_of(self._member) == "voter" else NOT_FOR_LEARNERS
 
     def admit(self, call: AnyCall) -> None:
         """Raise Refusal if the call requires a leader, and none is known."""

@@ -116,8 +116,6 @@ class Cluster:
         # The configuration may be newer than `membership`: after a change, the replica answers the waiting reads, such
         # as that of `member_list`, before `membership` is updated.
         configuration, membership = self._host.status().configuration, self._host.membership
-        if membership.is_catching_up:
-            return [self._member(membership.me, membership.address_of(membership.me), is_learner=True)]
         addresses = {**membership.addresses, **configuration.addresses, **membership.new_addresses}
         return [
             self._member(id, addresses.get(id, ""), id in configuration.learners)

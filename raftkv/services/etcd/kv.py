@@ -140,7 +140,8 @@ class KV:
     def encoded_range(self, request: rpc.RangeRequest, reply: Reply) -> None:
         """Like `range`, but faster for the usual read of one key, whose response it encodes itself."""
         key, is_serializable = request.key, request.serializable
-        # A tag and a length precede a short key, and the flag has two bytes. Any other field would add more.
+        # Two bytes precede a key of less than 128 bytes, and `serializable` has two. A request with a longer key, or
+        # with any other field, has more bytes.
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
             self.range(request, reply)
             return

@@ -16,7 +16,7 @@ class Follower:
 
     def __init__(self) -> None:
         addresses = {1: "one:1", 2: "two:2", 3: "three:3"}
-        self.membership = SimpleNamespace(addresses=addresses, new_addresses={}, is_catching_up=False)
+        self.membership = SimpleNamespace(addresses=addresses, new_addresses={})
         self.configuration = Configuration(frozenset({1, 2, 3}))
         self.changes: list[Change] = []
         self.replies: list[object] = []
