@@ -201,9 +201,18 @@ def log_since(node: Node, offset: int) -> str:
 
 def wait_for_leader(cluster: Cluster, seconds: float) -> dict[int, ClusterMember]:
     """Wait until a linearizable read succeeds, which needs a leader that has committed. Returns the members by id."""
+    from raftkv import Error  # as above
+
     say("waiting until a leader serves")
     with client_of(cluster, seconds) as client:
-        client.get("a key that need not exist")
+        try:
+            client.get("a key that need not exist")
+        except Error as error:
+            if error.code != "PERMISSION_DENIED":
+                raise
+            # The user may not read this key. But every user may ask for the status.
+            if not wait_for(lambda: any(row.serving for row in client.status()), seconds):
+                raise Failure(f"no leader serves after {seconds:g} s; the logs: {cluster.directory}") from None
         return {member.id: member for member in client.members()}
 
 

@@ -233,6 +233,21 @@ def test_a_node_that_is_slow_to_start_is_not_reported_as_failed(stopped: Clone) 
 
 
 @long_test
+def test_with_authentication_on_any_user_can_wait_for_the_leader(stopped: Clone) -> None:
+    assert stopped.script("start_cluster.sh", "1").status == 0
+    with Client([f"127.0.0.1:{stopped.base_port}"]) as client:
+        client.users.add("root", "secret")
+        client.users.add("ann", "her password")
+        client.users.enable()
+    done = stopped.script("start_cluster.sh", "1", RAFTKV_USER="ann", RAFTKV_PASSWORD="her password")
+    with Client([f"127.0.0.1:{stopped.base_port}"], user="root", password="secret") as client:
+        client.users.disable()
+    assert stopped.script("stop_cluster.sh").status == 0
+    assert done.status == 0, done.stderr
+    assert "leader" in done.stdout
+
+
+@long_test
 def test_without_a_leader_the_start_fails_and_names_the_paused_nodes(cluster: Clone) -> None:
     cluster.script("node.sh", "pause", "1")
     cluster.script("node.sh", "pause", "2")
