@@ -201,7 +201,7 @@ def log_since(node: Node, offset: int) -> str:
 
 def wait_for_leader(cluster: Cluster, seconds: float) -> dict[int, ClusterMember]:
     """Wait until a linearizable read succeeds, which needs a leader that has committed. Returns the members by id."""
-    from raftkv import Error  # as above
+    from raftkv import Error  # only here, since the commands without a client do not need it
 
     say("waiting until a leader serves")
     with client_of(cluster, seconds) as client:
