@@ -111,7 +111,7 @@ def _try(mutants: Sequence[Mutant], records: Records, jobs: int, seconds: float)
                     print(_row(verdict.mutant.name, verdict.outcome), flush=True)
                     if sys.stderr.isatty():
                         print(f"  {len(verdicts)} of {len(mutants)}", end="\r", file=sys.stderr, flush=True)
-            killers = sorted(records.unconfirmed())
+            killers = sorted(records.unconfirmed({each.name: each for each in (*MUTANTS, *mutants)}.values()))
             parts = [killers[i : i + _CONFIRMED_AT_ONCE] for i in range(0, len(killers), _CONFIRMED_AT_ONCE)]
             wrong = "; ".join(filter(None, pool.map(confirm, parts)))
         except KeyboardInterrupt:

@@ -46,9 +46,12 @@ class Records:
         self._records[mutant.name] = Record(killers, _state(mutant, killers))
         self._save()
 
-    def unconfirmed(self) -> set[str]:
-        """The killers of which it is not known whether they pass without a mutant."""
-        return {killer for record in self._records.values() if not record.is_confirmed for killer in record.killers}
+    def unconfirmed(self, mutants: Iterable[Mutant]) -> set[str]:
+        """The killers of these mutants of which it is not known whether they pass without a mutant. Records that no
+        longer hold are left out, since their tests may not exist any more."""
+        found = ((mutant, self._records.get(mutant.name)) for mutant in mutants)
+        left = (record for mutant, record in found if record and not record.is_confirmed and self.holds(mutant))
+        return {killer for record in left for killer in record.killers}
 
     def confirm(self, killers: Iterable[str]) -> None:
         passing = {*killers}

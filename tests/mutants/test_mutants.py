@@ -271,12 +271,15 @@ def test_a_killed_mutant_counts_until_its_code_or_the_test_changes(monkeypatch, 
 
     records = Records(tmp_path / "records")
     assert (records.holds(mutant), records.killer_of(mutant)) == (True, killer)
-    assert records.unconfirmed() == {killer, "seed 7"}
+    assert records.unconfirmed([mutant]) == {killer, "seed 7"}
+    assert records.unconfirmed([]) == set(), "the mutant has been removed"
     records.confirm([killer, "seed 7"])
-    assert Records(tmp_path / "records").unconfirmed() == set()
+    assert Records(tmp_path / "records").unconfirmed([mutant]) == set()
 
+    records.add(mutant, (killer,))
     (tmp_path / "tests/test_it.py").write_text("def test_it(): pass")
     assert not records.holds(mutant)
+    assert records.unconfirmed([mutant]) == set()
     (tmp_path / "tests/test_it.py").unlink()
     assert not records.holds(mutant)
 
