@@ -120,7 +120,7 @@ def test_encoded_range_has_the_bytes_of_the_usual_response(key, values, lease, o
         machine.put(key or b"other", value, lease, machine.revision)
     host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
     inputs, replies = [], []
-    host.enqueue = lambda item: (inputs.append(type(item)), item.caller.answer(Served(item.read(machine))))
+    host.enqueue = lambda item: inputs.append(type(item)) or item.caller.answer(Served(item.read(machine)))
     kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
     for method in (kv.range, kv.encoded_range):
         serve(method, rpc.RangeRequest(key=key, **options), replies.append)
