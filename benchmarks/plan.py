@@ -44,7 +44,8 @@ class Measure:
     cases: tuple[Case, ...]
     turns: int = 1
     """How often the rounds run forwards and backwards. Short rounds need several, because a machine's speed changes
-    within seconds. Single writes need the most, since each of them also waits for the disk."""
+    within seconds. Single writes need the most, since each of them also waits for the disk, and so do watches, whose
+    99th percentile depends on a few stalls."""
 
     @property
     def is_single(self) -> bool:
@@ -134,7 +135,7 @@ def quick(have: Have, seconds: float = 1.0, fill: int = 1_000_000) -> Plan:
     """3 members and values of 100 bytes: what the targets need, in a few minutes."""
     measures = [
         *[replace(measure, turns=2) for measure in _reads(have, 3, 100, LEVELS, ("lease",))],
-        *[replace(measure, turns=2) for measure in _watches(have)],
+        *[replace(measure, turns=8) for measure in _watches(have)],
         *[replace(measure, turns=8 if measure.is_single else 2) for measure in _writes(have, 3, 100, LEVELS)],
         *_open_loops(have, 3, 100, "set"),
         *_unary(),
