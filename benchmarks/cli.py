@@ -133,7 +133,7 @@ class Bench:
     def __init__(self, options: argparse.Namespace, words: list[str], directory: Path) -> None:
         self._options = options
         self._directory = directory
-        self._began = time.monotonic()
+        self._began, self._stolen_before = time.monotonic(), machine.stolen_seconds()
         command = shlex.join([".venv/bin/python", "scripts/bench.py", *words])
         self._report = report.Run(command, machine.description(directory), "")
         if (busy := os.getloadavg()[0]) > _BUSY:
@@ -196,6 +196,9 @@ class Bench:
             is_well &= self._single("replay of single writes", partial(replay_single, *of_all[1:]))
         rows = self._report.rows = pool(self._rounds) + self._singles
         self._report.seconds = time.monotonic() - self._began
+        if stolen := machine.stolen_seconds() - self._stolen_before:
+            share = stolen / self._report.seconds / (os.cpu_count() or 1)
+            self._note(f"the hypervisor withheld the processors for {share:.1%} of the time")
         self._write()
         print(report.text(self._report))
         lost = any(row.get("missing") for row in rows if row["system"] == "ours")

@@ -28,6 +28,15 @@ def cpu_seconds(pid: int) -> float:
         return 0.0
 
 
+def stolen_seconds(statistics: Path = Path("/proc/stat")) -> float:
+    """For how long the processors of this virtual machine, all together, have waited for the hypervisor to run them; 0
+    if the kernel does not say."""
+    try:
+        return int(statistics.read_text().split(maxsplit=9)[8]) / os.sysconf("SC_CLK_TCK")
+    except (OSError, IndexError, ValueError):
+        return 0.0
+
+
 def memory_mb(pid: int) -> float:
     """Resident memory of a process in megabytes (10^6)."""
     found = re.search(r"^VmRSS:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)

@@ -419,6 +419,13 @@ def test_the_limit_of_operations_allows_for_the_fastest_system_and_the_warm_up()
             assert most > 1.25 * per_second * (seconds + warm_up(seconds))
 
 
+def test_stolen_time_is_that_of_all_processors(tmp_path) -> None:
+    ticks = 3 * os.sysconf("SC_CLK_TCK")
+    (tmp_path / "stat").write_text(f"cpu  1 2 3 4 5 6 7 {ticks} 9 10\ncpu0 1 2 3 4 5 6 7 8 9 10\n")
+    assert machine.stolen_seconds(tmp_path / "stat") == 3
+    assert machine.stolen_seconds(tmp_path / "missing") == 0
+
+
 def test_processor_time_is_precise_and_includes_ended_threads() -> None:
     before = machine.cpu_seconds(os.getpid())
 
