@@ -20,6 +20,7 @@ def program_of(commit, directory):
     archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("this checkout lacks the release's commit")
+    directory.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
     return directory / "raft_node.py"
 
