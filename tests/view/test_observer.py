@@ -157,10 +157,13 @@ def test_members_are_polled_only_while_a_page_is_open(members, monkeypatch):
     monkeypatch.setattr(observer, "INTERVAL_S", 0.01)
     monkeypatch.setattr(observer, "ATTENTION_S", 0.05)
     observed = Observer(members.addresses, members.ask)
+    of_other_tests = set(threading.enumerate())
     observed.moment()
-    (thread,) = [each for each in threading.enumerate() if each.name == "observer"]
-    thread.join(20)
-    assert not thread.is_alive()
+    assert members.asked.total()
+    for thread in set(threading.enumerate()) - of_other_tests:  # none if it has ended already
+        if thread.name == "observer":
+            thread.join(20)
+            assert not thread.is_alive()
     asked = members.asked.total()
     assert states(observed.moment()) == ["up"] * 3
     assert members.asked.total() > asked
