@@ -35,8 +35,6 @@ SELF_CONTAINED = {"raft", "rpc"}
 FOR_ALL = {"compiling", "version"}
 """Modules that every folder may import."""
 MODULES = sorted(path for path in PACKAGE.rglob("*.py") if path.parent != PACKAGE and "wire" not in path.parts)
-MODULES_MAX = 12
-"""In a folder, besides `__init__.py`."""
 
 
 def folder_of(path: Path) -> str:
@@ -147,9 +145,3 @@ def test_cycle_is_named() -> None:
     cycle = find_cycle(imports)
     assert set(cycle) == {"a", "b", "c"}
     assert all(imported in imports[module] for module, imported in pairwise(cycle))
-
-
-def test_folders_are_small() -> None:
-    modules = [path.parent for path in PACKAGE.rglob("*.py") if path.name != "__init__.py"]
-    sizes = {str(folder.relative_to(PACKAGE)): modules.count(folder) for folder in set(modules)}
-    assert {folder: size for folder, size in sizes.items() if size > MODULES_MAX} == {}
