@@ -18,10 +18,10 @@ from pathlib import Path
 PACKAGE = Path(__file__).resolve().parent.parent / "raftkv"
 LAYERS = {
     "": (
-        *("playground", "testing", "cli", "node", "services", "client", "peers", "view", "replica"),
+        *("playground", "testing", "cli", "node", "services", "doctor", "client", "peers", "view", "replica"),
         *("state", "storage", "raft", "rpc", "wire"),
     ),
-    "cli": ("top", "tools", "doctor", "process"),
+    "cli": ("top", "tools", "process"),
     "client": ("tools", "pipeline", "access"),
     "client/tools": ("coordination", "watches"),
     "rpc": ("counting", "tls", "sockets"),

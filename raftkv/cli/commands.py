@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from raftkv.cli import words
 from raftkv.cli.arguments import ADMIN
-from raftkv.cli.doctor.diagnosis import diagnose
 from raftkv.cli.replies import TransientLine, Value, shown_keys
 from raftkv.cli.tools.keys import get, read_range, watch
 from raftkv.cli.tools.leases import ACTIONS as LEASE_ACTIONS
@@ -30,6 +29,7 @@ from raftkv.cli.tools.users import AUTH_ACTIONS, ROLE_ACTIONS, USER_ACTIONS, add
 from raftkv.cli.top.live import Observed
 from raftkv.cli.words import Mistake, shown, to_bytes, to_text
 from raftkv.client.client import Client, NodeStatus
+from raftkv.doctor.diagnosis import diagnose
 
 
 @dataclass(frozen=True, slots=True)

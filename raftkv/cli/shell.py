@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Final, TextIO, TypeVar
 
 from raftkv.cli.commands import COMMANDS, Request, note, parse
-from raftkv.cli.doctor.report import Report
 from raftkv.cli.replies import ExitStatus, JsonReplier, TextReplier, TransientLine, Value, has_reader
 from raftkv.cli.startup import INTERRUPTED
 from raftkv.cli.tools.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
@@ -20,6 +19,7 @@ from raftkv.cli.top.live import Observed
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
 from raftkv.client.search import CONNECTION_REFUSED
 from raftkv.client.threads import start
+from raftkv.doctor.report import Report
 
 T = TypeVar("T")
 

@@ -30,12 +30,12 @@ MONITORING = [
     ),
     _mutant(
         "the doctor counts learners towards a majority",
-        *("cli/doctor/view.py", "View.voters", "for member in newest.members if not member.is_learner"),
+        *("doctor/view.py", "View.voters", "for member in newest.members if not member.is_learner"),
         *("for member in newest.members", _TEST_FINDINGS),
     ),
     _mutant(
         "the doctor ignores the error with which it has measured a clock",
-        *("cli/doctor/cluster_checks.py", "_odd_ones", "abs(value - median) - error - its_error"),
+        *("doctor/cluster_checks.py", "_odd_ones", "abs(value - median) - error - its_error"),
         *("abs(value - median)", _TEST_FINDINGS),
     ),
 ]

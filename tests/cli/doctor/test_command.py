@@ -6,7 +6,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.client import main
-from raftkv.cli.doctor.view import look
+from raftkv.doctor.view import look
 from raftkv.testing.cluster import RaftCluster
 
 

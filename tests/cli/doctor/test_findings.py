@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.doctor.diagnosis import report_on
-from raftkv.cli.doctor.view import ClockReading, MemberView, View
+from raftkv.doctor.diagnosis import report_on
+from raftkv.doctor.view import ClockReading, MemberView, View
 from raftkv.wire.raft_pb2 import Examination, Member, StatusReply
 
 NOW = 1_800_000_000.0
@@ -295,7 +295,7 @@ def test_most_important_finding_comes_first():
 
 def test_manual_has_the_names_of_all_findings():
     root = Path(__file__).resolve().parents[3]
-    sources = [path.read_text() for path in (root / "raftkv/cli/doctor").glob("*_checks.py")]
+    sources = [path.read_text() for path in (root / "raftkv/doctor").glob("*_checks.py")]
     names = set(re.findall(r'(?:CRITICAL|WARNING|NOTICE|level|1 else CRITICAL),\s+"([a-z_]+)"', "".join(sources)))
     assert len(names) > 20
     manual = (root / "docs/monitoring.md").read_text()

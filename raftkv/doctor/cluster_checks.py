@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from raftkv.cli.doctor.report import CRITICAL, NOTICE, WARNING, Finding
-from raftkv.cli.doctor.view import MemberView, View
 from raftkv.client.search import CONNECTION_REFUSED, OTHER_CLUSTER
+from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding
+from raftkv.doctor.view import MemberView, View
 
 _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""

@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.cli.doctor.report import CRITICAL, NOTICE, WARNING, Finding
-from raftkv.cli.doctor.view import MemberView, View
+from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding
+from raftkv.doctor.view import MemberView, View
 
 _ELECTION_TIMEOUT: Final = 0.5
 """The default of the setting ELECTION_TIMEOUT, in seconds."""

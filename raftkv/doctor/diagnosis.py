@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from raftkv.cli.doctor import cluster_checks, member_checks
-from raftkv.cli.doctor.report import LEVELS, Finding, Report
-from raftkv.cli.doctor.view import View, look
 from raftkv.client.client import Client
+from raftkv.doctor import cluster_checks, member_checks
+from raftkv.doctor.report import LEVELS, Finding, Report
+from raftkv.doctor.view import View, look
 
 CHECKS: Final[tuple[Callable[[View], Iterable[Finding]], ...]] = (
     cluster_checks.check_majority,
