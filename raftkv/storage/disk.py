@@ -35,7 +35,7 @@ class File(Protocol):
         """Keep only the first `length` bytes."""
 
     def sync(self) -> None:
-        """Make content and length durable (fdatasync)."""
+        """Make content and length durable (fdatasync; on macOS, F_FULLFSYNC)."""
 
     def begin_sync(self) -> None:
         """Start writing to the disk without waiting for it, so that `sync` takes less time later."""
@@ -87,7 +87,26 @@ class Disk(Protocol):
         are allowed. Never waits: raises BlockingIOError if another lock conflicts."""
 
 
-_datasync = getattr(os, "fdatasync", os.fsync)
+_NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+
+
+def _sync(descriptor: int) -> None:
+    """Make a file or a directory durable. On macOS, fsync leaves the data in the drive's cache; F_FULLFSYNC flushes
+    that too."""
+    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_sync is not None:
+        try:
+            fcntl.fcntl(descriptor, full_sync)
+            return
+        except OSError as error:
+            # Some file systems, such as SMB, have only fsync. After any other error, fsync might report success for
+            # data that are lost.
+            if error.errno not in _NOT_SUPPORTED:
+                raise
+    os.fsync(descriptor)
+
+
+_datasync = _sync if hasattr(fcntl, "F_FULLFSYNC") else getattr(os, "fdatasync", _sync)
 
 
 class _OsFile:
@@ -158,7 +177,7 @@ class OsDisk:
     def sync_directory(self, directory: str) -> None:
         descriptor = self._open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(descriptor)
+            _sync(descriptor)
         finally:
             os.close(descriptor)
         self._refill()

@@ -165,6 +165,38 @@ def run(program, *command):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (0, "full full"),
+        (errno.ENOTSUP, "full fsync full fsync"),
+        (errno.EIO, "full EIO full EIO"),
+    ],
+)
+def test_files_and_directories_get_a_full_sync_where_the_system_has_one(tmp_path, error, expected):
+    program = f"""
+        import errno, fcntl, os
+
+        def control(descriptor, command):
+            print("full" if command == fcntl.F_FULLFSYNC else command)
+            if {error}:
+                raise OSError({error}, "refused")
+
+        fcntl.F_FULLFSYNC, fcntl.fcntl = 51, control
+        os.fsync = os.fdatasync = lambda descriptor: print("fsync")
+        from raftkv.storage.disk import OS_DISK
+
+        os.chdir({str(tmp_path)!r})
+        for sync in (OS_DISK.create("file").sync, lambda: OS_DISK.sync_directory(".")):
+            try:
+                sync()
+            except OSError as error:
+                print(errno.errorcode[error.errno])
+    """
+    done = run(program)
+    assert done.stdout.split() == expected.split(), done.stderr
+
+
 @pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
 def test_batch_is_one_pwrite_and_one_fdatasync(tmp_path):
     program = f"""
