@@ -19,7 +19,7 @@ from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, 
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
 from raftkv.client.tools.keys import Entry
 from raftkv.client.tools.watches.feed import Event
-from raftkv.doctor.report import Report
+from raftkv.doctor.report import Report, lease_wait_text
 from raftkv.view.moment import Moment
 
 
@@ -101,6 +101,9 @@ class TextReplier:
             shown = ["-"] * len(figures) if row.role == "unreachable" else map(str, figures)
             table.append(([str(row.id or "?"), row.address, row.role, *shown], style))
         self._table(("id", "address", "role", "term", "leader", "commit", "applied", "last log", "keys"), table)
+        for row in rows:
+            if row.lease_wait_ms:
+                self._write(f"member {row.id} leads, but {lease_wait_text(row.lease_wait_ms)}\n".encode())
 
     def _members(self, rows: list[ClusterMember]) -> None:
         kinds = {row.id: "learner" if row.is_learner else "leader" if row.is_leader else "voter" for row in rows}

@@ -57,6 +57,8 @@ class NodeStatus:
     error: str = ""
     """The reason if it is unreachable, for example "connection refused", "cannot resolve <host>" or "not a raftkv
     node". If the reason is not known, a gRPC status."""
+    lease_wait_ms: int = 0
+    """How long this leader still waits for the end of an earlier leader's lease, before it serves."""
 
 
 _COPIED_FIELDS: Final = [name for name in NodeStatus.__dataclass_fields__ if name not in ("id", "address", "error")]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from raftkv.client.search import CONNECTION_REFUSED, OTHER_CLUSTER
-from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding
+from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, lease_wait_text
 from raftkv.doctor.view import MemberView, View
 
 _BEHIND: Final = 1000
@@ -77,7 +77,15 @@ def _own_advice(member: MemberView) -> str:
 def check_leader(view: View) -> Iterator[Finding]:
     voters = view.voters
     working = [member for member in view.answering if member.id in voters and member not in view.wiped]
-    if view.leader is None and 2 * len(working) > len(voters):
+    if (waiting := view.waiting_leader) is not None and waiting.reply is not None:
+        yield Finding(
+            CRITICAL,
+            "lease_wait",
+            f"{waiting.name} leads, but {lease_wait_text(waiting.reply.lease_wait_ms)}",
+            "Wait: the cluster then serves by itself. A lower LEASE_DURATION shortens such waits.",
+            [waiting.id],
+        )
+    elif view.leader is None and 2 * len(working) > len(voters):
         yield Finding(
             CRITICAL,
             "no_leader",

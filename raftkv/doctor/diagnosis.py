@@ -44,7 +44,8 @@ def report_on(view: View) -> Report:
 
 
 def _summary(view: View) -> str:
-    leader = f"member {view.leader.id} leads" if view.leader is not None else "none leads"
+    elected = view.leader or view.waiting_leader
+    leader = f"member {elected.id} leads" if elected is not None else "none leads"
     versions = sorted({member.reply.version for member in view.answering if member.reply is not None})
     version = f", version {' and '.join(versions)}" if versions else ""
     return f"{len(view.answering)} of {len(view.members)} members answer, {leader}{version}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -13,6 +14,11 @@ WARNING: Final = "warning"
 NOTICE: Final = "notice"
 """Worth knowing."""
 LEVELS: Final = (CRITICAL, WARNING, NOTICE)
+
+
+def lease_wait_text(milliseconds: int) -> str:
+    """What a new leader waits for, as the end of a sentence about it."""
+    return f"waits {math.ceil(milliseconds / 100) / 10:.1f} s more until the lease of an earlier leader has ended"
 
 
 @dataclass(frozen=True, slots=True)

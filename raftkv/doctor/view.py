@@ -91,6 +91,14 @@ class View:
         )
 
     @property
+    def waiting_leader(self) -> MemberView | None:
+        """The member that has been elected, and serves when the lease of an earlier leader has ended."""
+        newest = self.newest
+        if newest is None or not newest.lease_wait_ms:
+            return None
+        return next(member for member in self.members if member.reply is newest)
+
+    @property
     def voters(self) -> set[int]:
         newest = self.newest
         return set() if newest is None else {member.id for member in newest.members if not member.is_learner}

@@ -8,6 +8,7 @@ simulator run the same code.
 from __future__ import annotations
 
 import heapq
+import math
 import random
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from raftkv.compiling import mypyc_attr
 from raftkv.raft import core
 from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import InvariantBroken
-from raftkv.raft.member import ROLE_NAMES
+from raftkv.raft.member import ROLE_NAMES, Leader
 from raftkv.raft.messages import Message
 from raftkv.raft.transfer import TransferRefused
 from raftkv.raft.types import NO_MEMBERS, Config, Configuration, Entry, SnapshotMeta
@@ -69,6 +70,8 @@ class Status:
     is_removed: bool = False
     belongs: bool = True
     """False if this member's id in `configuration` stands for an earlier member with the same id."""
+    lease_wait_ms: int = 0
+    """How long this leader still has to wait for the end of an earlier leader's lease, as of its last input."""
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""
@@ -133,8 +136,10 @@ class Replica:
     def status(self) -> Status:
         """Safe from any thread. Without the lock, the values may come from slightly different moments."""
         raft = self.raft
+        role = raft.role
+        lease_wait = max(role.serve_from - raft.now, 0.0) if isinstance(role, Leader) else 0.0
         return Status(
-            role=ROLE_NAMES[type(raft.role)],
+            role=ROLE_NAMES[type(role)],
             term=raft.current_term,
             leader_id=raft.leader_id,
             commit_index=raft.committed_index,
@@ -147,6 +152,7 @@ class Replica:
             configuration=raft.configuration,
             is_removed=raft.is_removed,
             belongs=raft.belongs_to(raft.configuration),
+            lease_wait_ms=math.ceil(lease_wait * 1000),
         )
 
     # ---- inputs ------------------------------------------------------------------------------------------------------

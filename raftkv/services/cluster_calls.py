@@ -60,6 +60,7 @@ class ClusterCalls:
             keys=counts.keys,
             revision=counts.revision,
             serving=status.serving,
+            lease_wait_ms=status.lease_wait_ms,
             log_syncs=status.log_syncs,
             first_log_index=status.first_log_index,
             snapshot_index=status.snapshot_index,

@@ -278,7 +278,7 @@ def _from_status(reply: StatusReply, address: str) -> Member:
         serving=reply.serving,
         lease=None,
         lease_duration=0.0,
-        lease_wait=0.0,
+        lease_wait=reply.lease_wait_ms / 1000,
         election=None,
         election_timeout=0.0,
         peers={},

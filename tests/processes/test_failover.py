@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -12,6 +13,7 @@ import grpc
 import pytest
 
 from raftkv import Client, Error, NotApplied
+from raftkv.cli.client import main
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import LONG, long_test, slow_test
 from tests.support.processes import Cluster, Node, unexpected_in, wait_until
@@ -261,3 +263,17 @@ def test_a_new_leader_waits_for_the_old_ones_longer_lease(make_cluster: MakeClus
     heartbeat_s = 0.1  # that much of the lease may have been gone
     assert waited >= lease_s - 2 * heartbeat_s, "the new leader has not waited for the old one's lease"
     assert "lease" in "".join(node.log for node in cluster.nodes), "nor has it said that it waits"
+
+
+def test_status_and_doctor_say_how_long_a_new_leader_waits_for_the_old_lease(make_cluster: MakeCluster, capfd) -> None:
+    cluster: Cluster = make_cluster(size=3, settings={"LEASE_DURATION": 600})
+    cluster.start()
+    cluster.wait_caught_up()
+    cluster.leader().kill()
+    with cluster.client() as client:
+        [waiting] = wait_until(lambda: [row for row in client.status() if row.lease_wait_ms], "a new leader", 60)
+    assert (waiting.role, waiting.serving) == ("leader", False)
+    assert 500_000 < waiting.lease_wait_ms < 620_000
+    for command, status in (("STATUS", 0), ("DOCTOR", 1)):
+        assert main([*cluster.addresses, "-c", command]) == status
+        assert re.search(r"leads, but waits \d{3}\.\d s more until the lease of an earlier", capfd.readouterr().out)

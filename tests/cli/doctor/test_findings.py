@@ -116,6 +116,15 @@ def test_missing_leader_is_named():
     assert findings(seen) == [("critical", "no_leader", [])]
 
 
+def test_leader_that_waits_for_an_earlier_lease_is_named_with_the_time():
+    seen = cluster()
+    seen[0].reply.serving, seen[0].reply.lease_wait_ms = False, 7210
+    assert findings(seen) == [("critical", "lease_wait", [1])]
+    text = report_on(View(seen)).text()
+    assert "member 1 (10.0.0.1:50051) leads, but waits 7.3 s more until the lease of an earlier leader" in text
+    assert "3 of 3 members answer, member 1 leads" in text
+
+
 def change_metric(name, value, members=(2,)):
     def change(seen):
         for id in members:
