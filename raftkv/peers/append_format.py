@@ -209,7 +209,7 @@ def decode_reply(data: bytes, sender: int, me: int) -> tuple[AppendEntriesReply,
             elif tag == 0x48:
                 joined = number
             elif tag == 0x50:
-                state_version = number
+                state_version = number & 0xFFFFFFFF  # a uint32
             elif tag == 0x58:
                 wants_commits = number != 0
             else:

@@ -14,6 +14,7 @@ from typing import Final
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.leases import Lease
 from raftkv.state.history import History
+from raftkv.state.record import is_record
 
 _COUNT: Final = struct.Struct("<I")
 _CHANGE: Final = struct.Struct("<III")
@@ -68,7 +69,7 @@ class HistoryDecoder:
             end += key_length
             record, end = self._take(body, end, record_length, self._records.get(key))
             previous, end = self._take(body, end, previous_length, self._last.get(key))
-            if record is None:
+            if record is None or not is_record(record) or not (previous is None or is_record(previous)):
                 raise ValueError
             self.history.add(key, record, previous)
             self._last[key] = record

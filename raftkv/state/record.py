@@ -48,6 +48,12 @@ def encode_record(value: bytes, created: int, modified: int, version: int, lease
     return pack_head(created, modified, version) + value
 
 
+def is_record(data: bytes) -> bool:
+    """Whether the bytes are long enough for the fields that they claim to have."""
+    size = len(data)
+    return size >= VALUE_AT - _LEASE_AT or (size >= VALUE_AT and data[FLAGS_AT] < 0x80)
+
+
 def decode_record(record: bytes) -> Record:
     created, modified, version = unpack_head(record)
     return Record(value_of(record), created, modified, version & ~LEASED, lease_of(record))

@@ -29,10 +29,12 @@ from raftkv.state.history import NOTHING_COMPACTED
 from raftkv.state.history_format import HistoryDecoder, decode_leases, encode_changes, encode_leases
 from raftkv.state.machine import BEFORE_SETTINGS, FrozenState
 from raftkv.state.operations import Result, Status
+from raftkv.state.record import is_record
 from raftkv.state.sessions import Session
 from raftkv.state.store import count_state_bytes
 from raftkv.state.term_settings import decode_settings, encode_settings
 from raftkv.storage.interface import OtherVersion, SnapshotContent
+from raftkv.storage.json_fields import MALFORMED, number
 from raftkv.storage.segment_format import damaged
 
 FORMAT_VERSION: Final = 3
@@ -196,7 +198,7 @@ def decode(source: SnapshotContent) -> tuple[SnapshotMeta, FrozenState]:
                 sessions += _decode_sessions(body)
             elif json.loads(body) != {"records": len(records), "sessions": len(sessions)}:
                 raise ValueError
-        except (struct.error, KeyError, ValueError):
+        except MALFORMED:
             raise damaged(source.name, offset, f"a frame of kind {kind} that can't be decoded") from None
     state = FrozenState(
         records=records,
@@ -257,7 +259,7 @@ def check(source: SnapshotContent) -> Contents:
                 keys += _COUNT.unpack_from(body)[0]
             elif kind == _TRAILER and json.loads(body)["records"] != keys:
                 raise ValueError
-        except (struct.error, KeyError, ValueError):
+        except MALFORMED:
             raise damaged(source.name, offset, f"a frame of kind {kind} that can't be decoded") from None
     state = header["state"]
     last = LogPosition(state["applied_term"], state["applied_index"])
@@ -279,17 +281,21 @@ def _decode_header(body: bytes) -> dict[str, Any]:
     fields = json.loads(body)
     settings = bytes.fromhex(fields["settings"])
     state = {
-        "applied_index": fields["last"][0],
-        "applied_term": fields["last"][1],
-        "time_ms": fields["time_ms"],
-        "revision": fields["revision"],
+        "applied_index": number(fields["last"][0]),
+        "applied_term": number(fields["last"][1]),
+        "time_ms": number(fields["time_ms"]),
+        "revision": number(fields["revision"]),
         "cluster_id": bytes.fromhex(fields["cluster_id"]),
         "settings": decode_settings(settings) if settings else BEFORE_SETTINGS,
-        "alarms": frozenset((member, kind) for member, kind in fields.get("alarms", ())),
+        "alarms": frozenset((number(member), _signed(kind)) for member, kind in fields.get("alarms", ())),
     }
     # Format 1 has no history, so only the last revision can be read.
-    compacted = fields.get("compacted", fields["revision"] or NOTHING_COMPACTED)
+    compacted = _signed(fields.get("compacted", fields["revision"] or NOTHING_COMPACTED))
     return {"configuration": bytes.fromhex(fields["configuration"]), "state": state, "compacted": compacted}
+
+
+def _signed(value: Any) -> int:
+    return -number(-value) if value < 0 else number(value)
 
 
 def _decode_piece(body: bytes, records: ShardedDict) -> int:
@@ -300,6 +306,8 @@ def _decode_piece(body: bytes, records: ShardedDict) -> int:
     if ends[-1] != len(body):
         raise ValueError
     parts = [body[start:end] for start, end in pairwise(ends)]
+    if not all(map(is_record, parts[count:])):
+        raise ValueError
     records.update(zip(parts[:count], parts[count:], strict=True))
     return count_state_bytes(count, sum(lengths))
 

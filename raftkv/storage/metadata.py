@@ -13,13 +13,17 @@ Version 1 of the format has no snapshots: its log begins with the first segment.
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import google_crc32c
 
 from raftkv.raft.types import ORIGIN, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.interface import RESTORE, Identity, OtherVersion, StorageError
+from raftkv.storage.json_fields import MALFORMED, number, text
+
+T = TypeVar("T")
 
 FORMAT_VERSION: Final = 2
 """The version that is written. Older ones can be read."""
@@ -64,25 +68,31 @@ def encode_metadata(metadata: Metadata) -> bytes:
 
 def decode_metadata(data: bytes, path: str) -> Metadata:
     """Decode the file `metadata`. Raises StorageError, which names the file, if it is damaged or of a later version."""
-    fields = _decode("metadata", data, path)
-    hard_state = HardState(fields["term"], fields["voted_for"], fields["longest_promise_ms"])
+    return _decode("metadata", data, path, _metadata)
+
+
+def _metadata(fields: dict[str, Any]) -> Metadata:
+    hard_state = HardState(number(fields["term"]), number(fields["voted_for"]), number(fields["longest_promise_ms"]))
     if "first_segment" not in fields:  # version 1
-        return Metadata(hard_state, fields["segments"])
+        return Metadata(hard_state, number(fields["segments"]))
     snapshot = fields["snapshot"]
     return Metadata(
         hard_state,
-        fields["segments"],
-        fields["first_segment"],
+        number(fields["segments"]),
+        number(fields["first_segment"]),
         _position(fields["previous"]),
-        snapshot
-        and SnapshotMeta(_position(snapshot["last"]), snapshot["time_ms"], bytes.fromhex(snapshot["configuration"])),
-        snapshot["bytes"] if snapshot else 0,
-        snapshot["crc32c"] if snapshot else 0,
+        None if snapshot is None else _snapshot(snapshot),
+        number(snapshot["bytes"]) if snapshot else 0,
+        number(snapshot["crc32c"]) if snapshot else 0,
     )
 
 
+def _snapshot(fields: dict[str, Any]) -> SnapshotMeta:
+    return SnapshotMeta(_position(fields["last"]), number(fields["time_ms"]), bytes.fromhex(fields["configuration"]))
+
+
 def _position(index_and_term: list[int]) -> LogPosition:
-    index, term = index_and_term
+    index, term = map(number, index_and_term)
     return LogPosition(term, index)
 
 
@@ -102,17 +112,21 @@ def encode_identity(identity: Identity) -> bytes:
 
 def decode_identity(data: bytes, path: str) -> Identity:
     """Decode the file `identity`. Raises StorageError like `decode_metadata`."""
-    fields = _decode("identity", data, path)
+    return _decode("identity", data, path, _identity)
+
+
+def _identity(fields: dict[str, Any]) -> Identity:
     return Identity(
-        member_id=fields["member_id"],
-        members={int(member): address for member, address in fields["members"].items()},
+        member_id=number(fields["member_id"]),
+        members={int(member): text(address) for member, address in fields["members"].items()},
         incarnation=bytes.fromhex(fields["incarnation"]),
         cluster_id=bytes.fromhex(fields["cluster_id"]),
-        address=fields.get("address", ""),  # version 1 lacks this field and the next three
-        joined=fields.get("joined", 0),
-        new_addresses={int(member): address for member, address in fields.get("new_addresses", {}).items()},
+        address=text(fields.get("address", "")),  # version 1 lacks this field and the next three
+        joined=number(fields.get("joined", 0)),
+        new_addresses={int(member): text(address) for member, address in fields.get("new_addresses", {}).items()},
         peers={
-            int(member): (joined, bytes.fromhex(disk)) for member, (joined, disk) in fields.get("peers", {}).items()
+            int(member): (number(joined), bytes.fromhex(disk))
+            for member, (joined, disk) in fields.get("peers", {}).items()
         },
     )
 
@@ -126,12 +140,14 @@ def _checksum_line(content: bytes) -> bytes:
     return b"crc32c %08x\n" % google_crc32c.value(content)
 
 
-def _decode(kind: str, data: bytes, path: str) -> dict[str, Any]:
+def _decode(kind: str, data: bytes, path: str, convert: Callable[[dict[str, Any]], T]) -> T:
     content, last_line = data[: -len(_checksum_line(b""))], data[-len(_checksum_line(b"")) :]
     if last_line != _checksum_line(content):
         raise StorageError(f"{path}: damaged (its checksum does not fit its {len(data)} bytes); {RESTORE}")
     title, _, fields = content.partition(b"\n")
     if title not in [f"raftkv {kind} {version}".encode() for version in range(1, FORMAT_VERSION + 1)]:
         raise OtherVersion(path, f"{title.decode(errors='replace')!r}, known here are formats 1 to {FORMAT_VERSION}")
-    decoded: dict[str, Any] = json.loads(fields)
-    return decoded
+    try:
+        return convert(json.loads(fields))
+    except MALFORMED:
+        raise StorageError(f"{path}: damaged (its fields can't be decoded); {RESTORE}") from None

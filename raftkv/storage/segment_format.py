@@ -170,6 +170,18 @@ def find_later_batch(data: bytes, segment: SegmentHeader, after: int, batch: int
     return None
 
 
+def has_valid_entries(header: FrameHeader, body: bytes) -> bool:
+    """Whether the table at the start of the body has entries of known kinds, whose payloads are the rest of it."""
+    end = header.entries * _ENTRY_BYTES
+    if not 0 < end <= len(body):
+        return False
+    for _, _, length, kind in _ENTRY.iter_unpack(body[:end]):
+        if kind not in _KINDS:
+            return False
+        end += length
+    return end == len(body)
+
+
 def terms_of(header: FrameHeader, body: bytes) -> list[int]:
     return [term for term, _, _, _ in _ENTRY.iter_unpack(body[: header.entries * _ENTRY_BYTES])]
 

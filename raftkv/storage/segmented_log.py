@@ -43,6 +43,7 @@ from raftkv.storage.segment_format import (
     decode_segment_header,
     encode_frame,
     find_later_batch,
+    has_valid_entries,
     terms_of,
     version_for,
 )
@@ -179,6 +180,8 @@ class SegmentedLog:
             raise damaged(path, self._end, f"batch {header.batch} where {self._last_batch + 1} belongs")
         if not self.commit_index < header.first_index <= self.index.last_index + 1:
             raise damaged(path, self._end, f"entry {header.first_index} does not follow {self.index.last_index}")
+        if not has_valid_entries(header, body):
+            raise damaged(path, self._end, f"the entries of batch {header.batch} can't be decoded")
         self._add_to_index(header, terms_of(header, body), configurations_of(header, body))
 
     def _refuse_damage(self, path: str, data: bytes, is_last: bool) -> None:

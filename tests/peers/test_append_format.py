@@ -135,6 +135,11 @@ def test_reply_has_the_bytes_of_the_library_and_is_decoded_to_itself(reply: Appe
     assert decode_reply(data, 2, 1) == (reply, version)
 
 
+def test_state_version_has_32_bits_as_in_the_library() -> None:
+    data = bytes.fromhex("508480808010")
+    assert decode_reply(data, 2, 1)[1] == wire.AppendEntriesReply.FromString(data).state_version == 4
+
+
 def test_unusual_reply_is_left_to_the_library() -> None:
     usual = wire.AppendEntriesReply(term=1, match_index=300, incarnation=b"d" * 16).SerializeToString()
     assert decode_reply(usual, 2, 1) is not None

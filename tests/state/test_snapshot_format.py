@@ -171,6 +171,11 @@ def test_valid_frames_with_invalid_content_are_refused():
     for frames in (
         [(1, b"no JSON"), (4, trailer)],
         [(1, b"{}"), (4, trailer)],
+        [(1, b"[]"), (4, trailer)],
+        [(1, header.replace(b"[0, 0]", b"[0]")), (4, trailer)],
+        [(1, header.replace(b"[0, 0]", b'["0", 0]')), (4, trailer)],
+        [(1, header), (2, struct.pack("<3I", 1, 1, 1) + b"kv"), (4, b'{"records": 1, "sessions": 0}')],
+        [(1, header), (7, b"1"), (4, trailer)],
         [(1, header), (4, b'{"records": 1, "sessions": 0}')],
         [(1, header), (2, b"\x01\0\0\0"), (4, trailer)],
         [(1, header), (2, struct.pack("<3I", 1, 1, 1) + b"xyz"), (4, trailer)],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 from raftkv.state.auth.auth import Auth, Role, User
+from raftkv.storage.json_fields import number, text
 
 
 def encode_auth(auth: Auth) -> bytes:
@@ -17,16 +18,19 @@ def encode_auth(auth: Auth) -> bytes:
 
 
 def decode_auth(data: bytes) -> Auth:
-    """Raises ValueError."""
+    """Raises one of json_fields.MALFORMED."""
     enabled, revision, token_key, users, roles, restricted_at = json.loads(data)
     return Auth(
-        enabled,
-        revision,
+        bool(enabled),
+        number(revision),
         bytes.fromhex(token_key),
-        {name: User(password.encode("latin-1"), frozenset(granted)) for name, (password, granted) in users.items()},
         {
-            name: Role({(bytes.fromhex(key), bytes.fromhex(end)): permission for key, end, permission in permissions})
+            name: User(password.encode("latin-1"), frozenset(map(text, granted)))
+            for name, (password, granted) in users.items()
+        },
+        {
+            name: Role({(bytes.fromhex(key), bytes.fromhex(end)): number(kind) for key, end, kind in permissions})
             for name, permissions in roles.items()
         },
-        restricted_at,
+        number(restricted_at),
     )

@@ -1,0 +1,24 @@
+"""Checks values of the JSON in a file. A right checksum proves only that the bytes are those that were written: a
+person who edits the file, or a snapshot from elsewhere, can have any content."""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError, RecursionError, struct.error)
+"""What a decoder raises if its input has another shape than it expects."""
+
+
+def number(value: object) -> int:
+    """Raises ValueError unless the value is an integer from 0 that fits into 64 bits."""
+    if type(value) is not int or not 0 <= value < 1 << 64:
+        raise ValueError
+    return value
+
+
+def text(value: object) -> str:
+    """Raises ValueError unless the value is a string."""
+    if not isinstance(value, str):
+        raise ValueError
+    return value

@@ -1,0 +1,81 @@
+"""The codecs that stand in for protobuf's library where speed matters. The library is the reference.
+
+A decoder may leave any input to the library. What it does decode has to be what the library decodes, and has to be
+encoded again as the library encodes it.
+"""
+
+import struct
+
+from raftkv.peers import append_format
+from raftkv.raft.types import EntryKind
+from raftkv.services.etcd import encoding
+from raftkv.state.etcd.ranges import key_value
+from raftkv.state.etcd.requests import put_operation, usual_put
+from raftkv.state.record import encode_record
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.fuzz.parts import join, split
+
+_IDENTITY = wire.AppendEntriesRequest(identity=wire.Identity(sender=2, recipient=1)).SerializeToString()
+_LEADER = append_format.KnownLeader(2, _IDENTITY, b"disk", 0, membership=None)
+_NUMBERS = struct.Struct("<QQQQq")
+
+
+def examples() -> list[bytes]:
+    entries = [wire.LogEntry(term=3, payload=b"p" * 130, time_ms=1 << 40), wire.LogEntry(operation="CHECKED")]
+    numbers = {"prev_log_index": 300, "prev_log_term": 2, "leader_commit": 9, "lease_duration": 2000, "round": 7}
+    conflict = {"conflicting_term": 1, "conflicting_index": 2, "rejected_index": 3, "round": 1 << 62, "joined": 4}
+    messages = [
+        wire.AppendEntriesRequest(term=3, leader_id=2, entries=entries, **numbers),
+        wire.AppendEntriesReply(term=3, success=True, match_index=300, incarnation=b"d" * 16, wants_commits=True),
+        wire.AppendEntriesReply(state_version=(1 << 32) - 1, **conflict),
+        rpc.PutRequest(key=b"key", value=b"value"),
+    ]
+    return [*(message.SerializeToString() for message in messages), join(_NUMBERS.pack(1, 2, 3, 4, -5), b"k", b"v")]
+
+
+def check(data: bytes) -> None:
+    _check_request(data + _IDENTITY)
+    _check_reply(data)
+    if (operation := usual_put(data)) is not None:
+        assert operation == put_operation(rpc.PutRequest.FromString(data))
+    if len(parts := split(data)) == 3 and len(parts[0]) == _NUMBERS.size and parts[1]:
+        _check_range(*parts)
+
+
+def _check_request(data: bytes) -> None:
+    request = append_format.decode_request(data, 1, 0, _LEADER)
+    if request is None:
+        return
+    expected = wire.AppendEntriesRequest.FromString(data)
+    assert (request.term, request.sender, request.round) == (expected.term, expected.leader_id, expected.round)
+    assert (request.prev.index, request.prev.term) == (expected.prev_log_index, expected.prev_log_term)
+    assert (request.leader_commit, request.lease_duration_ms) == (expected.leader_commit, expected.lease_duration)
+    kinds = {"": EntryKind.BATCH, "CHECKED": EntryKind.CHECKED}
+    assert [(entry.index, entry.term, entry.kind, entry.payload, entry.time_ms) for entry in request.entries] == [
+        (index, entry.term, kinds[entry.operation], entry.payload, entry.time_ms)
+        for index, entry in enumerate(expected.entries, expected.prev_log_index + 1)
+    ]
+    encoded = append_format.encode_request(request, append_format.Identities(_IDENTITY, _IDENTITY))
+    assert encoded == expected.SerializeToString()
+
+
+def _check_reply(data: bytes) -> None:
+    decoded = append_format.decode_reply(data, 2, 1)
+    if decoded is None:
+        return
+    reply, version = decoded
+    expected = wire.AppendEntriesReply.FromString(data)
+    assert version == expected.state_version
+    encoded = append_format.encode_reply(reply, reply.disk, reply.joined, version, reply.wants_commits)
+    assert encoded == expected.SerializeToString()
+
+
+def _check_range(numbers: bytes, key: bytes, value: bytes) -> None:
+    *counts, lease = _NUMBERS.unpack(numbers)
+    revision, created, modified, version = (count % (1 << 62) for count in counts)
+    header = rpc.ResponseHeader(revision=revision + 1)
+    record = encode_record(value, created, modified, version + 1, lease)
+    expected = rpc.RangeResponse(header=header, kvs=[key_value(key, record)], count=1)
+    assert encoding.range_of_one_key(header.SerializeToString(), key, record) == expected.SerializeToString()
+    assert encoding.only_header(header.SerializeToString()) == rpc.PutResponse(header=header).SerializeToString()
