@@ -245,9 +245,12 @@ class MemoryDisk:
         self._begin("replace", target)
         parent, old = self._parent(source)
         target_parent, new = self._parent(target)
-        assert parent is target_parent, "a rename within one directory"
         inode = self._inode(source)
-        parent.change(_Names({new: inode}, (old,)))
+        if parent is target_parent:
+            parent.change(_Names({new: inode}, (old,)))
+        else:  # a rename is atomic, so a crash can't lose both names
+            target_parent.names[new] = target_parent.durable[new] = inode
+            parent.change(_Names({}, (old,)))
         inode.path = target
 
     def remove(self, path: str) -> None:

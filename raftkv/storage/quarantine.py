@@ -1,0 +1,40 @@
+"""Moves damaged files into folders of the data directory, `damaged-1`, `damaged-2`, ...
+
+Nothing deletes them, since they may hold the last copy of a write. So that they can't fill the disk, a node refuses to
+make more than MAX_FOLDERS.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from raftkv.storage.disk import Disk, disk_errors
+from raftkv.storage.interface import StorageError
+
+MAX_FOLDERS: Final = 3
+_NAME: Final = re.compile(r"damaged-([1-9][0-9]*)")
+
+
+def is_quarantine(name: str) -> bool:
+    return _NAME.fullmatch(name) is not None
+
+
+def set_aside(disk: Disk, directory: str, names: Iterable[str]) -> str:
+    """Move these files of `directory` into a new folder, durably and in this order. Returns the folder's path. Raises
+    StorageError; if there are too many folders, nothing has been moved."""
+    with disk_errors(directory):
+        numbers = [int(match[1]) for name in disk.names(directory) if (match := _NAME.fullmatch(name))]
+        if len(numbers) >= MAX_FOLDERS:
+            advice = "replace the disk, or move the folders damaged-* out of the directory; then start the node again"
+            raise StorageError(f"{directory}: damaged again, after {len(numbers)} repairs; {advice}")
+        folder = os.path.join(directory, f"damaged-{max(numbers, default=0) + 1}")
+        disk.make_directory(folder)
+        disk.sync_directory(directory)
+        for name in names:
+            disk.replace(os.path.join(directory, name), os.path.join(folder, name))
+            disk.sync_directory(folder)
+            disk.sync_directory(directory)
+    return folder
