@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the programs with which tests/clients and tests/etcd call a node as others do: gRPC's clients for Go and Node,
-# nghttp and h2load, etcd's clients, Prometheus' promtool, and for tests/browser Chromium and the accessibility checker
-# axe. They go to .venv-clients, except for the system's packages.
+# nghttp and h2load, etcd's clients, Prometheus' promtool, the proxy Traefik, and for tests/browser Chromium and the
+# accessibility checker axe. They go to .venv-clients, except for the system's packages.
 # Prints one line that names what could not be installed; the tests that need it are skipped. Later runs install only
 # what is missing.
 
@@ -48,6 +48,13 @@ prometheus_tool() {
     [ -x "$place/promtool" ] || missing+=(promtool)
 }
 
+# traefik_proxy: only for the long tests. Debian has no package of it.
+traefik_proxy() {
+    [ "${RAFTKV_LONG_TESTS:-0}" != 1 ] || [ -x "$place/traefik/bin/traefik" ] && return
+    micromamba create -q -y -p "$place/traefik" -c conda-forge traefik >/dev/null 2>&1 ||
+        missing+=("traefik (needs micromamba)")
+}
+
 if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     mapfile -t packages < <(system_packages)
     [ ${#packages[@]} = 0 ] ||
@@ -58,6 +65,7 @@ for name in nghttp h2load etcdctl chromium; do
 done
 
 prometheus_tool
+traefik_proxy
 python_client etcd3 'etcd3==0.12.0' 'protobuf<3.21' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'
 python_client etcd3gw 'etcd3gw>=2.7'

@@ -27,6 +27,7 @@ CONNECTION_WINDOW: Final = 64 << 20
 """The flow-control window of a connection, for all its calls together."""
 _OK: Final = StatusCode.OK  # constants, because reading a member of an Enum calls a function
 _CANCELLED: Final = StatusCode.CANCELLED
+_UNAVAILABLE: Final = headers.begin_response(503)
 _TOO_MUCH: Final = "too much arrives at once, from all clients or from this address (MAX_SHARE_PER_ADDRESS)"
 
 
@@ -72,7 +73,7 @@ class Receiver(Protocol):
     """Handles a call's requests. The thread that reads the connections calls the methods, so they must not block."""
 
     def received(self, data: bytes) -> None:
-        """A message has arrived."""
+        """A message has arrived, or a piece of the body of a request that is not gRPC."""
 
     def closed(self) -> None:
         """The client has sent its last message."""
@@ -261,6 +262,14 @@ class Call(Stream):
             connection.http2.send(self, data, headers.END_WELL, self.end)
         connection.push(may_wait=True)
 
+    def send_plain(self, head: bytes, data: bytes, is_last: bool, sent: Callable[[], None] | None = None) -> None:
+        """Answer a request that is not gRPC: with the headers `head` (`headers.begin_response`), which are empty in all
+        later calls, and a piece of the body. The last piece ends the call; for the others, `sent` is as in `send`."""
+        connection = self._connection
+        with connection.lock:
+            connection.http2.send_plain(self, head, data, is_last, self.end if is_last else sent)
+        connection.push()
+
     def finish(self, code: StatusCode = StatusCode.OK, details: str = "") -> None:
         """End the call. Earlier messages that still wait are sent first."""
         if not self.is_ending:
@@ -358,7 +367,9 @@ class Call(Stream):
             return  # the call has been answered already
         self._taken = len(data)
         limit = self._connection.limits.max_message_bytes
-        if self._assembly is None and messages.is_one_message(data, limit):
+        if not self.request.is_grpc:
+            self._take_plain(data)
+        elif self._assembly is None and messages.is_one_message(data, limit):
             self._has_requests = True
             self.receiver.received(data[messages.HEAD_BYTES :])
         elif data:
@@ -378,6 +389,12 @@ class Call(Stream):
                     connection.http2.consumed(self, self._unreported)
                 connection.push(may_wait=True)
                 self._unreported = 0
+
+    def _take_plain(self, data: bytes) -> None:
+        """Pass on a piece of a body. The receiver collects the pieces, so they count until the call ends."""
+        self._has_room = self._count_part(self.part + len(data))
+        if self._has_room:
+            self.receiver.received(data)
 
     def _put_together(self, data: bytes, limit: int) -> None:
         assembly = self._assembly or messages.Assembly(limit, self.request.encoding)
@@ -419,6 +436,8 @@ class Call(Stream):
         """Set the request's headers. The thread that reads the connection calls this before all other methods."""
         self.request = request
         self.account = self._connection.account  # not earlier: at first, each connection counts as a member's
+        if not request.is_grpc:
+            self.head = _UNAVAILABLE  # for `finish`: the status 200 of gRPC's errors would pass for a success
         if request.timeout is not None:
             now = time.monotonic()
             self.deadline = now + request.timeout

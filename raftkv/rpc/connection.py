@@ -20,7 +20,7 @@ from raftkv.rpc import StatusCode, frames
 from raftkv.rpc.call import DISCARD, Call, Carrier, Receiver, Refusal
 from raftkv.rpc.counting.limits import Limits
 from raftkv.rpc.frames import ProtocolError, frame
-from raftkv.rpc.headers import Request
+from raftkv.rpc.headers import Request, begin_response
 from raftkv.rpc.http2 import ERROR, Event
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS
@@ -62,6 +62,9 @@ class Host(Protocol):
     """Connections with a delayed reply to a ping. The server sends these replies every 0.1 s."""
 
     def find(self, path: str) -> Method | None: ...
+
+    def find_page(self, path: str) -> Method | None:
+        """Return the handler for a request of HTTP/2 that is not gRPC; None if only gRPC is allowed at this path."""
 
     def speak_http1(self, connection: ServerConnection) -> Receiver:
         """Return the handler for an HTTP/1.1 client. It gets the bytes as they arrive."""
@@ -115,8 +118,15 @@ class _Refusing:
     def find(self, path: str) -> Method:
         return Method(self._refuse, self.default_loop)
 
+    def find_page(self, path: str) -> Method:
+        return self.find(path)
+
     def _refuse(self, call: Call) -> Receiver:
-        raise Refusal(StatusCode.PERMISSION_DENIED, self._reason)
+        if call.request.is_grpc:
+            raise Refusal(StatusCode.PERMISSION_DENIED, self._reason)
+        body = b"" if call.metadata(":method") == "HEAD" else f"{self._reason}\n".encode()
+        call.send_plain(begin_response(400, [("content-type", "text/plain")]), body, is_last=True)
+        return DISCARD
 
 
 class ServerConnection(Carrier):
@@ -379,7 +389,7 @@ class ServerConnection(Carrier):
             if kind == frames.DATA:
                 call.take(value, is_end)
             elif kind == frames.HEADERS:
-                method = self._host.find(value.path)
+                method = self._host.find(value.path) if value.is_grpc else self._host.find_page(value.path)
                 loop = self._host.default_loop if method is None else method.loop
                 if not self._is_settled and loop is not None:
                     events = chain((event,), events)
@@ -415,6 +425,9 @@ class ServerConnection(Carrier):
             call.finish_with(refusal)
         elif refusal is not None:
             call.cancel(frames.PROTOCOL_ERROR)
+        elif method is None and not call.request.is_grpc:
+            call.head = b""
+            call.finish_with(begin_response(415))
         elif method is None:
             call.finish(StatusCode.UNIMPLEMENTED, f"there is no method {call.path}")
         else:

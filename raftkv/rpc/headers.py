@@ -54,6 +54,8 @@ class Request:
     refusal: bytes | None = None
     """If the call must be refused, the headers of the answer. Empty bytes mean that the stream has to be reset with
     PROTOCOL_ERROR."""
+    is_grpc: bool = True
+    """False for any other request, such as one for a web page. `path` then includes the query."""
 
 
 class Reader:
@@ -86,7 +88,8 @@ class Reader:
             request = _request.__wrapped__(tuple(fields))
         if timeout is not None:  # almost every call with a deadline has a new timeout, which changes the table
             self._requests = None
-            return Request(request.path, _seconds(timeout), request.encoding, request.fields, request.refusal)
+            seconds = _seconds(timeout)
+            return Request(request.path, seconds, request.encoding, request.fields, request.refusal, request.is_grpc)
         if not _keeps_table(block):
             self._requests = None
         elif is_usual:
@@ -122,20 +125,20 @@ def _request(pairs: tuple[Field, ...]) -> Request:
     encoding = fields.get(b"grpc-encoding", b"identity").decode("latin-1")
     refusal = None
     kind = fields.get(b"content-type", b"").decode("latin-1")
+    is_grpc = fields.get(b":method") == b"POST" and (kind == _GRPC or kind.startswith((_GRPC + "+", _GRPC + ";")))
     size = sum(map(len, chain.from_iterable(pairs))) + ENTRY_BYTES * len(pairs)
     if size > MAX_HEADER_BYTES:
         details = f"the call has more than {MAX_HEADER_BYTES} bytes of headers; nothing has been done"
-        refusal = BEGIN_ANSWER + end_with(StatusCode.RESOURCE_EXHAUSTED, details)
+        head = BEGIN_ANSWER if is_grpc else begin_response(431)
+        refusal = head + end_with(StatusCode.RESOURCE_EXHAUSTED, details)
     elif _is_malformed(pairs, fields):
         refusal = b""
-    elif fields[b":method"] != b"POST" or not (kind == _GRPC or kind.startswith((_GRPC + "+", _GRPC + ";"))):
-        refusal = NOT_GRPC
-    elif encoding != "identity" and encoding not in ENCODINGS:
+    elif is_grpc and encoding != "identity" and encoding not in ENCODINGS:
         details = (
             f"messages may be compressed with {' or '.join(ENCODINGS)}, not with {encoding}; nothing has been done"
         )
         refusal = BEGIN_ANSWER + _ACCEPTED + end_with(StatusCode.UNIMPLEMENTED, details)
-    return Request(path, None, encoding, fields, refusal)
+    return Request(path, None, encoding, fields, refusal, is_grpc)
 
 
 def _is_malformed(pairs: tuple[Field, ...], fields: Mapping[bytes, bytes]) -> bool:
@@ -190,9 +193,12 @@ def _string(text: str) -> bytes:
 BEGIN_ANSWER: Final = b"\x88" + _encode([("content-type", _GRPC)])
 """The headers before the messages of an answer. The first byte is `:status: 200`, number 8 of HPACK's static table."""
 END_WELL: Final = _encode([("grpc-status", "0")])
-NOT_GRPC: Final = _encode([(":status", "415")])
-"""The answer to a request that is not gRPC."""
 _ACCEPTED: Final = _encode([("grpc-accept-encoding", ",".join(["identity", *ENCODINGS]))])
+
+
+def begin_response(status: int, fields: Iterable[tuple[str, str]] = ()) -> bytes:
+    """Encode the headers of the answer to a request that is not gRPC. The names have to be in lower case."""
+    return _encode([(":status", str(status)), *fields])
 
 
 def end_with(code: StatusCode, details: str) -> bytes:

@@ -211,6 +211,18 @@ class Http2(Generic[S]):
         message_head = frames.pack_message_head(size << 8 | frames.DATA, 0, stream.id, 0, len(data))
         self.out.write(b"".join((head, message_head, data, tail)), sent)
 
+    def send_plain(self, stream: S, head: bytes, data: bytes, is_last: bool, sent: Sent | None) -> None:
+        """Like `send`, for a response that is not gRPC: send the header block `head` unless it is empty, and then a
+        piece of the body as it is."""
+        if stream.is_ending:
+            return
+        stream.is_ending = is_last
+        if head:
+            stream.head = b""
+            self.out.write(self._header_frame(stream.id, 0, head))
+        self._wait(stream, _Piece(data, b"" if is_last else None, sent))
+        self._advance(stream)
+
     def end(self, stream: S, end: bytes, sent: Sent) -> None:
         """End the stream without another message, after those that wait in it."""
         if stream.is_ending:
@@ -254,7 +266,8 @@ class Http2(Generic[S]):
         return frame(frames.HEADERS, END_HEADERS | flags, id, block)
 
     def _end_frames(self, stream: S, block: bytes) -> bytes:
-        end = self._header_frame(stream.id, END_STREAM, block)
+        """End the stream with these trailers, or without any if `block` is empty."""
+        end = self._header_frame(stream.id, END_STREAM, block) if block else frame(frames.DATA, END_STREAM, stream.id)
         # The reset tells the client that it need not send the rest of its request (section 8.1).
         return end if stream.has_ended else end + frames.reset(stream.id, frames.NO_ERROR)
 

@@ -68,6 +68,8 @@ class Server:
         self.find = find
         self.note_bug = note_bug
         self.speak_http1 = speak_http1 or Http1Refusal
+        self.pages: Method | None = None
+        """Handles the requests of HTTP/2 that are not gRPC."""
         self.tls = tls
         self._max_connections = max_connections
         self._max_per_address = max_connections_per_address
@@ -96,6 +98,9 @@ class Server:
         self._checked_at = 0.0
         self._is_pausing = True
         """Whether no connections are accepted at the moment."""
+
+    def find_page(self, path: str) -> Method | None:
+        return self.pages if self.find(path) is None else None
 
     def add_loop(self, name: str, max_connections: int | None = None) -> Loop:
         """Create another loop for the connections of methods that are registered with it. Call this before `start`."""

@@ -41,6 +41,7 @@ from raftkv.services.etcd.watches.responses import Encoder
 from raftkv.services.etcd.watches.stream import WatchStream
 from raftkv.services.host import BlockingCaller, Host
 from raftkv.services.http.gateway import Gateway
+from raftkv.services.http.http2_exchange import Http2Exchange
 from raftkv.services.http.metrics import Metrics, ServerCounts
 from raftkv.services.http.observation import Observation
 from raftkv.services.http.origins import Origins
@@ -276,6 +277,10 @@ class EtcdApi:
     def begin_http(self, connection: Connection) -> Session:
         """Serve a client that speaks HTTP/1.1, with the JSON gateway and the pages of pages.py."""
         return Session(connection, self._handle_http)
+
+    def begin_http2(self, call: Call) -> Receiver:
+        """The same for one request of HTTP/2."""
+        return Http2Exchange(call, self._handle_http)
 
     def _handle_http(self, request: Request, response: Response) -> None:
         is_call = self._gateway.serves(request.path)

@@ -34,7 +34,7 @@ from raftkv.raft.log import InvariantBroken
 from raftkv.rpc import headers
 from raftkv.rpc import server as rpc
 from raftkv.rpc.call import Call, Receiver, Refusal, at_end
-from raftkv.rpc.connection import Http1Refusal, ServerConnection
+from raftkv.rpc.connection import Http1Refusal, Method, ServerConnection
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Conversation
 from raftkv.rpc.tls.server import ServerTls
@@ -222,6 +222,7 @@ class Server:
         if etcd is not None:
             etcd.register(self._methods, loop, calls, self.long_calls, self.logins, run_backup, self._count)
             self._speak_http1 = etcd.begin_http
+            self._rpc.pages = Method(etcd.begin_http2, loop)
         self.follow_auth()
         for pool in self._pools.values():
             pool.submit(int)  # starts a thread now: it does the work even if the system can't start others later

@@ -203,8 +203,11 @@ def test_common_name_of_a_certificate_is_the_user(authority: Authority, ctl: Ctl
         assert ctl("--user=root:secret", "auth", "disable").status == 0
 
 
-def test_curl_reads_the_health_over_tls(cluster: Cluster, authority: Authority, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", ["1.1", "2"])
+def test_curl_reads_the_health_over_tls(cluster: Cluster, authority: Authority, tmp_path: Path, version: str) -> None:
     if not shutil.which("curl"):
         pytest.skip("curl is not installed")
-    finished = run(["curl", "-sS", "--cacert", str(authority.ca), f"https://{cluster[1].address}/health"], tmp_path, 30)
+    curl = ["curl", "-sSi", f"--http{version}", "--cacert", str(authority.ca)]
+    finished = run([*curl, f"https://{cluster[1].address}/health"], tmp_path, 30)
+    assert finished.stdout.startswith(f"HTTP/{version} 200"), finished.stderr
     assert '"health":"true"' in finished.stdout, finished.stderr

@@ -118,9 +118,7 @@ REQUEST = [*USUAL[:2], (":path", "/a"), *USUAL[2:]]
 @pytest.mark.parametrize(
     ("fields", "answer"),
     [
-        ([(":method", "GET"), *REQUEST[1:]], {":status": "415"}),
-        ([*REQUEST[:4], ("content-type", "application/grpc-web+proto")], {":status": "415"}),
-        ([*REQUEST[:4], ("content-type", "application/grpcx")], {":status": "415"}),
+        ([(":method", "GET"), *REQUEST[1:], ("x", "y" * 17_000)], {":status": "431"}),
         ([*REQUEST, ("x", "y" * 17_000)], {"grpc-status": "8"}),
         (
             [*REQUEST, ("grpc-encoding", "snappy")],
@@ -132,6 +130,18 @@ def test_unsupported_request_is_answered_with_the_reason(fields: list[tuple[str,
     request = Reader().request(hpack.Encoder().encode(fields))
     assert request.refusal is not None
     assert answer.items() <= decoded(request.refusal).items()
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        [(":method", "GET"), *REQUEST[1:]],
+        [*REQUEST[:4], ("content-type", "application/grpc-web+proto")],
+        [*REQUEST[:4], ("content-type", "application/grpcx"), ("grpc-timeout", "1S")],
+    ],
+)
+def test_other_requests_are_told_from_those_of_grpc(fields: list[tuple[str, str]]) -> None:
+    assert not Reader().request(hpack.Encoder().encode(fields)).is_grpc
 
 
 @pytest.mark.parametrize("kind", ["application/grpc", "application/grpc+proto", "application/grpc;charset=utf-8"])

@@ -23,9 +23,8 @@ def server_context(pair: Pair) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # a resumed session would not check the client's certificate again
-    # The first protocol that the client offers too is used. The JSON API and the metrics need HTTP/1.1, but their
-    # clients, such as curl, often offer both. gRPC clients offer only h2.
-    context.set_alpn_protocols(["http/1.1", "h2"])
+    # The first protocol that the client offers too is used. Proxies offer both, and can pass on gRPC only with h2.
+    context.set_alpn_protocols(["h2", "http/1.1"])
     add_pair(context, pair)
     return context
 

@@ -58,22 +58,30 @@ _PREFLIGHT: Final = (
 )
 
 
+class Responder(Protocol):
+    """Sends responses in one version of HTTP. Their parts are h11's events for both versions."""
+
+    @property
+    def account(self) -> Account: ...
+    def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None: ...
+
+
 class Response:
     """Sends the response to one request, either whole (`respond`) or as a stream of pieces (`begin`, `send`, `end`).
     Safe from any thread."""
 
-    def __init__(self, session: Session, is_head: bool) -> None:
+    def __init__(self, session: Responder, is_head: bool) -> None:
         self._session = session
         self._is_head = is_head
         self.ended: Callable[[], None] = lambda: None
-        """Called if the client disconnects before the end of the response."""
+        """Called if the client disconnects before the end of the response. With HTTP/2, also after that end."""
         self.cors_headers: Sequence[tuple[str, str]] = _ANY_SITE
         """Tell browsers which sites' pages may read the response."""
 
     @property
     def account(self) -> Account:
         """Counts the connections and the memory of all clients at this client's address."""
-        return self._session.connection.origin
+        return self._session.account
 
     def respond(
         self,
@@ -131,6 +139,10 @@ class Session:
         """Whether a thread is reading requests. It stays true once the connection has to be closed, so that no further
         request is read."""
         self._response: Response | None = None
+
+    @property
+    def account(self) -> Account:
+        return self.connection.origin
 
     def received(self, data: bytes) -> None:
         with self._lock:

@@ -232,12 +232,12 @@ def test_stream_calls_a_grpcio_server(own: Files, authority: Authority) -> None:
 @pytest.mark.parametrize("version", ["tls1_2", "tls1_3"])
 def test_openssl_client_connects(server: Serving, authority: Authority, version: str) -> None:
     command = ["openssl", "s_client", "-connect", server.address, "-CAfile", authority.ca, "-verify_return_error"]
-    talk = f"-{version} -alpn h2,http/1.1 -ign_eof".split()
-    # With HTTP/1.1, this server closes the connection after its answer.
+    talk = f"-{version} -alpn http/1.1,h2 -ign_eof".split()
+    # The server goes by the first bytes. With HTTP/1.1, it closes the connection after its answer.
     done = subprocess.run(
         [*command, *talk], input=b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", capture_output=True, timeout=20, check=True
     )
-    assert b"ALPN protocol: http/1.1" in done.stdout
+    assert b"ALPN protocol: h2" in done.stdout
     assert b"Verify return code: 0 (ok)" in done.stdout
     assert b"This port speaks gRPC" in done.stdout
 
