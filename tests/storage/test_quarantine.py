@@ -1,3 +1,5 @@
+"""The place for damaged files."""
+
 import pytest
 
 from raftkv.storage.interface import StorageError
