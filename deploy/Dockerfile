@@ -1,10 +1,12 @@
 # One node of raftkv. From the root of the repository: docker build -f deploy/Dockerfile -t raftkv .
 ARG PYTHON=3.13
 
-FROM python:${PYTHON}-slim AS build
+# The full image has a C compiler.
+FROM python:${PYTHON} AS build
 COPY . /src
+RUN /src/scripts/build_wheel.sh /wheels
 RUN python3 -m venv /opt/raftkv \
-    && /opt/raftkv/bin/pip install --no-cache-dir /src \
+    && /opt/raftkv/bin/pip install --no-cache-dir /wheels/*.whl \
     && /opt/raftkv/bin/pip uninstall --yes pip setuptools
 
 FROM python:${PYTHON}-slim

@@ -1,7 +1,6 @@
-"""Builds releases: setuptools' build backend, which also compiles the modules that setup.py names.
+"""setuptools' build backend, which for a wheel also compiles the modules that setup.py names if RAFTKV_COMPILE=yes.
 
-It does so for a wheel, if there are a C compiler and Python's headers, unless RAFTKV_COMPILE=no. Otherwise, and if the
-compiler fails, the wheel is plain Python. An editable installation always is, since compiling takes minutes.
+If that is impossible, the build fails. Without the variable, and in an editable installation, all is plain Python.
 """
 
 from __future__ import annotations
@@ -36,30 +35,34 @@ __all__ = [
 ]
 
 SWITCH = "RAFTKV_COMPILE"
-_COMPILER = ["mypy>=1.16", "types-protobuf"]
+_COMPILER = ["mypy==2.5.0", "types-protobuf==7.37.0.20261218"]
+"""Pinned: the code that mypyc generates, and the source that it accepts, change with its version and with the stubs."""
+_WANTED = os.environ.pop(SWITCH, "") or "no"
+"""Taken out of the environment, because setup.py runs in each step of a build, and must compile only in the last."""
 
 
-def _can_compile() -> bool:
-    compiler = shlex.split(sysconfig.get_config_var("CC") or "cc")[0]
-    return (
-        os.environ.get(SWITCH, "") != "no"
-        and sys.implementation.name == "cpython"
-        and shutil.which(compiler) is not None
-        and Path(sysconfig.get_path("include"), "Python.h").exists()
-    )
+def _compiles() -> bool:
+    """Whether to compile. Ends the build if that is asked for and impossible."""
+    if _WANTED not in ("yes", "no"):
+        sys.exit(f"raftkv: {SWITCH} must be yes or no, not {_WANTED!r}")
+    if _WANTED == "yes" and (missing := _missing()):
+        sys.exit(f"raftkv: {SWITCH}=yes needs {missing}: install that, or unset {SWITCH} for plain Python")
+    return _WANTED == "yes"
+
+
+def _missing() -> str:
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")[0]
+    if sys.implementation.name != "cpython":
+        return "CPython"
+    if shutil.which(compiler) is None:
+        return f"a C compiler ({compiler})"
+    return "" if Path(sysconfig.get_path("include"), "Python.h").exists() else "Python's headers (Python.h)"
 
 
 def get_requires_for_build_wheel(config_settings: Any = None) -> list[str]:
-    return [*build_meta.get_requires_for_build_wheel(config_settings), *(_COMPILER if _can_compile() else [])]
+    return [*(_COMPILER if _compiles() else []), *build_meta.get_requires_for_build_wheel(config_settings)]
 
 
 def build_wheel(wheel_directory: str, config_settings: Any = None, metadata_directory: str | None = None) -> str:
-    arguments = wheel_directory, config_settings, metadata_directory
-    if _can_compile():
-        os.environ[SWITCH] = "yes"
-        try:
-            return build_meta.build_wheel(*arguments)
-        except (Exception, SystemExit) as error:
-            print(f"raftkv: the modules can't be compiled, so they stay plain Python: {error}", file=sys.stderr)
-    os.environ[SWITCH] = "no"
-    return build_meta.build_wheel(*arguments)
+    os.environ[SWITCH] = "yes" if _compiles() else "no"
+    return build_meta.build_wheel(wheel_directory, config_settings, metadata_directory)

@@ -17,13 +17,12 @@ trap 'rm -rf -- "$copy"' EXIT
 cd -- "$root"
 cp -R raftkv tests docs scripts deploy benchmarks ./*.py ./*.in ./*.toml raft.proto config.ini README.md LICENSE "$copy"
 cd -- "$copy"
-RAFTKV_OPTIMIZE=0 "$root/.venv/bin/python" -m pip install -q --disable-pip-version-check --no-deps --target built . ||
-    die "the package can't be built"
+RAFTKV_OPTIMIZE=0 PYTHON=$root/.venv/bin/python scripts/build_wheel.sh wheels
+"$root/.venv/bin/python" -m zipfile --extract wheels/*.whl built
 rm -r raftkv
 mv built/raftkv raftkv
 ln -s raftkv/wire generated
 ln -s "$root/.venv" .venv
-.venv/bin/python client.py --version | grep -q compiled || die "there is no C compiler, or it has failed"
 [ $# -gt 0 ] || set -- -n 2 --dist worksteal tests/raft tests/peers tests/replica tests/state tests/storage tests/rpc \
     tests/node tests/services tests/etcd tests/client tests/cli/test_node_program.py tests/processes
 .venv/bin/python -m pytest -p no:cacheprovider "$@"

@@ -45,7 +45,7 @@ def test_image_gets_every_file_that_the_package_needs():
     names = re.findall(r"^!(.*)$", (ROOT / ".dockerignore").read_text(), re.M)
     needed = re.findall(r'^(?:readme = |license-files = \[)"(.*?)"', (ROOT / "pyproject.toml").read_text(), re.M)
     needed += re.findall(r"scripts/\S+", (ROOT / "MANIFEST.in").read_text())
-    assert {*names} == {"raftkv", "pyproject.toml", "setup.py", *needed}
+    assert {*names} == {"raftkv", "pyproject.toml", "setup.py", "scripts/build_wheel.sh", "scripts/lib.sh", *needed}
     assert all((ROOT / name).exists() for name in names)
 
 

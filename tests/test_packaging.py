@@ -20,7 +20,7 @@ import pytest
 import raftkv
 import raftkv.client.client
 from tests.support.copies import ROOT, copy_project
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import free_port, run, wait_until
 
 SECONDS = 600.0
@@ -55,7 +55,7 @@ def distributions(repository: Path, tmp_path_factory: pytest.TempPathFactory) ->
     """The source distribution, and the wheel that is built from it, with compiled modules."""
     directory = tmp_path_factory.mktemp("distributions")
     command = [sys.executable, "-m", "build", "--outdir", str(directory), str(repository)]
-    done = run(command, directory, SECONDS, env={**os.environ, "RAFTKV_OPTIMIZE": "0"})
+    done = run(command, directory, SECONDS, env={**os.environ, "RAFTKV_COMPILE": "yes", "RAFTKV_OPTIMIZE": "0"})
     assert done.status == 0, done.stdout + done.stderr
     (source,), (wheel,) = directory.glob("*.tar.gz"), directory.glob("*.whl")
     return source, wheel
@@ -81,7 +81,7 @@ class Environment:
             [sys.executable, "-m", "pip", "--disable-pip-version-check", *words],
             Path("/"),
             SECONDS,
-            env={**os.environ, "RAFTKV_COMPILE": "no"},
+            env={name: value for name, value in os.environ.items() if name != "RAFTKV_COMPILE"},
         )
         assert done.status == 0, done.stderr
 
@@ -106,14 +106,29 @@ def environment(request: pytest.FixtureRequest, environments: dict[str, Environm
     return environments[request.param]
 
 
-def test_package_can_be_installed_from_the_files_that_docker_gets(tmp_path: Path) -> None:
+def files_that_docker_gets(tmp_path: Path) -> Path:
     for name in re.findall(r"^!(.*)$", (ROOT / ".dockerignore").read_text(), re.M):
         target = tmp_path / "src" / name
         target.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ROOT / name).is_dir() else shutil.copy)(ROOT / name, target)
+    return tmp_path / "src"
+
+
+def test_installation_is_plain_python_even_with_a_compiler(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "venv")
-    environment.install("--no-deps", str(tmp_path / "src"))
+    environment.install("--no-deps", str(files_that_docker_gets(tmp_path)))
     assert (environment.programs / "raftkv-node").exists()
+    assert [*environment.site_packages.rglob("*.so")] == []
+
+
+@slow_test
+def test_build_of_the_compiled_wheel_fails_without_a_compiler(tmp_path: Path) -> None:
+    script = files_that_docker_gets(tmp_path) / "scripts/build_wheel.sh"
+    env = {**os.environ, "CC": "no-such-compiler", "PYTHON": sys.executable}
+    done = run([str(script), "wheels"], tmp_path, SECONDS, env=env)
+    assert done.status == 1
+    assert "RAFTKV_COMPILE=yes needs a C compiler (no-such-compiler)" in done.stderr
+    assert [*tmp_path.glob("wheels/*")] == []
 
 
 @contextmanager
@@ -181,7 +196,7 @@ def test_installing_puts_one_name_into_site_packages(environment: Environment) -
 
 @long_test
 def test_version_says_whether_the_package_is_compiled(environments: dict[str, Environment], tmp_path: Path) -> None:
-    """One was installed from the wheel, the other as on a machine without a compiler."""
+    """One was installed from the wheel, the other from the source."""
     said = {
         end: run([str(each.programs / "raftkv"), "--version"], tmp_path).stdout for end, each in environments.items()
     }
