@@ -1,10 +1,10 @@
-"""The interactive client: `python client.py <address> [<address> ...]`. The library is raftkv/client/client.py."""
+"""The interactive client: `python client.py [<address> ...]`. The library is raftkv/client/client.py."""
 
 from __future__ import annotations
 
 import sys
 
-from raftkv.cli.client import main
+from raftkv.__main__ import main
 from raftkv.client.client import Client
 
 __all__ = ["Client"]

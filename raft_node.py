@@ -1,11 +1,15 @@
-"""Runs one node of a cluster: `python raft_node.py <id> <address> [<address> ...]`. The node is raftkv/node/node.py."""
+"""Runs one node of a cluster: `python raft_node.py <id> <address> [<address> ...]`.
+
+Elections are in raftkv/raft/elections.py, replication is in raftkv/raft/replication.py, and raftkv/node/node.py joins
+them with threads, the network and the disk. A program runs a node in its own process with `RaftNode`.
+"""
 
 from __future__ import annotations
 
 import sys
 
 from raftkv.cli.node import main
-from raftkv.node.node import RaftNode
+from raftkv.node.embedded import RaftNode
 
 __all__ = ["RaftNode"]
 

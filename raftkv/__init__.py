@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from raftkv.client.tools.watches.feed import Event
     from raftkv.client.tools.watches.mirror import AsyncMirror, Mirror
     from raftkv.client.tools.watches.watch import AsyncWatch, Watch
+    from raftkv.node.embedded import RaftNode as RaftNode
 
 __all__ = [
     "Absent",
@@ -97,6 +98,8 @@ _NAMES = {
 
 
 def __getattr__(name: str) -> Any:
+    if name == "RaftNode":  # not in `__all__`: `import *` must not load the server, which Windows cannot run
+        return importlib.import_module("raftkv.node").RaftNode
     for module, names in _NAMES.items():
         if name in names.split():
             return getattr(importlib.import_module(f"raftkv.client.{module}"), name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import signal
 from collections.abc import Iterator
 
@@ -11,6 +12,10 @@ import pytest
 
 from tests.support.compiled import IS_COMPILED, Patches
 from tests.support.long_tests import IS_QUICK, LONG
+from tests.support.ports import free_addresses
+
+# A client without an address must not reach a cluster that the developer runs at the default address.
+[os.environ["RAFTKV_ADDRESSES"]] = free_addresses(1)
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell ignores it for background processes, and the programs that get a Ctrl-C from tests would inherit that.

@@ -7,6 +7,8 @@ import dataclasses
 import doctest
 import inspect
 import re
+import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -15,7 +17,8 @@ from raftkv import AsyncClient, Client, Delete
 from raftkv.client.tools.users import Users
 from raftkv.node.config import NodeConfig, load_config
 from raftkv.node.config.fields import expected as expected_words
-from tests.support.processes import ROOT, Cluster, free_addresses
+from tests.support.long_tests import long_test
+from tests.support.processes import ROOT, Cluster, free_addresses, run
 
 LIBRARY = ROOT / "docs/client-library.md"
 PAGES_WITH_EXAMPLES = (
@@ -47,6 +50,23 @@ def test_readme_example_prints_what_it_says(cluster, capsys):
     exec(compile(example, "README.md", "exec"), {})
     promised = re.findall(r"print\(.*\) +# (.*)", example)
     assert capsys.readouterr().out.splitlines() == promised == ["b'8'"]
+
+
+def test_embedded_node_of_the_first_page_prints_what_it_says(cluster, tmp_path):
+    example, _ = code_blocks(ROOT / "docs/getting-started.md", "python", cluster)
+    done = run([sys.executable, "-W", "error", "-c", example], tmp_path, 60)
+    assert (done.stdout, done.stderr) == ("b'blue'\n", "")
+
+
+@long_test  # needs grpcio-tools
+def test_stubs_that_protoc_generates_work_against_a_node(cluster, tmp_path):
+    page = ROOT / "docs/getting-started.md"
+    [command] = re.findall(r"^python (-m grpc_tools.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
+    shutil.copy(ROOT / "raft.proto", tmp_path)
+    assert run([sys.executable, *command.split()], tmp_path, 60).status == 0
+    _, example = code_blocks(page, "python", cluster)
+    done = run([sys.executable, "-c", example], tmp_path, 60)
+    assert (done.stdout, done.stderr) == ("True blue\n", "")
 
 
 @pytest.mark.parametrize("path", PAGES_WITH_EXAMPLES, ids=lambda path: path.name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Callable, Mapping
 from importlib.util import find_spec
 from pathlib import Path
@@ -25,6 +26,12 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         raise WrongUsage(f"{message} (--help tells more)")
+
+
+def program_name() -> str:
+    """The name with which the user has started the program `raftkv`."""
+    name = Path(sys.argv[0]).name
+    return "raftkv" if name in ("", "__main__.py") else name
 
 
 def version() -> str:

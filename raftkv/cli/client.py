@@ -7,24 +7,23 @@ and replies.py writes the replies.
 from __future__ import annotations
 
 import argparse
-import importlib
 import os
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
-from pathlib import Path
 from subprocess import DEVNULL
 from typing import Final, TextIO
 
 from raftkv.cli import words
-from raftkv.cli.arguments import Parser, WrongUsage, access_in, add_access, seconds, version
-from raftkv.cli.commands import advice, can_begin, find, help_on, is_command, pasted, unknown
+from raftkv.cli.arguments import Parser, WrongUsage, access_in, add_access, program_name, seconds, version
+from raftkv.cli.commands import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
 from raftkv.cli.shell import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.cli.tools.options import option_in, split_program
 from raftkv.cli.tools.programs import Terminated
 from raftkv.cli.tools.users import ask_password
+from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus
 from raftkv.node.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
@@ -34,17 +33,21 @@ _OPTIONS_WITH_VALUES: Final = (
     *("--timeout", "--cacert", "--cert", "--key"),
     *("--user", "--password", "--password-file"),
 )
-_PLAYGROUND: Final = "playground"
+_START: Final = """\
+start a server:
+  serve                 one node on this machine, at {address}; --nodes 3: a cluster of three
+  playground            a cluster, and a web page in which you can break it
+
+A first value: run `{program} serve`, and in another terminal `{program} SET colour blue` and `{program} GET colour`.
+Without a command, {program} opens a prompt, or reads commands from standard input. `{program} help COMMAND` tells more.
+"""
 _LIKE_AN_ADDRESS: Final = re.compile(r"(https?://)?[^\s/]+:[0-9]+")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the program. Returns the exit status: 0; 1 if a command failed or DOCTOR has found a problem; 2 for wrong
     usage; 130 after Ctrl-C; or that of a program that a command has run."""
-    program = Path(sys.argv[0]).name or "raftkv"
-    if (sys.argv[1:] if argv is None else argv)[:1] == [_PLAYGROUND]:
-        # Imported by name, because `cli` must not depend on `playground` (tests/test_imports.py).
-        return int(importlib.import_module("raftkv.playground.main").main(sys.argv[2:] if argv is None else argv[1:]))
+    program = program_name()
     if sys.stdout is None:  # closed by the caller; the commands are run all the same
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115 (open to the end)
     try:
@@ -58,7 +61,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         leave_ctrl_c()
         with closing(shell):
             if arguments.commands:
-                _run_lines(shell, (words.to_text(os.fsencode(command)) for command in arguments.commands))
+                lines = (words.to_text(os.fsencode(command)) for command in arguments.commands)
+                _run_lines(shell, lines, arguments.stop_at_error)
                 if shell.status and any(map(_is_torn, arguments.commands, arguments.commands[1:])):
                     print(f"{program}: after -c, put each whole command in quotes: -c 'GET key'", file=sys.stderr)
             elif sys.stdin is None:
@@ -67,7 +71,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                 _converse(shell, arguments.timeout)
             else:
                 shell.program_input = DEVNULL
-                _run_lines(shell, _lines_of(sys.stdin, program))
+                _run_lines(shell, _lines_of(sys.stdin, program), arguments.stop_at_error)
     except KeyboardInterrupt as interruption:
         return interruption.args[0] if interruption.args else INTERRUPTED
     except NotText as error:
@@ -86,15 +90,15 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     """Raises WrongUsage."""
     parser = Parser(
         prog=program,
-        usage="%(prog)s address [address ...] [COMMAND | -c COMMAND ...] [--json] [--timeout SECONDS] ...",
-        description="The client of a raftkv cluster. HELP lists its commands.",
-        epilog="%(prog)s playground starts a cluster on this machine, and a web page in which you can break it.",
+        usage="%(prog)s [address ...] [COMMAND | -c COMMAND ...] [--json] [--timeout SECONDS] ...",
+        description=_START.format(program=program, address=client_arguments.DEFAULT_ADDRESS) + help_by_task(),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
         "addresses",
         nargs="*",
         metavar="address",
-        help="host:port of a member; any one will do (default: those in RAFTKV_ADDRESSES)",
+        help=f"host:port of any member (default: those in RAFTKV_ADDRESSES, or {client_arguments.DEFAULT_ADDRESS})",
     )
     parser.add_argument(
         *("-c", "--command"),
@@ -104,6 +108,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         metavar="COMMAND",
         help="carry out these commands, in order, and leave; may be given several times",
     )
+    parser.add_argument("--stop-at-error", action="store_true", help="run no more commands after one has failed")
     parser.add_argument("--json", action="store_true", help="print one JSON object for each reply")
     parser.add_argument(
         "--timeout", type=seconds, default=10.0, metavar="SECONDS", help="for each command (default: 10)"
@@ -122,9 +127,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         given: list[str] = arguments.commands or []
         arguments.addresses = [word for word in given[1:] if _LIKE_AN_ADDRESS.fullmatch(word)]
         arguments.commands = [word for word in given if word not in arguments.addresses]
-    arguments.addresses = arguments.addresses or os.environ.get("RAFTKV_ADDRESSES", "").replace(",", " ").split()
-    if not arguments.addresses:
-        parser.error("the following arguments are required: address, or the variable RAFTKV_ADDRESSES")
+    arguments.addresses = arguments.addresses or client_arguments.default_addresses()
     strange = next((word for word in arguments.addresses if ":" not in word), None)
     if strange is not None and not arguments.commands:
         is_first = strange == arguments.addresses[0]
@@ -196,10 +199,10 @@ def _password_of(user: str) -> str:
 # ---- commands from a script ------------------------------------------------------------------------------------------
 
 
-def _run_lines(shell: Shell, lines: Iterable[str]) -> None:
+def _run_lines(shell: Shell, lines: Iterable[str], stops_at_error: bool) -> None:
     for line in lines:
         request = shell.run(line)
-        if request is not None and request.command.name == "EXIT":
+        if (request is not None and request.command.name == "EXIT") or (stops_at_error and shell.status):
             return
 
 

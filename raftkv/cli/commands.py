@@ -261,6 +261,28 @@ def help_on(name: str) -> str:
     return "\n".join([*lines, "", _ABOUT_WORDS] if command is None else [*lines, command.details]).rstrip()
 
 
+_TASKS: Final = {
+    "SET": "read and write keys",
+    "LEASE": "coordinate programs",
+    "STATUS": "see how the cluster is doing",
+    "TRANSFER": "change the members",
+    "USER": "manage users",
+    "BACKUP": "back up",
+    "HELP": "at the prompt",
+}
+"""The first command of each group in COMMANDS -> the group's heading."""
+
+
+def help_by_task() -> str:
+    """List all commands under headings."""
+    lines = []
+    for name, command in COMMANDS.items():
+        if name in _TASKS:
+            lines += ["", f"{_TASKS[name]}:"]
+        lines += [f"  {line}" for line in _help_line(command.short_usage, command.does).splitlines()]
+    return "\n".join(lines)
+
+
 def _help_line(usage: str, does: str) -> str:
     return f"{usage:21} {does}" if len(usage) < 30 else f"{usage}\n{'':22}{does}"
 
@@ -318,14 +340,20 @@ def is_command(word: str) -> bool:
     return find(word) is not None or word.upper() in {**_ELSEWHERE, **_WITHOUT_COMMAND}
 
 
+def _is_comment(line: str) -> bool:
+    return line.lstrip(words.BLANKS).startswith("#")
+
+
 def can_begin(line: str) -> bool:
-    """Whether the line is blank or begins with the name of a command."""
+    """Whether the line is blank, is a comment, or begins with the name of a command."""
     name = line.strip(words.BLANKS).split(maxsplit=1)[:1]
-    return not line.strip(words.BLANKS) or (name != [] and find(name[0]) is not None)
+    return not line.strip(words.BLANKS) or _is_comment(line) or (name != [] and find(name[0]) is not None)
 
 
 def parse(line: str) -> Request | None:
-    """Parse a line. Returns None if it is blank. Raises Mistake."""
+    """Parse a line. Returns None if it is blank or a comment. Raises Mistake."""
+    if _is_comment(line):
+        return None
     try:
         name, rest = words.first_word(line.removesuffix("\r"))
         if name is None:

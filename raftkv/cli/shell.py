@@ -11,11 +11,13 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final, TextIO, TypeVar
 
+from raftkv.cli.arguments import program_name
 from raftkv.cli.commands import COMMANDS, Request, note, parse
 from raftkv.cli.replies import ExitStatus, JsonReplier, TextReplier, TransientLine, Value, has_reader
 from raftkv.cli.startup import INTERRUPTED
 from raftkv.cli.tools.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
 from raftkv.cli.top.live import Observed
+from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
 from raftkv.client.search import CONNECTION_REFUSED
 from raftkv.client.threads import start
@@ -185,12 +187,16 @@ class _Waiting:
         self._shows_progress = shows_progress
         self._update_at = time.monotonic() + _SLOW_S
         self._rows: Future[list[NodeStatus]] | None = None
+        self._may_lack_server = client is not None and client._addresses == [client_arguments.DEFAULT_ADDRESS]
 
     def update(self) -> None:
         if self._client is None:
             return
+        members = self._client._cluster.search.members
+        if self._may_lack_server and all(member.error == CONNECTION_REFUSED for member in members):
+            self._may_lack_server = False
+            self._note(f"nothing answers at {members[0].address} yet; `{program_name()} serve` starts a node")
         if not self._line.is_visible:
-            members = self._client._cluster.search.members
             # With a shorter timeout, the error itself comes soon enough.
             if self._client._cluster.timeout > 2 * _SLOW_S and all(
                 member.error == CONNECTION_REFUSED for member in members

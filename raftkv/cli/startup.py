@@ -2,8 +2,7 @@
 
 The import takes some 0.2 s, and neither case should end in a traceback. Ctrl-C ends the program at once and without a
 message, since it has done nothing yet. Once a program handles Ctrl-C itself, it calls `leave_ctrl_c`; a node installs
-its own signal handlers instead. If a package is missing, the user has run another Python than that of .venv, and one
-line says so.
+its own signal handlers instead. If a package is missing, one line names the command that installs all of them.
 
 `raftkv.cli` imports this module before all others. It does nothing unless one of the programs below was started. Other
 programs that import `raftkv.cli` handle Ctrl-C themselves, and get a ModuleNotFoundError if a package is missing.
@@ -27,6 +26,7 @@ PACKAGES: Final = frozenset({"bcrypt", "grpc", "google", "google_crc32c", "h11",
 ROOT: Final = os.path.realpath(f"{__file__}/../../..")
 SCRIPTS: Final = [f"{ROOT}/{name}" for name in ("client.py", "raft_node.py", "storage.py")]
 ADMIN: Final = f"{ROOT}/raftkv/admin.py"
+MAIN: Final = f"{ROOT}/raftkv/__main__.py"
 INSTALLED_COMMANDS: Final = ("raftkv", "raftkv-node")
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 """The signals that stop a node. It gets SIGHUP when its terminal is closed; under `nohup`, SIGHUP stays ignored."""
@@ -41,9 +41,14 @@ def explain(kind: type[BaseException], error: BaseException, traceback: Tracebac
     if missing.partition(".")[0] not in PACKAGES:
         sys.__excepthook__(kind, error, traceback)
         return
+    from shlex import quote
+
     name = os.path.basename(sys.argv[0])
-    program, words = ("python -m raftkv.admin", "-m raftkv.admin") if name == os.path.basename(ADMIN) else (name, name)
-    advice = f"run .venv/bin/python {words}, or scripts/start_cluster.sh, which makes .venv"
+    program = {"admin.py": "python -m raftkv.admin", "__main__.py": "python -m raftkv"}.get(name, name)
+    advice = f"to install all that it needs, run {quote(sys.executable)} -m pip install -e {quote(ROOT)}"
+    environment = f"{ROOT}/.venv"
+    if os.path.exists(f"{environment}/bin/python") and os.path.realpath(sys.prefix) != os.path.realpath(environment):
+        advice += f"; or use {quote(environment)}/bin/python"
     print(f"{program}: the package {missing} is not installed for {sys.executable}: {advice}", file=sys.stderr)
 
 
@@ -96,7 +101,7 @@ def _open_closed_streams() -> None:
 def prepare(program: str) -> None:
     """Set up the handling of errors and signals for the program at this path, if it belongs to this package."""
     name = os.path.basename(program)
-    if program in (*SCRIPTS, ADMIN):
+    if program in (*SCRIPTS, ADMIN, MAIN):
         sys.excepthook = explain
     elif name.removesuffix(".exe") not in INSTALLED_COMMANDS:
         return

@@ -4,6 +4,7 @@ TypeError."""
 from __future__ import annotations
 
 import math
+import os
 import threading
 from collections.abc import Iterable
 from typing import Final
@@ -11,6 +12,8 @@ from typing import Final
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.peers.addresses import AddressError, parse_members
 
+DEFAULT_ADDRESS = "127.0.0.1:50051"
+"""Where `raftkv serve` listens. Not Final: tests replace it."""
 _SCHEMES: Final = ("http", "https")
 NO_END: Final = b"\0"
 """This `range_end` in a request of etcd's API means that the range has no end."""
@@ -59,10 +62,26 @@ def checked_range(key: str | bytes | None, end: str | bytes | None, prefix: str 
     return start, range_end
 
 
-def checked_addresses(addresses: Iterable[str]) -> tuple[list[str], bool]:
+def default_addresses() -> list[str]:
+    """The addresses of a client that is given none."""
+    return _split(os.environ.get("RAFTKV_ADDRESSES", "")) or [DEFAULT_ADDRESS]
+
+
+def _split(addresses: str) -> list[str]:
+    return addresses.replace(",", " ").split()
+
+
+def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str], bool]:
     """Return the addresses without `http://` or `https://`, and whether they had `https://`."""
-    if isinstance(addresses, str) or not isinstance(addresses, Iterable):
-        raise WrongType('addresses must be a list, as in ["127.0.0.1:50051"]', "INVALID_ARGUMENT")
+    if addresses is None:
+        try:
+            return checked_addresses(default_addresses())
+        except WrongValue as error:
+            raise WrongValue(f"RAFTKV_ADDRESSES: {error}", "INVALID_ARGUMENT") from None
+    if isinstance(addresses, str):
+        addresses = _split(addresses)
+    if not isinstance(addresses, Iterable):
+        raise WrongType('addresses must be a str, as in "127.0.0.1:50051", or a list of them', "INVALID_ARGUMENT")
     checked: list[str] = []
     schemes = set[str]()
     for address in addresses:

@@ -54,7 +54,7 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
 
     def __init__(
         self,
-        addresses: Iterable[str],
+        addresses: str | Iterable[str] | None = None,
         timeout: float = 10.0,
         *,
         ca: FilePath | None = None,

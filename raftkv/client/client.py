@@ -64,7 +64,7 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
 
     def __init__(
         self,
-        addresses: Iterable[str],
+        addresses: str | Iterable[str] | None = None,
         timeout: float = 10.0,
         *,
         ca: FilePath | None = None,
@@ -74,7 +74,9 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         user: str | None = None,
         password: FilePath | None = None,
     ) -> None:
-        """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others.
+        """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
+        `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
+        127.0.0.1:50051, where `raftkv serve` listens.
 
         `timeout` is in seconds and applies to each call. The client connects at the first call.
 

@@ -10,10 +10,9 @@ import threading
 import webbrowser
 from collections.abc import Mapping, Sequence
 from importlib import resources
-from pathlib import Path
 from typing import Final, NoReturn
 
-from raftkv.cli.arguments import Parser, WrongUsage
+from raftkv.cli.arguments import Parser, WrongUsage, program_name
 from raftkv.cli.startup import STOP_SIGNALS
 from raftkv.playground.cluster import Playground
 from raftkv.playground.lessons.course import LESSONS
@@ -32,7 +31,7 @@ class _Stopped(BaseException):
 
 def main(argv: Sequence[str]) -> int:
     """Run the program until a signal stops it. Returns the exit status: 0, 1 if it can't run, 2 for wrong usage."""
-    program = f"{Path(sys.argv[0]).name or 'raftkv'} playground"
+    program = f"{program_name()} playground"
     try:
         arguments = _parse_arguments(program, argv)
     except WrongUsage as error:

@@ -90,7 +90,39 @@ def test_command_may_follow_the_addresses(cluster):
     assert run(cluster.addresses[0], "GET", "it's", "--json").out == b'{"ok": true, "value": "-x  \\"y\\""}\n'
     assert run("--json", cluster.addresses[0], "KEYS").out == b'{"ok": true, "value": ["it\'s"]}\n'
     assert run(cluster.addresses[0], "SET", "k", "two", "words").out.startswith(b"ERROR INVALID_ARGUMENT: expected SET")
-    assert run("GET", "k").errors.endswith(b"required: address, or the variable RAFTKV_ADDRESSES (--help tells more)\n")
+
+
+def test_without_an_address_the_variable_goes_before_the_default(cluster, monkeypatch):
+    monkeypatch.setattr("raftkv.client.arguments.DEFAULT_ADDRESS", cluster.addresses[0])
+    assert run("SET", "k", "v", "--timeout", "0.3").status == 1  # nothing listens at the address of tests/conftest.py
+    monkeypatch.delenv("RAFTKV_ADDRESSES")
+    assert run("SET", "k", "v").out == b"OK\n"
+    assert run("-c", "GET k").out == run(stdin=b"GET k").out == b"v\n"
+
+
+def test_hint_names_serve_if_nothing_listens_at_the_default_address(monkeypatch):
+    monkeypatch.setattr("raftkv.client.arguments.DEFAULT_ADDRESS", *free_addresses(1))
+    monkeypatch.delenv("RAFTKV_ADDRESSES")
+    done = run("GET", "k", "--timeout", "1.5")
+    assert done.errors.endswith(b" serve` starts a node)\n")
+    assert (done.status, done.errors.count(b"\n")) == (1, 1)
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r"])
+def test_comment_lines_are_ignored(cluster, line_end):
+    lines = ["# it's a comment", "SET k a # b", "  #SET k c", "GET k"]
+    done = run(*cluster.addresses, stdin=line_end.join(lines).encode())
+    assert (done.status, done.out, done.errors) == (0, b"OK\na # b\n", b"")
+
+
+def test_stop_at_error_runs_nothing_after_the_first_failure(cluster):
+    lines = ["SET a 1", "DEL missing", "FROBNICATE", "SET b 2"]
+    for done in (
+        run(*cluster.addresses, "--stop-at-error", stdin="\n".join(lines).encode()),
+        run(*cluster.addresses, "--stop-at-error", "-c", *lines),
+    ):
+        assert (done.status, [line[:5] for line in done.out.splitlines()]) == (1, [b"OK", b"0", b"ERROR"])
+    assert run(*cluster.addresses, "KEYS").out == b"a\n"
 
 
 def test_help_after_a_command_describes_it(cluster):
@@ -308,9 +340,6 @@ def test_error_without_a_server_says_that_nothing_was_applied(monkeypatch, slow:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ([], "the following arguments are required: address"),
-        (["-c", "GET k"], "the following arguments are required: address"),
-        (["-c", "127.0.0.1:1"], "the following arguments are required: address"),
         (["nonsense"], "unknown command 'nonsense': HELP lists the commands; an address has the form <host>:<port>"),
         (["FROBNICATE"], "unknown command 'FROBNICATE': HELP lists the commands"),
         (["127.0.0.1:1", "KEYZ", "a", "--limit", "5"], "unknown command 'KEYZ': do you mean KEYS [prefix]?"),

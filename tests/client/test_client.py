@@ -148,7 +148,25 @@ def test_malformed_address_is_a_value_error(addresses: list[str], way: type[Clie
         way(addresses)
 
 
-@pytest.mark.parametrize("addresses", ["127.0.0.1:50051", 5, [50051], None])
+def test_addresses_may_be_one_string(cluster: FakeCluster, way: type[Client]) -> None:
+    for addresses in (cluster.addresses[0], ", ".join(cluster.addresses)):
+        with way(addresses) as client:
+            client.set("k", addresses)
+            assert client.get("k") == addresses.encode()
+
+
+def test_client_without_addresses_takes_the_variable_or_else_the_default(cluster, way, monkeypatch) -> None:
+    monkeypatch.setattr("raftkv.client.arguments.DEFAULT_ADDRESS", cluster.addresses[0])
+    monkeypatch.setenv("RAFTKV_ADDRESSES", "nonsense")
+    with pytest.raises(WrongValue, match=r"^RAFTKV_ADDRESSES: 'nonsense'"):
+        way(None)
+    for variable in (" ".join(cluster.addresses), ""):
+        monkeypatch.setenv("RAFTKV_ADDRESSES", variable)
+        with way(None) as client:
+            assert client.get("k") is None
+
+
+@pytest.mark.parametrize("addresses", [b"127.0.0.1:50051", 5, [50051]])
 def test_addresses_of_another_type_are_a_type_error(addresses: object, way: type[Client]) -> None:
     with pytest.raises(WrongType):
         way(addresses)  # type: ignore[arg-type]

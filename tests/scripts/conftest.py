@@ -2,7 +2,6 @@
 
 import os
 import site
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +10,8 @@ import pytest
 
 from raftkv import Client
 from tests.support.copies import copy_project
-from tests.support.processes import Finished, free_port, run, wait_until
+from tests.support.ports import free_ports_in_a_row
+from tests.support.processes import Finished, run
 
 SECONDS = 300.0
 """For a script that may have to install the dependencies."""
@@ -52,22 +52,6 @@ class Clone:
         """The process state of each node as ps shows it, empty if it does not run."""
         files = [self.node_directory(node_id).with_suffix(".pid") for node_id in (1, 2, 3)]
         return [process_state(int(file.read_text())) if file.exists() else "" for file in files]
-
-
-def free_ports_in_a_row(count: int) -> int:
-    """The first of so many ports that are free."""
-
-    def first() -> int | None:
-        base = free_port()
-        try:
-            for port in range(base + 1, base + count):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-        except OSError:
-            return None
-        return base
-
-    return wait_until(first, f"{count} free ports in a row")
 
 
 def process_state(pid: int) -> str:

@@ -1,6 +1,7 @@
 """Programs that get a Ctrl-C, or lack a package, while Python still imports them."""
 
 import os
+import shlex
 import sys
 from pathlib import Path
 
@@ -14,14 +15,22 @@ from tests.support.processes import run
 @pytest.mark.parametrize("name", ["raft_node.py", "storage.py", "client.py"])
 def test_a_program_whose_python_lacks_the_dependencies_says_so_in_one_line(untouched: Path, name: str) -> None:
     done = run([sys.executable, "-S", name], untouched)
-    assert_one_line(done, 1, f"is not installed for {sys.executable}: run .venv/bin/python {name}")
+    assert_one_line(done, 1, f"is not installed for {sys.executable}: to install all that it needs, run ")
+    command = shlex.split(done.stderr.partition(", run ")[2])
+    assert command == [sys.executable, "-m", "pip", "install", "-e", str(untouched)]
     assert done.stderr.startswith(f"{name}: the package g")
 
 
-def test_the_admin_program_names_its_own_command_if_dependencies_are_missing(untouched: Path) -> None:
-    done = run([sys.executable, "-S", "-m", "raftkv.admin"], untouched)
-    assert_one_line(done, 1, f"is not installed for {sys.executable}: run .venv/bin/python -m raftkv.admin, or")
-    assert done.stderr.startswith("python -m raftkv.admin: the package g")
+@pytest.mark.parametrize("module", ["raftkv", "raftkv.admin"])
+def test_a_module_names_its_own_command_if_dependencies_are_missing(untouched: Path, module: str) -> None:
+    done = run([sys.executable, "-S", "-m", module], untouched)
+    assert_one_line(done, 1, " -m pip install -e ")
+    assert done.stderr.startswith(f"python -m {module}: the package g")
+
+
+def test_missing_dependencies_are_also_found_in_the_environment_of_the_scripts(stopped: Clone) -> None:
+    done = run([sys.executable, "-S", "raft_node.py"], stopped.directory)
+    assert shlex.split(done.stderr.partition("; or use ")[2]) == [str(stopped.directory / ".venv/bin/python")]
 
 
 def test_a_module_that_imports_a_front_door_gets_the_import_error(untouched: Path) -> None:
@@ -51,12 +60,12 @@ def test_ctrl_c_during_the_imports_ends_a_program_silently(
     assert (done.status, done.stdout, done.stderr) == (status, "", "")
 
 
-@pytest.mark.parametrize(("name", "module", "status"), [("raftkv", "client", 130), ("raftkv-node", "node", 0)])
+@pytest.mark.parametrize(("name", "module", "status"), [("raftkv", "__main__", 130), ("raftkv-node", "cli.node", 0)])
 def test_ctrl_c_during_the_imports_ends_an_installed_command_silently(
     name: str, module: str, status: int, tmp_path: Path
 ) -> None:
     """pip writes commands like this one."""
-    (tmp_path / name).write_text(f"import sys\nfrom raftkv.cli.{module} import main\nsys.exit(main())\n")
+    (tmp_path / name).write_text(f"import sys\nfrom raftkv.{module} import main\nsys.exit(main())\n")
     env = ctrl_c_at_the_import_of("google", tmp_path)
     env["PYTHONPATH"] += f":{ROOT}"
     done = run([sys.executable, str(tmp_path / name)], tmp_path, 30, env=env)

@@ -20,11 +20,17 @@ _held_ports: set[int] = set()
 
 def free_port() -> int:
     """A free port of 127.0.0.1 that no other test run takes while this process lives."""
+    return free_ports_in_a_row(1)
+
+
+def free_ports_in_a_row(count: int) -> int:
+    """The first of so many such ports."""
     while True:
-        port = random.randrange(_FIRST_PORT, _END_PORT)
-        if port not in _held_ports and _take_port(port):
-            _held_ports.add(port)
-            return port
+        first = random.randrange(_FIRST_PORT, _END_PORT + 1 - count)
+        ports = range(first, first + count)
+        if _held_ports.isdisjoint(ports) and all(map(_take_port, ports)):
+            _held_ports.update(ports)
+            return first
 
 
 def _take_port(port: int) -> bool:

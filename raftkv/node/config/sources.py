@@ -14,6 +14,7 @@ import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote, unquote
 
 from raftkv.node.config import fields
 from raftkv.node.config.fields import ConfigError
@@ -31,6 +32,7 @@ OTHER_VARIABLES: Final = re.compile(
 """The variables of other programs than the node, without the prefix."""
 ARGUMENTS: Final = frozenset({"ID", "MEMBERS", "JOIN", "CONFIG", "DATA_DIR", "LOG_LEVEL"})
 """The variables that supply missing arguments of `raftkv-node`, without the prefix."""
+_QUOTED: Final = re.compile(r"""(?P<key>\s*\w+\s*[=:]\s*)(["'])(?P<value>((?!\2).)*)\2\s*([#;].*)?""")
 _OF_KUBERNETES: Final = re.compile(
     r"(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)=.*|(\w+_)?PORT=\w+://.*"
 )
@@ -58,6 +60,11 @@ def load_config(path: Path | None = None, environment: Mapping[str, str] | None 
         raise ConfigError(f"{e} (from the environment: {variables})" if variables else f"{path}: {e}") from None
 
 
+def parse_config(settings: Mapping[str, object]) -> NodeConfig:
+    """Check settings that a program gives, with the keys and values of the file. Raises ConfigError."""
+    return NodeConfig(**{key.lower(): _parse(key, str(value)) for key, value in settings.items()})
+
+
 def list_settings() -> str:
     """A line for each setting: the key, its default, and a few words."""
     return "\n".join(f"  {name.upper():28}{fields.show(f):9}{f.metadata['words']}" for name, f in FIELDS.items())
@@ -81,34 +88,44 @@ def _parse_variables(environment: Mapping[str, str]) -> dict[str, Any]:
 def _read(path: Path) -> dict[str, str]:
     """The keys and values of the file's section [DEFAULT], as text."""
     parser = configparser.ConfigParser(interpolation=None, inline_comment_prefixes=("#", ";"))
-    parser.optionxform = str  # type: ignore[assignment, method-assign]  # the default would make keys lower-case
+    parser.optionxform = str.upper  # type: ignore[assignment, method-assign]
     try:
         with path.open("rb") as file:
             lines = list(read_lines(file))
         for number, line in enumerate(lines, 1):
             if has_foreign_bytes(re.sub(r"(^|\s)[#;].*", "", line)):  # comments may have any bytes
                 raise ConfigError(f"line {number} is not in UTF-8: save the file in that encoding")
-        parser.read_string("\n".join(lines))
+        parser.read_string("\n".join(["[DEFAULT]", *map(_prepared, lines)]))  # so the parser counts one line more
     except OSError as e:
         raise ConfigError(f"cannot be read: {e.strerror}") from None
     except NotText as e:
         raise ConfigError(str(e)) from None
     except configparser.DuplicateOptionError as e:
-        raise ConfigError(f"{e.option} is given twice, the second time in line {e.lineno}") from None
-    except configparser.MissingSectionHeaderError as e:
-        raise ConfigError(f"line {e.lineno} stands before any section: begin the file with [DEFAULT]") from None
+        raise ConfigError(f"{e.option} is given twice, the second time in line {(e.lineno or 1) - 1}") from None
     except configparser.ParsingError as e:
-        raise ConfigError(f"line {e.errors[0][0]} is not of the form KEY = value") from None
+        raise ConfigError(f"line {e.errors[0][0] - 1} is not of the form KEY = value") from None
     except configparser.Error as e:
         raise ConfigError(" ".join(str(e).split())) from None
     if parser.sections():
         advice = "every key belongs to [DEFAULT]; if this is another program's file, pass the node's file with --config"
         raise ConfigError(f"unknown section [{parser.sections()[0]}]: {advice}")
-    return dict(parser.defaults())
+    return {key: _unquoted(written) for key, written in parser.defaults().items()}
+
+
+def _prepared(line: str) -> str:
+    """Rewrite what configparser would misread: it takes # and ; for the start of a comment even within quotes, and
+    knows [DEFAULT] only in capitals. A quoted value is passed through it in the encoding of URLs."""
+    if quoted := _QUOTED.fullmatch(line):
+        return f'{quoted["key"]}"{quote(quoted["value"])}"'
+    return re.sub(r"(?i)^\s*\[default\]", "[DEFAULT]", line)
+
+
+def _unquoted(written: str) -> str:
+    return unquote(written[1:-1]) if re.fullmatch(r'"[^"\s]*"', written) else written
 
 
 def _parse(key: str, written: str) -> Any:
-    if key.lower() in FIELDS and key.isupper():
+    if key.lower() in FIELDS:
         return fields.parse(key, FIELDS[key.lower()], written)
     near = _similar(key, FIELDS)
     raise ConfigError(f"unknown key {key}" + (f": do you mean {near}?" if near else ""))

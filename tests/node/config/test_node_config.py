@@ -167,7 +167,7 @@ def test_damaged_utf16_is_refused(config_file):
     ("text", "message"),
     [
         ("LEASE_DURATON = 1\n", "unknown key LEASE_DURATON: do you mean LEASE_DURATION?"),
-        ("lease_duration = 1\n", "unknown key lease_duration: do you mean LEASE_DURATION?"),
+        ("leases = on\nLEASES = off\n", "LEASES is given twice, the second time in line 3"),
         ("FLAVOUR = red\n", "unknown key FLAVOUR"),
         (
             "[node]\nLEASES = on\n",
@@ -182,10 +182,22 @@ def test_what_is_not_a_known_key_is_refused(config_file, text, message):
     assert refusal(config_file, text) == message
 
 
-def test_a_key_before_any_section_is_refused(config_file):
-    config_file.write_text("LEASES = on\n")
-    with pytest.raises(ConfigError, match="line 1 stands before any section"):
-        load_config(config_file)
+@pytest.mark.parametrize("head", ["", "[default]\n", "[DEFAULT]\n"])
+def test_section_line_and_letter_case_do_not_matter(config_file, head):
+    config_file.write_text(f"{head}leases = off\nLease_Duration = 2\n")
+    assert load_config(config_file) == NodeConfig(leases=False, lease_duration=2.0)
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        *[('"a b"', "a b"), ("'a'  # why", "a"), ('"a #b ;c" ; "why"', "a #b ;c"), ('""', ""), ('"%41ü"', "%41ü")],
+        *[("it's", "it's"), ('"a" and "b"', '"a" and "b"'), ("%41", "%41"), ('"open', '"open')],
+    ],
+)
+def test_value_may_be_quoted(config_file, written, value):
+    config_file.write_text(f"LEASE_DURATION = '500 ms'\nPEER_TLS_NAME = {written}\n", encoding="utf-8")
+    assert load_config(config_file) == NodeConfig(lease_duration=0.5, peer_tls_name=value)
 
 
 @pytest.mark.parametrize("text", ["", "x", "1 2", "0x10", "--1", "1 apple", "64 Mi"])

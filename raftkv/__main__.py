@@ -1,0 +1,37 @@
+"""The program `raftkv`, also run as `python -m raftkv`: starts a server or the interactive client."""
+
+from __future__ import annotations
+
+import sys
+
+import raftkv.cli  # noqa: F401  handles a missing package and Ctrl-C during the other imports
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the program that the first argument names, and import only that one. Returns its exit status."""
+    words = [*(sys.argv[1:] if argv is None else argv)]
+    match [word.lower() for word in words[:2]]:
+        case ["help"]:
+            words = ["--help"]
+        case ["help", "serve" | "playground" as name]:
+            words = [name, "--help"]
+    match [word.lower() for word in words[:1]]:
+        case ["serve"]:
+            from raftkv.serve import main as serve
+
+            return serve(words[1:])
+        case ["playground"]:
+            from raftkv.playground.main import main as playground
+
+            return playground(words[1:])
+    from raftkv.cli.client import main as client
+
+    return client(words)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

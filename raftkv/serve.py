@@ -1,0 +1,137 @@
+"""The program `raftkv serve`: runs one node, or a cluster, on this machine until Ctrl-C. The data stays.
+
+Each node is a process of its own that runs `raftkv-node`. The launcher (testing/launcher.py) starts them, and kills
+them if this program is killed. Their logs go to this program's standard error.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+from raftkv.cli.arguments import Parser, WrongUsage, default_directory, path, program_name
+from raftkv.cli.startup import STOP_SIGNALS
+from raftkv.client import arguments as client_arguments
+from raftkv.node.config import ConfigError, load_config
+from raftkv.testing.launcher import Launcher, Program
+
+_MAX_NODES: Final = 9
+_POLL_S: Final = 0.05
+
+
+def main(argv: Sequence[str]) -> int:
+    """Returns the exit status: 0 stopped by a signal, 1 a node cannot run, 2 wrong arguments or settings."""
+    program = f"{program_name()} serve"
+    signals: list[int] = []
+    for number in STOP_SIGNALS:
+        if signal.getsignal(number) != signal.SIG_IGN:  # under nohup, SIGHUP stays ignored
+            signal.signal(number, lambda number, _: signals.append(number))
+    try:
+        arguments = _parse_arguments(program, argv)
+        load_config(arguments.config, os.environ)  # else each node would print the same error
+    except (ConfigError, WrongUsage) as error:
+        print(f"{program}: {error}", file=sys.stderr)
+        return 2
+    try:
+        with closing(Launcher("raftkv.cli.node")) as launcher:
+            return _serve(launcher, arguments, signals)
+    except (OSError, RuntimeError) as error:
+        print(f"{program}: {error}", file=sys.stderr)
+        return 1
+
+
+def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
+    """Raises WrongUsage."""
+    host, _, port = client_arguments.DEFAULT_ADDRESS.rpartition(":")
+    parser = Parser(
+        prog=program,
+        description=f"Runs one node, or a cluster, on {host} until Ctrl-C. The data stays on disk for the next start.",
+        epilog="raftkv-node runs a node that other machines can reach; its --help lists the settings.",
+    )
+    parser.add_argument("--nodes", type=int, default=1, metavar="N", help="how many (default: 1)")
+    parser.add_argument(
+        "--port", type=int, default=int(port), help=f"of the first node; the others take the next (default: {port})"
+    )
+    parser.add_argument(
+        "--data-dir",
+        type=path,
+        default=os.environ.get("RAFTKV_DATA_DIR"),
+        help="where the data is kept (default: data/node-1, or data/cluster-N for several nodes)",
+    )
+    parser.add_argument(
+        "--config",
+        type=path,
+        default=os.environ.get("RAFTKV_CONFIG"),
+        help="file with settings (default: config.ini, if there is one)",
+    )
+    arguments = parser.parse_args(argv)
+    size = arguments.nodes
+    if not 1 <= size <= _MAX_NODES:
+        parser.error(f"--nodes must be from 1 to {_MAX_NODES}, not {size}")
+    if not 1 <= arguments.port <= 65536 - size:
+        parser.error(f"--port must be from 1 to {65536 - size}, not {arguments.port}")
+    arguments.addresses = [f"{host}:{arguments.port + number}" for number in range(size)]
+    # A data directory belongs to its addresses, so each port has its own. The names are those of start_cluster.sh.
+    suffix = "" if arguments.port == int(port) else f"-{arguments.port}"
+    usual = default_directory(1) if size == 1 else Path("data", f"cluster-{size}")
+    arguments.data_dir = arguments.data_dir or Path(f"{usual}{suffix}")
+    return arguments
+
+
+def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[int]) -> int:
+    """Run the nodes until `signals` is no longer empty, or all have ended. A second signal does not wait for them."""
+    nodes: dict[int, Program] = {}
+    try:
+        for id in range(1, arguments.nodes + 1):
+            nodes[id], is_ready = _start(launcher, id, arguments)
+            if not is_ready:
+                return 2 if nodes[id].wait() == 2 else 1  # it has said why
+        first = arguments.addresses[0]
+        client = program_name() if first == client_arguments.DEFAULT_ADDRESS else f"{program_name()} {first}"
+        _note(f"The data is in {arguments.data_dir}. Ctrl-C stops. In another terminal, try: {client} SET colour blue")
+        while nodes and not signals:
+            time.sleep(_POLL_S)
+            for id in [id for id, node in nodes.items() if node.poll() is not None]:
+                _note(f"node {id} has ended with status {nodes.pop(id).returncode}")
+        return 0 if signals else 1
+    finally:
+        for node in nodes.values():
+            node.send_signal(signal.SIGCONT)
+            node.send_signal(signal.SIGTERM)
+        while len(signals) < 2 and any(node.poll() is None for node in nodes.values()):
+            time.sleep(_POLL_S)
+
+
+def _start(launcher: Launcher, id: int, arguments: argparse.Namespace) -> tuple[Program, bool]:
+    """Start a node, and wait until it is ready or has ended. Returns it, and whether it is ready."""
+    directory = arguments.data_dir / f"node-{id}" if arguments.nodes > 1 else arguments.data_dir
+    words = [__name__, str(id), *arguments.addresses, f"--data-dir={directory}"]
+    if arguments.config:
+        words.append(f"--config={arguments.config}")
+    reader, writer = os.pipe()
+    with open(reader) as output:
+        with open(os.devnull) as nothing, open(writer, "w"):
+            node = Program(launcher, words, cwd=Path.cwd(), stdin=nothing.fileno(), stdout=writer, stderr=2)
+        line = output.readline()
+    with suppress(OSError):  # a closed pipe must not stop the nodes
+        print(line, end="", flush=True)
+    return node, bool(line)
+
+
+def _note(line: str) -> None:
+    with suppress(OSError):
+        print(line, file=sys.stderr, flush=True)
+
+
+if __name__ == "__main__":  # the process of a node, started by `_start`
+    from raftkv.cli.node import main as run_node
+
+    sys.argv[0] = "raftkv-node"
+    sys.exit(run_node())

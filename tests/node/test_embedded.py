@@ -1,0 +1,80 @@
+"""`raftkv.RaftNode`: a node inside another program."""
+
+import errno
+import os
+import socket
+import threading
+from contextlib import ExitStack
+
+import pytest
+
+import raft_node
+from raftkv import Error, RaftNode
+from raftkv.peers.probe import seems_stopped
+from tests.support.processes import free_addresses, wait_until
+
+
+def test_node_keeps_its_data_and_leaves_no_thread_behind(tmp_path):
+    before, [address] = set(threading.enumerate()), free_addresses(1)
+    with RaftNode(1, address, tmp_path / "data") as node:
+        node.client().set("k", "v")
+    with raft_node.RaftNode(1, [address], str(tmp_path / "data")) as node:
+        assert (node.id, node.address, node.client().get("k")) == (1, address, b"v")
+    wait_until(lambda: set(threading.enumerate()) <= before, "the node's threads end", 30)
+
+
+def test_three_nodes_in_one_process_survive_the_end_of_their_leader(tmp_path):
+    addresses = free_addresses(3)
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(RaftNode(id, addresses, tmp_path / str(id))) for id in (1, 2, 3)]
+        client = nodes[0].client(30)
+        client.set("k", "v")
+        leader = wait_until(lambda: max(row.leader_id for row in client.status()), "a leader", 30)
+        nodes.pop(leader - 1).close()
+        assert nodes[0].client(30).compare_and_set("k", "v", "w")
+
+
+def test_settings_are_those_of_the_file(tmp_path):
+    with RaftNode(1, free_addresses(1), tmp_path, {"max_value_bytes": "1 KiB", "LEASES": False}) as node:
+        node.client().set("k", b"x" * 1024)
+        with pytest.raises(Error, match="1024"):
+            node.client().set("k", b"x" * 1025)
+
+
+@pytest.mark.parametrize(
+    ("id", "settings", "message"),
+    [(2, {}, "node 2 is not one of the members"), (1, {"LEASE": 1}, "unknown key LEASE: do you mean LEASES")],
+)
+def test_wrong_argument_is_a_value_error_and_creates_nothing(tmp_path, id, settings, message):
+    with pytest.raises(ValueError, match=message):
+        RaftNode(id, free_addresses(1), tmp_path / "data", settings)
+    assert not (tmp_path / "data").exists()
+
+
+def test_start_that_fails_releases_address_and_directory(tmp_path):
+    first, second = free_addresses(2)
+    with socket.create_server(("127.0.0.1", int(first.rpartition(":")[2]))), pytest.raises(OSError, match="listen on"):
+        RaftNode(1, first, tmp_path / "a")
+    with RaftNode(1, first, tmp_path / "a"), pytest.raises(OSError, match="in use"):
+        RaftNode(1, second, tmp_path / "a")
+    with pytest.raises(OSError, match="other addresses"):
+        RaftNode(1, second, tmp_path / "a")
+    with RaftNode(1, second, tmp_path / "b") as node:
+        assert node.client().get("k") is None
+
+
+def test_failing_disk_stops_the_node_but_not_the_program(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    node = RaftNode(1, free_addresses(1), tmp_path)
+    node.client().set("k", "v")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", fail)
+        with pytest.raises(Error):
+            node.client(1).set("k", "w")
+        wait_until(lambda: seems_stopped(node.address), "the node stops", 30)
+    with pytest.raises(OSError, match=r"node 1 has stopped by itself: .*Input/output error"):
+        node.close()
+    with RaftNode(1, node.address, tmp_path) as again:
+        assert again.client().get("k") in (b"v", b"w")
