@@ -128,6 +128,11 @@ class Replica:
         self._transfer: TransferRequest | None = None
         """The leadership transfer in progress, with the target that the algorithm has chosen."""
         self._log_syncs = 0
+        self.awaited_index = 0
+        self.index_reached: Callable[[], None] = lambda: None
+        """Called when the entry at `awaited_index` has been applied, before the next one (comparison.py)."""
+        self.state_replaced: Callable[[], None] = lambda: None
+        """Called when a leader's snapshot has replaced the state."""
 
     @property
     def snapshots(self) -> Snapshots:
@@ -285,10 +290,13 @@ class Replica:
         self._storage.install_snapshot(snapshot, received.writer)
         self.machine.restore(received.state)
         self._snapshots.installed()
+        self.state_replaced()
 
     def _apply(self, entry: Entry) -> None:
         self.machine.needs_responses = entry.index in self._writers
         results = self.machine.apply(entry)
+        if entry.index == self.awaited_index:
+            self.index_reached()
         term, caller = self._writers.pop(entry.index, (0, None))
         if caller is None:
             return

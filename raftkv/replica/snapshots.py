@@ -23,7 +23,7 @@ from raftkv.raft.tracker.progress import ProgressState
 from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, SnapshotMeta, payload_bytes
 from raftkv.replica.inputs import SnapshotRequest
 from raftkv.replica.saving import Save, Saver, SnapshotFailed, SnapshotSaved, short_reason
-from raftkv.state.machine import StateMachine
+from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import meta_of
 from raftkv.storage.interface import LogStorage, SnapshotReader, StorageError
 
@@ -77,6 +77,8 @@ class Snapshots:
         self._note = note
         self._save: Save | None = None
         """The save that is in progress; there is at most one."""
+        self._is_lent = False
+        """Whether the state is frozen for another purpose than a save."""
         self._growth = storage.log_bytes(max(storage.first_index(), self._saved_index + 1))
         """The number of bytes by which the log has grown since the last snapshot."""
         self._growth_in_save = 0
@@ -120,7 +122,7 @@ class Snapshots:
     def work_for_requests(self, now: float) -> bool:
         """If a request waits for a save, merge some keys, or begin this save. Returns whether to call this again at
         once, without waiting for more entries."""
-        if not self.requests or self._save is not None:
+        if not self.requests or self._save is not None or self._is_lent:
             return False
         return not self._merge_or_save(0, now)
 
@@ -143,6 +145,17 @@ class Snapshots:
         else:
             self._is_idle = now >= self._not_before
         return False
+
+    def lend(self) -> FrozenState | None:
+        """Freeze the state for another reader; None if it is in use. No save begins until `take_back`."""
+        if not self._machine.can_freeze:
+            return None
+        self._is_lent = True
+        return self._machine.freeze()
+
+    def take_back(self) -> None:
+        self._is_lent = self._is_idle = False
+        self._machine.thaw()
 
     # ---- requests ----------------------------------------------------------------------------------------------------
 
@@ -230,7 +243,7 @@ class Snapshots:
         if self._save is not None:
             self._save.is_needed = False
             self._save = None
-        self._growth = 0
+        self._growth, self._is_lent = 0, False
         self._saver.clean()
         self._answer_requests()
 

@@ -1,0 +1,311 @@
+"""Compares this member's state with those of the others, by their hashes at the same log index.
+
+A member begins a comparison after its start, after a change of the leader, and regularly. It invites the others to an
+index that they are about to apply. Each freezes its state there, hashes it in the background, asks the others for their
+hashes, and draws its own conclusion. Nothing is written to the log. A member that is past the index, is saving a
+snapshot, or runs an earlier version gives no hash, and a missing hash never counts against a member.
+
+Only replies are evidence, because they come from a member's own address. A request may come from a copy of a member.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Set
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final, Protocol
+
+from raftkv.replica.replica import Replica
+from raftkv.state.machine import FrozenState
+
+TICK: Final = 0.25
+"""Seconds between two calls of `Comparison.tick`."""
+ALARM_AFTER: Final = 30.0
+"""Seconds for which voters may differ while the hashes of others are missing that could still make a majority."""
+_TICKS_AHEAD: Final = 2
+"""An invitation names the index that the log is expected to reach in this many ticks."""
+_INDEX_TIMEOUT: Final = 2.0
+"""Seconds to wait for that index. The writes may have ended before it."""
+_HASH_TIMEOUT: Final = 10.0
+"""Seconds to wait for the others' hashes, plus twice the time that this member's own has taken."""
+_FIRST_RETRY: Final = 1.0
+"""Seconds after a comparison without a result; doubled each time, up to the interval."""
+_REST_RATIO: Final = 10
+"""However often the leader changes, a member that agrees rests this many times as long as its hash has taken."""
+
+
+@dataclass(frozen=True, slots=True)
+class HashRequest:
+    index: int
+    invites: bool = False
+    """The sender begins a comparison, so the recipient compares again even if it has done so at this index."""
+    stops: bool = False
+    """The sender differs from the majority, and stops."""
+
+
+@dataclass(frozen=True, slots=True)
+class HashReply:
+    index: int = 0
+    """The index of the member's latest comparison; 0: none."""
+    hash: bytes = b""
+    """Empty: not computed yet."""
+
+
+NO_REPLY: Final = HashReply()
+"""Stands for the reply of a member that can't be reached, or can't compare."""
+
+
+@dataclass(eq=False, slots=True)
+class HashJob:
+    state: FrozenState
+    began_at: float
+
+
+class Driver(Protocol):
+    """Does the I/O for a `Comparison`. The caller holds the replica's lock, so no method may call back, and only
+    `stop` may block or raise."""
+
+    def ask(self, peer: int, request: HashRequest) -> None:
+        """Pass the request to the peer's `Comparison.answer`, and its reply or NO_REPLY to `Comparison.replied`. Both
+        may get lost."""
+
+    def compute(self, job: HashJob) -> None:
+        """Run `hash_state(job.state)` without the lock, and pass the result to `Comparison.hashed`."""
+
+    def stop(self, reason: str) -> None:
+        """This member differs from the majority. Stop it for good, and keep its data."""
+
+    def raise_alarm(self) -> None:
+        """No majority agrees. Propose the alarm CORRUPT, unless it is raised."""
+
+
+class Verdict(Enum):
+    AGREES = "a majority of the voters has this member's hash"
+    DIFFERS = "a majority of the voters has another hash"
+    SPLIT = "no majority can agree, whatever the missing hashes are"
+    DISPUTED = "voters differ, and the missing hashes would decide"
+    UNKNOWN = "too few hashes"
+
+
+def judge(me: int, hashes: Mapping[int, bytes], voters: Set[int]) -> Verdict:
+    """`hashes` has those that are known, by member, with that of `me`. Only the hashes of voters count."""
+    counts = Counter(hash for member, hash in hashes.items() if member in voters)
+    most, majority = max(counts.values(), default=0), len(voters) // 2 + 1
+    if most >= majority:
+        return Verdict.AGREES if counts[hashes[me]] == most else Verdict.DIFFERS
+    if len(counts) < 2:
+        return Verdict.UNKNOWN
+    return Verdict.DISPUTED if most + len(voters - hashes.keys()) >= majority else Verdict.SPLIT
+
+
+class Comparison:
+    """The comparisons of one member. Its methods are called with the replica's lock held, between two rounds or as a
+    `LocalQuery`. Any thread may read the public attributes."""
+
+    def __init__(
+        self, replica: Replica, interval: float, driver: Driver, note: Callable[[str], None], now: float
+    ) -> None:
+        """`interval`: seconds between two regular comparisons. `note` adds a warning to the node's log."""
+        self._replica = replica
+        self._raft = replica.raft
+        self._interval = interval
+        self._driver = driver
+        self._note = note
+        self._now = now
+        self.differing: frozenset[int] = frozenset()
+        """The other members that differ from the majority, until they agree again or are removed."""
+        self.disputed_since: float | None = None
+        """Since when voters differ and no majority agrees."""
+        self.agreed_index = 0
+        """The last index at which a majority had this member's hash; 0: none since the start."""
+        self.agreed_at = now
+        self._has_stopped = False
+        # When to begin
+        self._due_at = now
+        self._retry_after = _FIRST_RETRY
+        self._leadership = 0, 0
+        """The term and the leader at the last tick."""
+        self._last_index = 0
+        """The end of the log at the last tick."""
+        # The latest comparison
+        self._index = 0
+        self._is_open = False
+        self._covers = 0, 0
+        """The leadership under which it began, if it includes the whole log of that moment."""
+        self._ends_at = 0.0
+        self._job: HashJob | None = None
+        self._hash = b""
+        self._hashed_at = 0.0
+        self._hash_seconds = 0.0
+        self._replies: dict[int, HashReply] = {}
+        replica.index_reached, replica.state_replaced = self._freeze, self._forget
+
+    @property
+    def _peers(self) -> list[int]:
+        """The members to compare with: none if this one is not a member."""
+        members, me = self._raft.configuration.members, self._raft.id
+        return sorted(members - {me}) if me in members and not self._has_stopped else []
+
+    def tick(self, now: float) -> None:
+        """Call this every TICK seconds."""
+        self._now, raft = now, self._raft
+        growth, self._last_index = max(raft.log.last_index - self._last_index, 0), raft.log.last_index
+        before, self._leadership = self._leadership, (raft.current_term, raft.leader_id)
+        self.differing &= raft.configuration.members
+        if not self._peers:
+            self.disputed_since, self.agreed_at = None, now
+        if before != self._leadership:
+            # Logs diverge only if two leaders have written to them. Wait a tick, so that the entries with which this
+            # member catches up do not count as growth.
+            self._due_at = min(self._due_at, self.agreed_at + _REST_RATIO * self._hash_seconds)
+            self._retry_after = _FIRST_RETRY
+        elif self._is_open:
+            self._continue()
+        elif now >= self._due_at and raft.leader_id and self._peers and self._replica.machine.can_freeze:
+            self._open(raft.log.last_index + _TICKS_AHEAD * growth)
+            self._ask(self._peers, invites=True)
+
+    def answer(self, sender: int, request: HashRequest, now: float) -> HashReply:
+        """Answer another member, and take part in its comparison if possible."""
+        self._now = now
+        if sender not in self._peers:
+            return HashReply(self._index, self._hash)
+        if request.stops:
+            self._note_differing(sender, request.index)
+        elif self._can_join(request):
+            self._open(request.index)
+        if self._is_open and request.index == self._index and not request.stops:
+            self._replies.pop(sender, None)  # it takes part, whatever it has replied before
+            self._freeze(has_partner=True)
+        return HashReply(self._index, self._hash)
+
+    def replied(self, peer: int, reply: HashReply, now: float) -> None:
+        self._now = now
+        if self._is_open:
+            self._replies[peer] = reply
+            self._freeze(has_partner=reply.index == self._index)
+            if self._hash and (not self._awaited() or self._verdict() is Verdict.DIFFERS):
+                self._close()
+
+    def hashed(self, job: HashJob, hash: bytes, now: float) -> None:
+        if job is not self._job:
+            return  # a leader's snapshot has replaced the state
+        self._now, self._job = now, None
+        self._replica.snapshots.take_back()
+        self._hash, self._hashed_at, self._hash_seconds = hash, now, now - job.began_at
+        self._ends_at = now + _HASH_TIMEOUT + 2 * self._hash_seconds
+        self._replies = {}
+        self._ask(self._peers)
+
+    # ---- the steps of a comparison -----------------------------------------------------------------------------------
+
+    def _can_join(self, request: HashRequest) -> bool:
+        if self._is_open:  # of two invitations, all members choose the later index
+            return not self._job and not self._hash and request.index > self._index
+        if request.index == self._index:
+            return request.invites
+        return request.index >= self._replica.machine.applied_index
+
+    def _open(self, index: int) -> None:
+        # The state of an idle member is hashed again only for the regular comparison: its memory may have failed.
+        is_old = self._now - self._hashed_at >= self._interval / 2 and index == self._replica.machine.applied_index
+        if index != self._index or is_old:
+            self._hash = b""
+        self._index, self._is_open, self._replies = index, True, {}
+        self._covers = (self._raft.current_term, self._raft.leader_id) if index >= self._raft.log.last_index else (0, 0)
+        self._ends_at = self._now + (_HASH_TIMEOUT + 2 * self._hash_seconds if self._hash else _INDEX_TIMEOUT)
+        self._replica.awaited_index = 0
+
+    def _freeze(self, has_partner: bool = True) -> None:
+        """Begin to hash the state, now or when the index is reached. A hash is computed only if another member has
+        agreed to the index."""
+        replica = self._replica
+        if not has_partner or self._job or self._hash:
+            return
+        replica.awaited_index = self._index
+        if replica.machine.applied_index == self._index and (state := replica.snapshots.lend()):
+            self._job = HashJob(state, self._now)
+            self._driver.compute(self._job)
+
+    def _continue(self) -> None:
+        if self._job:
+            return
+        is_missed = not self._hash and self._replica.machine.applied_index > self._index
+        if is_missed or self._now >= self._ends_at:
+            self._close()
+        elif self._hash:
+            self._ask(self._awaited())
+
+    def _ask(self, peers: list[int], invites: bool = False, stops: bool = False) -> None:
+        for peer in peers:
+            self._driver.ask(peer, HashRequest(self._index, invites, stops))
+
+    def _awaited(self) -> list[int]:
+        """The peers that may still give a hash."""
+        working = HashReply(self._index)
+        return [peer for peer in self._peers if self._replies.get(peer, working) == working]
+
+    def _forget(self) -> None:
+        """A leader's snapshot has replaced the state, so its hash says nothing about this member any more."""
+        self._job, self._hash, self._index = None, b"", 0
+        if self._is_open:
+            self._close()
+
+    # ---- the result --------------------------------------------------------------------------------------------------
+
+    def _hashes(self) -> dict[int, bytes]:
+        known = {peer: reply.hash for peer, reply in self._replies.items() if reply.index == self._index and reply.hash}
+        return {**known, self._raft.id: self._hash}
+
+    def _verdict(self) -> Verdict:
+        if not self._hash or not self._peers:
+            return Verdict.UNKNOWN
+        return judge(self._raft.id, self._hashes(), self._raft.configuration.voters)
+
+    def _close(self) -> None:
+        verdict, now = self._verdict(), self._now
+        self._is_open, self._replica.awaited_index = False, 0
+        if verdict is Verdict.DIFFERS:
+            self._ask(self._peers, stops=True)
+            self._has_stopped = True
+            self._driver.stop(f"its state after entry {self._index} differs from the majority's ({self._describe()})")
+        elif verdict is Verdict.AGREES:
+            self._agree()
+        elif verdict is not Verdict.UNKNOWN:
+            self._dispute(is_final=verdict is Verdict.SPLIT)
+        if self._due_at <= now:
+            self._due_at = now + self._retry_after
+            self._retry_after = min(2 * self._retry_after, self._interval)
+        if not self._hash:
+            self._index = 0
+
+    def _agree(self) -> None:
+        self.agreed_index, self.agreed_at, self.disputed_since = self._index, self._now, None
+        if self._covers == (self._raft.current_term, self._raft.leader_id):
+            self._due_at, self._retry_after, self._leadership = self._now + self._interval, _FIRST_RETRY, self._covers
+        for member, hash in self._hashes().items():
+            if hash == self._hash:
+                self.differing -= {member}
+            else:
+                self._note_differing(member, self._index)
+
+    def _dispute(self, is_final: bool) -> None:
+        if self.disputed_since is None:
+            self.disputed_since, self._due_at, self._retry_after = self._now, self._now, _FIRST_RETRY
+            self._note(
+                f"the states after entry {self._index} differ, and no majority agrees ({self._describe()}); start the "
+                "members that are down, so that a majority can decide; if all run, choose the data to keep (DOCTOR)"
+            )
+        if is_final or self._now - self.disputed_since >= ALARM_AFTER:
+            self._driver.raise_alarm()
+
+    def _note_differing(self, member: int, index: int) -> None:
+        if member not in self.differing:
+            self.differing |= {member}
+            self._note(f"the state of node {member} after entry {index} differs from the majority's; see its log")
+
+    def _describe(self) -> str:
+        hashes = self._hashes()
+        members = sorted(self._raft.configuration.members)
+        return ", ".join(f"node {m}: {hashes[m].hex() if m in hashes else 'no hash'}" for m in members)

@@ -1,0 +1,54 @@
+"""Computes the hash by which members compare their states (replica/comparison.py).
+
+It covers keys, values and their revisions, leases, alarms, users and roles. It leaves out the history and the sessions:
+they follow from the same writes, and a member must not be stopped for a difference that no read of the state shows.
+
+The order of the keys differs between processes, and sorting them would take too long. So the checksums of the records
+are added up. They are squared first: a CRC is linear, so two keys that swap their records could keep the plain sum.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from hashlib import blake2b
+from itertools import islice
+from operator import mul
+from typing import Final
+
+import google_crc32c
+
+from raftkv.state.auth.auth_format import encode_auth
+from raftkv.state.machine import FrozenState
+
+HASH_VERSION: Final = 1
+"""Must be increased whenever the same state gets another hash. Members compare only hashes of the same version."""
+
+_STEP_RECORDS: Final = 1000
+_STEP_BYTES: Final = 1 << 20
+"""The limits of a step, which takes less than a millisecond. A single record may be larger."""
+
+
+def hash_state(state: FrozenState) -> Generator[None, None, bytes]:
+    """Return the hash. Works in short steps, with a `yield` between them."""
+    of_records = yield from _sum_of(iter(state.records), state.records.values())
+    ids, ttls = (b"%d:" % id for id in state.leases), (b"%d" % lease.ttl for lease in state.leases.values())
+    of_leases = yield from _sum_of(ids, ttls)
+    summary = f"{state.revision} {of_records} {of_leases} {sorted(state.alarms)} ".encode()
+    return blake2b(summary + encode_auth(state.auth), digest_size=8).digest()
+
+
+def _sum_of(keys: Iterator[bytes], records: Iterator[bytes]) -> Generator[None, None, int]:
+    total = 0
+    while some := list(islice(keys, _STEP_RECORDS)):
+        total += yield from _sum_of_some(some, list(islice(records, _STEP_RECORDS)))
+    return total
+
+
+def _sum_of_some(keys: list[bytes], records: list[bytes]) -> Generator[None, None, int]:
+    half = len(keys) // 2
+    if half and sum(map(len, keys)) + sum(map(len, records)) > _STEP_BYTES:
+        first = yield from _sum_of_some(keys[:half], records[:half])
+        return first + (yield from _sum_of_some(keys[half:], records[half:]))
+    yield
+    checksums: list[int] = list(map(google_crc32c.extend, map(google_crc32c.value, keys), records))
+    return sum(map(mul, checksums, checksums))
