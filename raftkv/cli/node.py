@@ -33,9 +33,10 @@ from raftkv.cli.startup import STOP_SIGNALS
 from raftkv.node.config import ConfigError, load_config, unusual
 from raftkv.node.discovery import find_id, has_to_join
 from raftkv.node.joining import CannotJoin, Place, find_place
+from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.node import RaftNode, recover
 from raftkv.node.settings import server_limits
-from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
+from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
 from raftkv.peers.addresses import (
     AddressError,
     are_same,
@@ -108,6 +109,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         else:
             members = _as_known(members, known, directory)
             place = Place(known.address if known and known.address else members[arguments.id])
+        if members is None or len(members) > 1:
+            check_own_certificate(tls, place.address)
         server = Server(server_limits(config), len(members or ()) - 1, fail, tls)
         server.listen(config.listen or place.address)
         storage = Storage(
@@ -122,6 +125,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         machine = recover(storage, _Progress(node_log))
         is_new = known is None and members is not None
         node = RaftNode(config, storage, machine, server, fail, is_placed=place.is_current, is_new=is_new)
+        if member_tls is not None:
+            member_tls.members = MemberAddresses(lambda: node.membership, place.others)
+    except ConfigError as error:
+        node_log.refuse(_program(), str(error))
+        return 2
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""

@@ -54,6 +54,8 @@ class Place:
     """Whether the cluster has just supplied the address. Then it may be newer than the one in the node's own log."""
     joined: int = 0
     """The index of the entry that added the node; 0: a founding member, or not known."""
+    others: tuple[str, ...] = ()
+    """The addresses of members, as far as the operator and the cluster have named them."""
 
 
 def access_of_newcomer(tls: Connector | None) -> Access:
@@ -66,14 +68,15 @@ def find_place(member: int, known: Identity | None, addresses: Iterable[str], tl
     directory, or None if the directory is new. `tls`: how to connect to members. Raises CannotJoin."""
     known_address = known.address or known.members.get(member, "") if known else ""
     timeout = AGAIN_S if known_address else FIRST_TIME_S
-    cluster = Cluster(addresses, timeout, access_of_newcomer(tls))
+    given = tuple(addresses)
+    cluster = Cluster(given, timeout, access_of_newcomer(tls))
     deadline = time.monotonic() + timeout
     try:
         leader = cluster.leader(deadline)
         status = leader.status if known is not None else _as_committed(member, cluster, deadline)
     except NotApplied as error:
         if known is not None and known_address:
-            return Place(known_address, known.cluster_id)
+            return Place(known_address, known.cluster_id, others=given)
         raise CannotJoin(f"cannot join the cluster: {error}; name members that are running") from None
     finally:
         cluster.close()
@@ -101,7 +104,8 @@ def find_place(member: int, known: Identity | None, addresses: Iterable[str], tl
             f"cannot join the cluster: this node's directory was made for a founding member, but node {member} was "
             "added later; delete the directory, in which there is nothing yet"
         )
-    return Place(place.address, status.cluster_id, is_current=True, joined=place.joined)
+    others = tuple(each.address for each in status.members)
+    return Place(place.address, status.cluster_id, is_current=True, joined=place.joined, others=others)
 
 
 def _explain_lost_directory(place: wire.Member) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from pathlib import Path
 
 from raftkv.node.config import ConfigError, NodeConfig
@@ -16,9 +17,8 @@ log = logging.getLogger("raftkv")
 def server_tls(config: NodeConfig) -> ServerTls | None:
     """Return how the node uses TLS; None if it does not. Raises ConfigError, which names the setting."""
     try:
-        clients, members = _client_access(config), _member_tls(config)
-        if clients is not None and members is not None and not config.peer_tls_name:
-            clients.keep_apart(members)
+        clients = _client_access(config)
+        members = _member_tls(config, clients)
     except TlsError as error:
         raise ConfigError(str(error)) from None
     if clients is None and members is None:
@@ -29,10 +29,24 @@ def server_tls(config: NodeConfig) -> ServerTls | None:
 def check_members_can_connect(config: NodeConfig, tls: ServerTls | None) -> None:
     """Raises ConfigError if a node with these settings could not be one of several members."""
     if tls is not None and tls.members is None and not config.plain:
+        if config.tls_ca is not None:
+            try:
+                _members_by_host(config)
+            except TlsError as error:
+                raise ConfigError(f"{error}; or set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA") from None
         raise ConfigError(
-            "members would connect without TLS, which TLS_CERT and PLAIN = off forbid: set PEER_TLS_NAME, or "
+            "members would connect without TLS, which TLS_CERT and PLAIN = off forbid: set TLS_CA, or "
             "PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA, or PLAIN = on"
         )
+
+
+def check_own_certificate(tls: ServerTls | None, address: str) -> None:
+    """Raises ConfigError if other members could not connect to this node at this address."""
+    if tls is not None and tls.members is not None and tls.needs_members:
+        try:
+            tls.members.require_fit(address)
+        except TlsError as error:
+            raise ConfigError(str(error)) from None
 
 
 def _client_access(config: NodeConfig) -> ClientAccess | None:
@@ -61,11 +75,28 @@ def _is_for_members(config: NodeConfig) -> bool:
     return bool(config.peer_tls_cert or config.peer_tls_key or config.peer_tls_ca or config.peer_tls_name)
 
 
-def _member_tls(config: NodeConfig) -> MemberTls | None:
-    """The TLS between members; None if no setting PEER_TLS_* is set. If only some are set, the files for clients can
-    replace the missing ones."""
+def _member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls | None:
+    """The TLS between members; None if there are no files for it."""
     if not _is_for_members(config):
+        # The only member of a cluster, or one with PLAIN = on, may have files that are good only for clients.
+        with suppress(TlsError):
+            return None if clients is None or config.tls_ca is None else _members_by_host(config)
         return None
+    members = MemberTls(*_member_files(config), config.peer_tls_name, config.plain, log.log)
+    if clients is None or config.peer_tls_name:
+        return members
+    if not clients.is_apart_from(members):
+        return _members_by_host(config)
+    clients.keep_apart(members)
+    return members
+
+
+def _members_by_host(config: NodeConfig) -> MemberTls:
+    return MemberTls(*_member_files(config), "", config.plain, log.log, checks_hosts=True)
+
+
+def _member_files(config: NodeConfig) -> tuple[Pair, PemFile]:
+    """The certificate and the authorities for members. The files for clients replace those that are not set."""
     if config.peer_tls_cert is not None:
         pair = _pair("PEER_TLS", config.peer_tls_cert, config.peer_tls_key)
     elif config.tls_cert is not None and config.peer_tls_key is None:
@@ -78,7 +109,7 @@ def _member_tls(config: NodeConfig) -> MemberTls | None:
         authorities = PemFile("TLS_CA", config.tls_ca)
     else:
         raise ConfigError("PEER_TLS_CA is missing: name the file of the authority that signs the members' certificates")
-    return MemberTls(pair, authorities, config.peer_tls_name, config.plain, log.log)
+    return pair, authorities
 
 
 def _pair(prefix: str, certificate: Path, key: Path | None) -> Pair:

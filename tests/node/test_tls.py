@@ -9,12 +9,13 @@ import shutil
 import ssl
 import subprocess
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from raftkv.node.config import ConfigError, load_config
-from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
+from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
 from raftkv.rpc.tls.contexts import certificates_of
 from raftkv.rpc.tls.files import PemFile, Reloading, TlsError
 from raftkv.rpc.tls.server import ServerTls
@@ -123,7 +124,6 @@ def test_settings_that_contradict_each_other_are_refused(tmp_path: Path, authori
     assert "needs TLS_CERT" in refusal(tmp_path, **members, PEER_TLS_CA=authority.ca, CLIENT_CERTS="required")
     assert "PEER_TLS_CERT is missing" in refusal(tmp_path, PEER_TLS_CA=authority.ca)
     assert "PEER_TLS_CA is missing" in refusal(tmp_path, **members)
-    assert "PEER_TLS_NAME is missing" in refusal(tmp_path, **pair, **members, TLS_CA=authority.ca)
     wrong_name = refusal(tmp_path, **members, PEER_TLS_CA=authority.ca, PEER_TLS_NAME="x.raftkv")
     assert "other members would refuse the certificate" in wrong_name
     assert "other members would refuse" in refusal(tmp_path, **members, PEER_TLS_CA=stranger.ca)
@@ -147,6 +147,51 @@ def test_several_members_need_tls_among_themselves(tmp_path: Path, own: Files) -
                 check_members_can_connect(config, tls)
         else:
             check_members_can_connect(config, tls)
+
+
+@pytest.mark.parametrize(
+    ("clients_trust", "members_trust", "must_fit"),
+    [
+        ("team", None, True),
+        ("team", "team", True),
+        ("root", "team", True),
+        ("team", "root", True),
+        ("other", "root", False),
+        (None, "root", False),
+    ],
+)
+def test_certificate_must_fit_the_address_unless_the_authority_is_for_members_alone(
+    tmp_path: Path, clients_trust: str | None, members_trust: str | None, must_fit: bool
+) -> None:
+    root = Authority(tmp_path, "root")
+    authorities = {"root": root, "team": Authority(tmp_path, "team", root), "other": Authority(tmp_path, "other")}
+    own = authorities[members_trust or "team"].issue("node", ("kv1.example.com",))
+    trusted = {"TLS_CA": clients_trust, "PEER_TLS_CA": members_trust}
+    settings = {key: authorities[name].ca for key, name in trusted.items() if name}
+    tls = tls_of(tmp_path, TLS_CERT=own.cert, TLS_KEY=own.key, **settings)
+    assert missing_tls(tls) == ""
+    check_own_certificate(tls, "KV1.example.com.:50051")
+    with pytest.raises(ConfigError, match="not for this member's host kv2") if must_fit else nullcontext():
+        check_own_certificate(tls, "kv2.example.com:50051")
+
+
+def test_new_certificate_that_does_not_fit_the_address_is_not_used(tmp_path: Path, authority: Authority) -> None:
+    own = authority.issue("node", ("kv1",))
+    tls = tls_of(tmp_path, TLS_CERT=own.cert, TLS_KEY=own.key, TLS_CA=authority.ca)
+    check_own_certificate(tls, "kv1:50051")
+    for host, is_used in (("kv2", False), ("kv1", True)):
+        before = tls.members.reloading.current
+        for new, old in zip(authority.issue("node", (host,)), own, strict=True):
+            shutil.copy(new, old)
+        tls.refresh()
+        assert (tls.members.reloading.current is not before) == is_used
+
+
+def test_files_that_are_good_only_for_clients_do_for_a_single_member(tmp_path: Path, own: Files) -> None:
+    tls = tls_of(tmp_path, TLS_CERT=own.cert, TLS_KEY=own.key, TLS_CA=Authority(tmp_path, "clients").ca)
+    assert tls.needs_clients
+    with pytest.raises(ConfigError, match="other members would refuse the certificate"):
+        check_members_can_connect(load_config(tmp_path / "config.ini"), tls)
 
 
 def test_warning_names_who_connects_without_tls(tmp_path: Path, authority: Authority, own: Files) -> None:

@@ -39,17 +39,19 @@ class Files(NamedTuple):
 class Authority:
     """Its own certificate is in the file `ca`."""
 
-    def __init__(self, folder: Path, name: str = "test authority") -> None:
+    def __init__(self, folder: Path, name: str = "test authority", issuer: Authority | None = None) -> None:
+        """With `issuer`, it is an intermediate authority."""
         self._folder = folder
         self._name = _name(name)
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._count = 0
+        issuer = issuer or self
         certificate = (
-            _begin(self._name, self._name, self._key, valid_days=10)
+            _begin(self._name, issuer._name, self._key, valid_days=10)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False)
             .add_extension(_SIGNS, critical=True)
-            .sign(self._key, hashes.SHA256())
+            .sign(issuer._key, hashes.SHA256())
         )
         self.ca = folder / f"{name.replace(' ', '-')}.pem"
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))

@@ -3,6 +3,7 @@
 secure_socket.py    a TLS connection that is used like a plain non-blocking socket
 files.py            certificates and keys, read again when their files change
 contexts.py         OpenSSL's settings, and its errors in plain words
+names.py            whether a certificate is for a host
 client.py           the client's side
 members.py          both sides of connections between the members of a cluster
 server.py           the server's side

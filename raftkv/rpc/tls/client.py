@@ -43,6 +43,7 @@ class ClientTls:
         context = client_context()
         if self._authorities is None:
             context.load_default_certs()
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # SSL_CERT_FILE may name an intermediate authority
         else:
             add_authorities(context, self._authorities)
         if self._pair is not None:

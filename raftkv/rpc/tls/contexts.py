@@ -35,7 +35,6 @@ def own_certificate(pair: Pair) -> dict[str, Any]:
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     add_pair(server, pair)
     add_authorities(client, pair.certificate)
-    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     client.check_hostname = False
     try:
         _, certificate = certificates_of(server, client)

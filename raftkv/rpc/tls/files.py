@@ -61,6 +61,7 @@ def add_pair(context: ssl.SSLContext, pair: Pair) -> None:
 def add_authorities(context: ssl.SSLContext, authorities: PemFile) -> None:
     """Accept a peer's certificate if one of these authorities has signed it. Raises TlsError."""
     _check(authorities, "certificate")
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # else OpenSSL trusts an intermediate only with its root
     try:
         context.load_verify_locations(authorities.path)
     except ssl.SSLError as error:

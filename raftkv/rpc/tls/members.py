@@ -1,6 +1,7 @@
 """TLS between the members of a cluster, on both sides.
 
-Each member presents its certificate, and accepts only certificates that the members' authority has signed.
+Each member presents its certificate, and accepts only certificates that the members' authority has signed. If that
+authority signs other certificates too, a member's must have a name that all members share, or be for a member's host.
 """
 
 from __future__ import annotations
@@ -8,23 +9,42 @@ from __future__ import annotations
 import logging
 import socket
 import ssl
-from typing import Final
+from collections.abc import Iterable
+from typing import Final, Protocol
 
 from raftkv.rpc.tls.contexts import certificates_of, client_context, explain, server_context, why_refused
 from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, add_authorities, add_pair, wrong
+from raftkv.rpc.tls.names import Certificate, has_name, host_of, is_for_host
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
 MEMBER: Final = b"RAFTKV MEMBER\n"
 """The first bytes of a member's connection, before the TLS handshake."""
+_STRANGER: Final = "the certificate is not for the host of any member (a new member needs ADD id=address first)"
+
+
+class Members(Protocol):
+    """Knows where the members are. The methods must not wait."""
+
+    def addresses(self) -> Iterable[str]: ...
+
+    def refresh(self) -> None:
+        """A certificate fits none of the addresses. Perhaps it is that of a new member."""
 
 
 class MemberTls:
     """Secures connections to other members, as a `Connector` (client.py), and accepts theirs."""
 
-    def __init__(self, pair: Pair, authorities: PemFile, name: str, may_be_plain: bool, note: Note) -> None:
-        """`name` is the name that the certificate of each member must have; if it is empty, any certificate signed by
-        the authorities will do. `may_be_plain`: if the TLS handshake with a member fails, for example because the
-        member does not speak TLS yet, connect to it without TLS. `note` gets lines for the log. Raises TlsError."""
+    def __init__(
+        self, pair: Pair, authorities: PemFile, name: str, may_be_plain: bool, note: Note, checks_hosts: bool = False
+    ) -> None:
+        """`name` is the name that the certificate of each member must have. In its place, `checks_hosts` demands that
+        each member's certificate is for the host in its address. Without either, any certificate signed by the
+        authorities will do. `may_be_plain`: if the TLS handshake with a member fails, for example because the member
+        does not speak TLS yet, connect to it without TLS. `note` gets lines for the log. Raises TlsError."""
+        self.checks_hosts = checks_hosts
+        self.members: Members | None = None
+        """With `checks_hosts`, all connections are refused until this is set."""
+        self._own_address = ""
         self._may_be_plain = may_be_plain
         self._note = note
         self._noted: dict[str, str] = {}
@@ -38,22 +58,41 @@ class MemberTls:
         """Return the contexts for the server's and for the client's side."""
         server, client = server_context(self._pair), client_context()
         add_pair(client, self._pair)
-        # Without a name, do not check the host either, so that one certificate can serve members at several addresses.
         client.check_hostname = bool(self._name)
         for context in (server, client):
             add_authorities(context, self._authorities)
             context.verify_mode = ssl.CERT_REQUIRED
         try:
-            certificates_of(server, client, self._name)
+            own, _ = certificates_of(server, client, self._name)
         except ssl.SSLError as error:
-            mend = f"name a valid certificate signed by an authority in {self._authorities.name}"
+            mend = f"name a valid certificate for server and client use, of an authority in {self._authorities.name}"
             text = f"other members would refuse the certificate: {why_refused(error)}; {mend}"
             raise wrong(self._pair.certificate, text) from None
+        self._check_own(own)
+        if self.checks_hosts:
+            client.check_hostname, client.hostname_checks_common_name = True, False
         return server, client
+
+    def require_fit(self, own_address: str) -> None:
+        """Check that other members accept this node's certificate at its address, now and whenever the files change.
+        Raises TlsError."""
+        if self.checks_hosts:
+            self._own_address = own_address
+            self._create()
+
+    def _check_own(self, certificate: Certificate) -> None:
+        host = host_of(self._own_address)
+        if host and not is_for_host(certificate, host):
+            raise wrong(
+                self._pair.certificate,
+                f"other members would refuse the certificate: it is not for this member's host {host}; add the host "
+                "to its subjectAltName, or set PEER_TLS_NAME to a name that only the members' certificates have",
+            )
 
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
         connected.sendall(MEMBER)
-        return SecureSocket(connected, self.reloading.current[1], self._name or None)
+        name = host_of(f"{host}:") if self.checks_hosts else self._name
+        return SecureSocket(connected, self.reloading.current[1], name or None)
 
     def may_be_plain(self, address: str, error: OSError) -> bool:
         # Only TLS errors are logged. Others are expected: a member that does not speak TLS yet closes the connection.
@@ -70,5 +109,20 @@ class MemberTls:
 
     def refusal(self, connected: SecureSocket) -> str:
         """Why the client is not accepted after its handshake; empty if it is."""
-        is_known = not self._name or self._name in connected.names
-        return "" if is_known else f"a member's certificate must have the name {self._name}"
+        certificate = connected.certificate
+        if self._name and not has_name(certificate, self._name):
+            return f"a member's certificate must have the name {self._name}"
+        if not self.checks_hosts or self._is_for_a_member(certificate):
+            return ""
+        if self._may_be_plain:
+            connected.is_member = False  # it may do what it could do without TLS
+            return ""
+        return _STRANGER
+
+    def _is_for_a_member(self, certificate: Certificate) -> bool:
+        if self.members is None:
+            return False
+        if any(is_for_host(certificate, host_of(address)) for address in self.members.addresses()):
+            return True
+        self.members.refresh()
+        return False

@@ -12,7 +12,9 @@ import threading
 import time
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, Final
+from typing import Final
+
+from raftkv.rpc.tls.names import Certificate, common_name
 
 _AT_ONCE: Final = 1 << 16
 """The most bytes that are encrypted or decrypted at once."""
@@ -58,14 +60,12 @@ class SecureSocket:
     @cached_property
     def common_name(self) -> str:
         """The common name in the peer's verified certificate; empty if it has none."""
-        subject: Any = (self._tls.getpeercert() or {}).get("subject", ())
-        return next((str(value) for part in subject for name, value in part if name == "commonName"), "")
+        return common_name(self.certificate)
 
     @property
-    def names(self) -> frozenset[str]:
-        """All names in the peer's verified certificate."""
-        certificate: Any = self._tls.getpeercert() or {}
-        return frozenset([self.common_name, *(value for _, value in certificate.get("subjectAltName", ()))]) - {""}
+    def certificate(self) -> Certificate:
+        """The peer's verified certificate; empty if it has presented none."""
+        return self._tls.getpeercert() or {}
 
     def fileno(self) -> int:
         return self._socket.fileno()

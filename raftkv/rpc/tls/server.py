@@ -41,20 +41,36 @@ class ClientAccess:
 
         self.reloading = Reloading(create, [*pair, *([authorities] if authorities else [])], note)
 
+    def is_apart_from(self, members: MemberTls) -> bool:
+        """Whether no client's certificate can be signed by an authority of the members."""
+        return _are_apart(self.reloading.current, members.reloading.current[0])
+
     def keep_apart(self, members: MemberTls) -> None:
-        """For a node without PEER_TLS_NAME: refuse an authority that signs the certificates of both clients and
-        members, now and whenever the files change. Otherwise any client could pass for a member. Raises TlsError."""
+        """For members that accept any certificate of their authority: refuse new files with which a client could pass
+        for a member."""
 
         def check(for_clients: ssl.SSLContext, for_members: ssl.SSLContext) -> None:
-            if not set(for_clients.get_ca_certs(True)).isdisjoint(for_members.get_ca_certs(True)):
+            if not _are_apart(for_clients, for_members):
                 raise TlsError(
-                    "PEER_TLS_NAME is missing: clients and members have certificates of the same authority, so set a "
-                    "name that only the members' certificates have"
+                    "clients and members could have certificates of the same authority; restart the node, with a "
+                    "certificate for its host or with PEER_TLS_NAME"
                 )
 
-        check(self.reloading.current, members.reloading.current[0])
         self.reloading.check = lambda new: check(new, members.reloading.current[0])
         members.reloading.check = lambda new: check(self.reloading.current, new[0])
+
+
+def _are_apart(for_clients: ssl.SSLContext, for_members: ssl.SSLContext) -> bool:
+    if for_clients.verify_mode == ssl.CERT_NONE:
+        return True
+    are_disjoint = set(for_clients.get_ca_certs(True)).isdisjoint(for_members.get_ca_certs(True))
+    return are_disjoint and _has_roots(for_clients) and _has_roots(for_members)
+
+
+def _has_roots(context: ssl.SSLContext) -> bool:
+    """Whether the issuer of each authority is known. If not, it may descend from an authority of the other side."""
+    authorities = context.get_ca_certs()
+    return {each["issuer"] for each in authorities} <= {each["subject"] for each in authorities}
 
 
 class ServerTls:

@@ -5,17 +5,18 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 from queue import SimpleQueue
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv.rpc.call import DISCARD
 from raftkv.rpc.stream import Stream
-from raftkv.rpc.tls.client import Connector
+from raftkv.rpc.tls.client import ClientTls, Connector
 from raftkv.rpc.tls.files import Pair, PemFile
 from raftkv.rpc.tls.members import MemberTls
 from raftkv.rpc.tls.server import ServerTls
 from tests.support.bare_rpc import Serving, serving
-from tests.support.certificates import Authority, Files
+from tests.support.certificates import Authority, Files, server_tls
 
 NAME = "member.raftkv"
 
@@ -65,6 +66,66 @@ def test_member_checks_the_other_side_too(authority: Authority, files: Files) ->
     with serving(tls=ServerTls(None, impostor, accepts_plain=False)) as server:
         refusal = caller(server, member_tls(authority, files))
     assert "certificate is not accepted: Hostname mismatch" in str(refusal)
+
+
+@pytest.mark.parametrize(
+    ("in_certificate", "name"),
+    [("*.kv.example", "member.kv.example"), ("Member.RaftKV", NAME), (NAME, "MEMBER.raftkv"), ("::1", "::1")],
+)
+def test_name_is_matched_as_at_the_start(authority: Authority, in_certificate: str, name: str) -> None:
+    tls = member_tls(authority, authority.issue("member", names=(in_certificate,)), name)
+    with serving(tls=ServerTls(None, tls, accepts_plain=False)) as server:
+        assert caller(server, tls) is True
+
+
+def test_intermediate_authority_is_trusted_without_its_root(authority: Authority, files: Files, tmp_path: Path) -> None:
+    team = Authority(tmp_path, "team", authority)
+    own = team.issue("member", names=(NAME, "127.0.0.1"))
+    with serving(tls=ServerTls(None, member_tls(team, own), accepts_plain=False)) as server:
+        assert caller(server, member_tls(team, own)) is True
+    with serving(tls=ServerTls(None, member_tls(authority, files), accepts_plain=False)) as server:
+        assert "certificate is not accepted" in str(caller(server, member_tls(team, own))), "the root is not trusted"
+    with serving(tls=server_tls(own, team.ca, needs_certificates=True)) as server:
+        assert caller(server, ClientTls(team.ca, *team.issue("alice"))) is False
+
+
+def by_host(authority: Authority, *names: str, members: tuple[str, ...] = (), may_be_plain: bool = False) -> MemberTls:
+    files = authority.issue("kv1", names)
+    pair = Pair(PemFile("cert", files.cert), PemFile("key", files.key))
+    tls = MemberTls(pair, PemFile("ca", authority.ca), "", may_be_plain, lambda *_: None, checks_hosts=True)
+    tls.members = SimpleNamespace(addresses=lambda: members, refresh=lambda: None)
+    return tls
+
+
+@pytest.mark.parametrize(
+    ("name", "address", "fits"),
+    [
+        ("10.0.0.1", "10.0.0.1:1", True),
+        ("10.0.0.2", "10.0.0.1:1", False),
+        ("fd00::a", "[fd00:0::A]:1", True),
+        ("KV2.example.com", "kv2.Example.com.:1", True),
+        ("xn--bcher-kva.example", "bücher.example:1", True),
+        ("*.example.com", "kv2.example.com:1", True),
+        ("*.example.com", "a.kv2.example.com:1", False),
+        ("*.example.com", "example.com:1", False),
+        ("*.com", "example.com:1", False),
+        ("alice", "kv1:1", False),  # only the common name fits
+    ],
+)
+def test_member_proves_by_a_certificate_for_its_host(authority: Authority, name: str, address: str, fits: bool) -> None:
+    with serving(tls=ServerTls(None, by_host(authority, "127.0.0.1", members=(address,)), False)) as server:
+        answer = caller(server, by_host(authority, name))
+    assert answer is True if fits else "not for the host of any member" in str(answer)
+
+
+def test_member_checks_that_the_other_side_has_a_certificate_for_its_host(authority: Authority) -> None:
+    with serving(tls=ServerTls(None, by_host(authority, "kv2", members=("kv3:1",)), False)) as server:
+        assert "IP address mismatch" in str(caller(server, by_host(authority, "kv3")))
+
+
+def test_certificate_for_another_host_counts_as_none_during_a_change(authority: Authority) -> None:
+    with serving(tls=ServerTls(None, by_host(authority, "127.0.0.1", may_be_plain=True), True)) as server:
+        assert caller(server, by_host(authority, "kv3")) is False
 
 
 def test_members_of_another_authority_are_refused(authority: Authority, files: Files, tmp_path: Path) -> None:

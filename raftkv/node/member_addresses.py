@@ -1,0 +1,55 @@
+"""Tells TLS at which addresses the members are, so that it accepts certificates for these hosts (rpc/tls/members.py).
+
+The log alone is not enough. A node that joins has none yet, and a node that was down may not know its new leader, from
+which it would have to get the entries that name this leader. So the node also asks the members that it knows.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from typing import Final
+
+from raftkv.client.cluster import Cluster
+from raftkv.client.errors import NotApplied
+from raftkv.node.joining import AGAIN_S, access_of_newcomer
+from raftkv.peers.membership import Membership
+
+_VALID_S: Final = 10.0
+"""How long the word of other members counts. It has to expire, since a member may be removed."""
+_PAUSE_S: Final = 2.0
+"""The least time between two rounds of questions."""
+
+
+class MemberAddresses:
+    """Safe from any thread. Only one thread may call `refresh`."""
+
+    def __init__(self, membership: Callable[[], Membership], introduced: Sequence[str]) -> None:
+        """`introduced` has the addresses that the node has learned when it joined."""
+        self._membership = membership
+        self._introduced = introduced
+        self._heard = introduced, time.monotonic() + _VALID_S
+        """The addresses that other members have named, and until when they count."""
+        self._not_before = 0.0
+
+    def addresses(self) -> list[str]:
+        membership, (heard, until) = self._membership(), self._heard
+        known = [address for member in membership.addresses for address in membership.all_addresses_of(member)]
+        return [*known, *heard] if time.monotonic() < until else known
+
+    def refresh(self) -> None:
+        if time.monotonic() >= self._not_before:
+            self._not_before = time.monotonic() + _PAUSE_S
+            with suppress(RuntimeError):  # the system can't start another thread
+                threading.Thread(target=self._ask, name="addresses", daemon=True).start()
+
+    def _ask(self) -> None:
+        membership = self._membership()
+        addresses = dict.fromkeys([*membership.addresses.values(), *self._introduced])
+        with closing(Cluster(addresses, AGAIN_S, access_of_newcomer(membership.tls))) as cluster, suppress(NotApplied):
+            replies = [reply for _, reply in cluster.statuses(time.monotonic() + AGAIN_S) if reply is not None]
+            if ours := [reply for reply in replies if membership.cluster_id in (b"", reply.cluster_id)]:
+                newest = max(ours, key=lambda reply: (reply.commit_index, reply.last_log_index))
+                self._heard = [member.address for member in newest.members], time.monotonic() + _VALID_S

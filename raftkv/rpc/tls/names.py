@@ -1,0 +1,55 @@
+"""Decides whether a certificate is for a host, by the rules with which OpenSSL checks a server's (RFC 6125).
+
+A server has to do this itself for its clients' certificates: `ssl` has no function for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Any
+
+Certificate = Mapping[str, Any]
+"""What `ssl.SSLSocket.getpeercert` returns."""
+
+
+def host_of(address: str) -> str:
+    """The host in `host:port`, as a certificate names it: without brackets, an IPv6 zone, or a dot at the end."""
+    return address.rpartition(":")[0].strip("[]").partition("%")[0].removesuffix(".")
+
+
+def common_name(certificate: Certificate) -> str:
+    subject = certificate.get("subject", ())
+    return next((str(value) for part in subject for name, value in part if name == "commonName"), "")
+
+
+def is_for_host(certificate: Certificate, host: str) -> bool:
+    """Whether an alternative name fits the host name or IP address. The common name does not count: it names a user."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return any(_fits(pattern, host) for pattern in _names(certificate, "DNS"))
+    for name in _names(certificate, "IP Address"):
+        with suppress(ValueError):  # it has an invalid length
+            if ip_address(name.strip()) == address:
+                return True
+    return False
+
+
+def has_name(certificate: Certificate, name: str) -> bool:
+    """Like `is_for_host`, but the common name counts too: as a pattern only if there is no alternative host name."""
+    common = common_name(certificate)
+    return is_for_host(certificate, name) or (common == name if _names(certificate, "DNS") else _fits(common, name))
+
+
+def _names(certificate: Certificate, kind: str) -> list[str]:
+    return [value for its_kind, value in certificate.get("subjectAltName", ()) if its_kind == kind]
+
+
+def _fits(pattern: str, host: str) -> bool:
+    """A wildcard stands for the whole first label, and needs two more after it."""
+    with suppress(UnicodeError):
+        host = host.encode("idna").decode()
+    pattern, host = pattern.lower(), host.lower()
+    return pattern == host or (pattern.count(".") > 1 and pattern == f"*.{host.partition('.')[2]}")
