@@ -78,20 +78,24 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          # With TLS, add "scheme: HTTPS". If clients need certificates, use "exec: { command: [raftkv-node, --health] }".
+          # With TLS, add "scheme: HTTPS". If clients need certificates, replace each httpGet by the line below it.
           startupProbe: # a long log may take minutes to replay
             httpGet: { path: /livez, port: grpc }
+            # exec: { command: [raftkv-node, --live] }
             periodSeconds: 2
+            timeoutSeconds: 10
             failureThreshold: 900
-          livenessProbe:
+          livenessProbe: # must pass without a leader, or the survivors of an outage would be restarted
             httpGet: { path: /livez, port: grpc }
+            # exec: { command: [raftkv-node, --live] }
             periodSeconds: 10
-            timeoutSeconds: 5
+            timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
             httpGet: { path: /readyz, port: grpc }
+            # exec: { command: [raftkv-node, --health] }
             periodSeconds: 5
-            timeoutSeconds: 5
+            timeoutSeconds: 10
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp } # for "etcdctl snapshot save"

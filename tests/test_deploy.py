@@ -76,3 +76,17 @@ def test_systemd_unit_starts_a_node():
     [command] = re.findall(r"^ExecStart=\S+/raftkv-node(.*)$", text, re.M)
     arguments = parse_arguments("", shlex.split(command), environment | {"RAFTKV_MEMBERS": "h:1"})
     assert str(arguments.data_dir) == "/var/lib/" + re.findall(r"^StateDirectory=(.*)$", text, re.M)[0]
+
+
+def test_only_the_readiness_probe_needs_a_leader():
+    text = (ROOT / "deploy" / "kubernetes.yaml").read_text().replace("# exec:", "exec:")
+    [container] = [*yaml.safe_load_all(text)][-1]["spec"]["template"]["spec"]["containers"]
+    for name, page in {"startupProbe": "/livez", "livenessProbe": "/livez", "readinessProbe": "/readyz"}.items():
+        probe = container[name]
+        arguments = parse_arguments("", [*probe["exec"]["command"][1:], "1", "h:1"], {})
+        assert (probe["httpGet"]["path"], arguments.live, arguments.health) == (
+            page,
+            page == "/livez",
+            page == "/readyz",
+        )
+        assert probe["timeoutSeconds"] > 5, "the command itself waits for 5 s"

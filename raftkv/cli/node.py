@@ -30,7 +30,7 @@ from raftkv.cli.process.arguments import AUTO, parse_arguments
 from raftkv.cli.process.node_log import JsonLog, TextLog
 from raftkv.cli.process.service_manager import ServiceManager
 from raftkv.cli.startup import STOP_SIGNALS
-from raftkv.node.config import ConfigError, load_config, unusual
+from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_id, has_to_join
 from raftkv.node.joining import CannotJoin, Place, find_place
 from raftkv.node.member_addresses import MemberAddresses
@@ -65,7 +65,7 @@ Writing a vote takes two."""
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the program, which is also installed as `raftkv-node`. Returns the exit status: 0 stopped by a signal, 1
-    cannot run, 2 wrong arguments or settings. With --health: 0 the node serves, 1 it does not."""
+    cannot run, 2 wrong arguments or settings. With --health or --live: 0 yes, 1 no."""
     try:
         arguments = parse_arguments(_program(), argv, os.environ)
         config = load_config(arguments.config, os.environ)
@@ -77,6 +77,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         known = read_identity(directory)
         if known is not None and known.member_id != arguments.id:
             known = None  # the directory will be refused when it is opened
+        if arguments.health or arguments.live:
+            return _probe(arguments, config, known, is_auto)
         tls = server_tls(config)
         member_tls = None if tls is None else tls.members
         if is_auto:
@@ -89,13 +91,6 @@ def main(argv: Sequence[str] | None = None) -> int:
     except (AddressError, ConfigError, WrongUsage) as error:
         print(f"{_program()}: {error}", file=sys.stderr)
         return 2
-    if arguments.health:
-        from raftkv.cli.process.health import check_health  # here, because importing an HTTP client takes 10 ms
-
-        own = (members or {}).get(arguments.id, "")
-        problem = check_health(config.listen or (known and known.address) or own, config)
-        print(f"node {arguments.id} {f'does not serve: {problem}' if problem else 'serves'}")
-        return int(bool(problem))
     name = f"node {arguments.id}"
     node_log = JsonLog(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     signals = _StopSignals()
@@ -162,6 +157,23 @@ def main(argv: Sequence[str] | None = None) -> int:
     node.stop()
     log.info("stopped")
     return 0
+
+
+def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | None, is_auto: bool) -> int:
+    """Answer --health or --live. This asks no other member, and needs no valid TLS files: the node runs on without
+    either. Raises WrongUsage or AddressError."""
+    from raftkv.cli.process.health import check_health  # here, because importing an HTTP client takes 10 ms
+
+    members = (
+        parse_members(arguments.addresses) if is_auto and arguments.addresses else _members_given(arguments, known)
+    )
+    address = config.listen or (known and known.address) or (members or {}).get(arguments.id, "")
+    page, yes, no = (
+        ("/livez", "is alive", "is not alive") if arguments.live else ("/readyz", "serves", "does not serve")
+    )
+    problem = check_health(address, config, page)
+    print(f"node {arguments.id} {f'{no}: {problem}' if problem else yes}")
+    return int(bool(problem))
 
 
 def _members_given(arguments: argparse.Namespace, known: Identity | None) -> dict[int, str] | None:

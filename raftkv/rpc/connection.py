@@ -37,7 +37,12 @@ has answered."""
 _TOO_MANY: Final = "429 Too Many Requests"
 _HTTP1: Final = tuple(f"{method} ".encode() for method in ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH"))
 """How a request of HTTP/1.1 begins."""
-_BEGINNINGS: Final = (*_HTTP1, MEMBER)
+PROBES: Final = {path: f"RAFTKV PROBE {path}\n".encode() for path in ("/livez", "/readyz")}
+"""Page -> all that a program on the server's machine has to send to get it, even if clients need certificates. A health
+check may have no certificate that the server accepts."""
+_PROBE_REQUESTS: Final = {words: f"GET {path} HTTP/1.0\r\n\r\n".encode() for path, words in PROBES.items()}
+"""With HTTP/1.0, the server reads no further request."""
+_BEGINNINGS: Final = (*_HTTP1, MEMBER, *_PROBE_REQUESTS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -356,15 +361,29 @@ class ServerConnection(Carrier):
                 self._host = _Refusing(self._host, refusal)
             self._take(beginning[size:])
             self.push()
+        elif beginning in _PROBE_REQUESTS:
+            if self._is_local():
+                self._speak_http1(_PROBE_REQUESTS[beginning], "")
+            else:
+                self.end()
         elif frames.PREFACE.startswith(beginning) or any(word.startswith(beginning) for word in _BEGINNINGS):
             self._beginning = beginning
         elif beginning.startswith(_HTTP1):
-            self._beginning = None
-            refusal = "" if tls is None else tls.refusal(self.socket)
-            self._plain = plain = Http1Refusal(self, refusal) if refusal else self._host.speak_http1(self)
-            self._go_on(lambda: plain.received(beginning))
+            self._speak_http1(beginning, "" if tls is None else tls.refusal(self.socket))
         else:
             self.end()
+
+    def _speak_http1(self, data: bytes, refusal: str) -> None:
+        self._beginning = None
+        self._plain = plain = Http1Refusal(self, refusal) if refusal else self._host.speak_http1(self)
+        self._go_on(lambda: plain.received(data))
+
+    def _is_local(self) -> bool:
+        """Whether the client connects, without TLS, from the address to which it connects."""
+        with suppress(OSError):
+            if isinstance(self.socket, socket.socket):
+                return bool(self.socket.getpeername()[0] == self.socket.getsockname()[0])
+        return False
 
     def _take(self, data: bytes) -> None:
         if self._plain is not None:

@@ -87,11 +87,17 @@ def _parser(program: str) -> Parser:
     parser.add_argument("--config", type=path, help="file with settings (default: config.ini, if there is one)")
     parser.add_argument("--data-dir", type=path, help="where this node keeps its data (default: data/node-<id>)")
     parser.add_argument("--log-level", choices=_LEVELS, help="(default: info)")
-    parser.add_argument(
+    probes = parser.add_mutually_exclusive_group()
+    probes.add_argument(
         "--health",
         action="store_true",
         help="do not start a node, but ask the one that was started here with the same arguments and settings whether "
-        "it serves; exit status 0: yes, 1: no",
+        "it serves (readiness); exit status 0: yes, 1: no",
+    )
+    probes.add_argument(
+        "--live",
+        action="store_true",
+        help="like --health, but ask only whether the node's process works, with or without a leader (liveness)",
     )
     parser.add_argument("--version", action="version", version=version())
     return parser

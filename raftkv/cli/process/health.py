@@ -1,41 +1,61 @@
-"""Asks the node that runs on this machine whether it serves: the health check of a container."""
+"""Asks the node that runs on this machine whether it is ready, or alive: the health checks of a container."""
 
 from __future__ import annotations
 
 import http.client
+import socket
 import ssl
-from contextlib import closing
+from contextlib import closing, suppress
 
 from raftkv.node.config import NodeConfig
+from raftkv.rpc.connection import PROBES
 
 _TIMEOUT_S = 5.0
 
 
-def check_health(address: str, config: NodeConfig) -> str:
-    """Return why the node with these settings does not serve; empty if it does. `address` is where it listens."""
+def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str:
+    """Return why the node with these settings fails the checks of the page; empty if it passes them. `address` is where
+    it listens."""
     if not address:
         return "it has not joined yet"
     host, _, port = address.rpartition(":")
-    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
-    connection: http.client.HTTPConnection
-    if config.tls_cert is None or config.plain:
-        connection = http.client.HTTPConnection(host.strip("[]"), int(port), timeout=_TIMEOUT_S)
-    else:
-        context = ssl.create_default_context()
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # no need to verify this machine's own node
-        # TLS_CA may lack the authority that issued the node's own certificate. The node then refuses it from a client,
-        # so send it only if clients must show one.
-        if config.client_certs == "required":
-            context.load_cert_chain(config.tls_cert, config.tls_key)
-        connection = http.client.HTTPSConnection(host.strip("[]"), int(port), timeout=_TIMEOUT_S, context=context)
+    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host).strip("[]")
+    try:
+        if config.tls_cert is None or config.plain:
+            return _ask(http.client.HTTPConnection(host, int(port), timeout=_TIMEOUT_S), page)
+        # The node may refuse its own certificate from a client, or the files may be half replaced. TLS comes first all
+        # the same, because a node of an earlier version has no other way.
+        with suppress(ssl.SSLError, ConnectionError, FileNotFoundError, PermissionError):
+            return _ask(http.client.HTTPSConnection(host, int(port), timeout=_TIMEOUT_S, context=_tls(config)), page)
+        return _ask_without_certificate(host, int(port), page)
+    except (OSError, http.client.HTTPException) as error:
+        return f"{address}: {getattr(error, 'strerror', None) or error or type(error).__name__}"
+
+
+def _tls(config: NodeConfig) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # no need to verify this machine's own node
+    if config.tls_cert is not None and config.client_certs == "required":
+        context.load_cert_chain(config.tls_cert, config.tls_key, lambda: "")
+    return context
+
+
+def _ask(connection: http.client.HTTPConnection, page: str) -> str:
     with closing(connection):
-        try:
-            connection.request("GET", "/readyz")
-            response = connection.getresponse()
-            return "" if response.status == 200 else response.read(1000).decode(errors="replace").strip()
-        except ssl.SSLError as error:
-            # The node does not accept its own certificate as that of a client, so it can't be asked whether it is
-            # ready. But it answers, and that counts as serving.
-            return "" if "ALERT" in (error.reason or "") else str(error)
-        except (OSError, http.client.HTTPException) as error:
-            return f"{address}: {getattr(error, 'strerror', None) or error or type(error).__name__}"
+        connection.request("GET", page)
+        return _problem_in(connection.getresponse())
+
+
+def _ask_without_certificate(host: str, port: int, page: str) -> str:
+    with socket.create_connection((host, port), _TIMEOUT_S, source_address=(host, 0)) as connected:
+        connected.sendall(PROBES[page])
+        with http.client.HTTPResponse(connected) as response:
+            response.begin()
+            return _problem_in(response)
+
+
+def _problem_in(response: http.client.HTTPResponse) -> str:
+    if response.status == 200:
+        return ""
+    lines = response.read(1000).decode(errors="replace").splitlines()
+    return "; ".join(line.removeprefix("[-]") for line in lines if not line.startswith("[+]")) or str(response.status)

@@ -12,6 +12,7 @@ from raftkv.services.etcd.maintenance import CLUSTER_VERSION, VERSION, alarm_nam
 from raftkv.services.failures import NO_LEADER, SERVER_STOPPED, Failure
 from raftkv.services.host import Host
 from raftkv.services.http.metrics import Metrics
+from raftkv.services.http.probes import Probes
 from raftkv.services.http.session import Request, Response
 
 _TEXT: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -27,9 +28,8 @@ class Pages:
         self._pages: dict[str, Callable[[Request, Response], None]] = {
             "/version": self._show_version,
             "/health": self._show_health,
-            "/livez": self._show_life,
-            "/readyz": self._show_readiness,
             "/metrics": self._show_metrics,
+            **Probes(host, backend, refusal).pages,
         }
 
     def add(self, pages: Mapping[str, Callable[[Request, Response], None]]) -> None:
@@ -60,19 +60,7 @@ class Pages:
 
         self._check(answer, is_serializable=options.get("serializable") == ["true"])
 
-    def _show_life(self, _: Request, response: Response) -> None:
-        response.respond(200, b"ok", "text/plain")
-
-    def _show_readiness(self, _: Request, response: Response) -> None:
-        def answer(outcome: object) -> None:
-            if isinstance(outcome, Failure):
-                response.respond(503, f"{outcome.text}\n".encode(), "text/plain")
-            else:
-                response.respond(200, b"ok", "text/plain")
-
-        self._check(answer)
-
-    def _check(self, answer: Callable[[object], None], is_serializable: bool = False) -> None:
+    def _check(self, answer: Callable[[object], None], is_serializable: bool) -> None:
         refusal = self._refusal()
         if refusal is SERVER_STOPPED or (refusal is not None and not is_serializable):
             answer(refusal)

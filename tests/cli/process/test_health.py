@@ -1,8 +1,13 @@
-"""The health check of a container: `raftkv-node --health`."""
+"""The health check of a container: `raftkv-node --health` and `--live`."""
+
+import socket
+
+import pytest
 
 from raftkv.cli import node as node_program
 from raftkv.cli.process.health import check_health
 from raftkv.node.config import NodeConfig
+from raftkv.rpc.connection import PROBES
 from tests.support.certificates import Authority
 from tests.support.processes import Cluster, free_port, wait_until
 
@@ -18,9 +23,12 @@ def test_node_is_healthy_as_long_as_it_serves(tmp_path, monkeypatch, capsys):
         cluster.kill([cluster[2]])
         wait_until(lambda: (status := cluster[1].status()) and not status.leader_id, "node 1 has no leader")
         assert node_program.main(words) == 1
-        first, *_, last = capsys.readouterr().out.splitlines()
-    assert first == "node 1 serves"
-    assert last.startswith("node 1 does not serve: ")
+        assert node_program.main(["--live", *words[1:]]) == 0
+        assert capsys.readouterr().out.splitlines()[-3:] == [
+            "node 1 serves",
+            "node 1 does not serve: linearizable_read failed: etcdserver: no leader",
+            "node 1 is alive",
+        ]
 
 
 def test_health_of_a_node_that_wants_certificates_is_known_without_one_that_it_accepts(tmp_path):
@@ -30,18 +38,41 @@ def test_health_of_a_node_that_wants_certificates_is_known_without_one_that_it_a
     with Cluster(tmp_path, size=1, is_forked=True) as cluster:
         cluster.configure({name.upper(): value for name, value in settings.items()})
         cluster[1].start()
-        assert check_health(cluster.addresses[0], NodeConfig(**settings)) == ""
+        wait_until(lambda: check_health(cluster.addresses[0], NodeConfig(**settings)) == "", "it is ready", 30)
 
 
-def test_node_that_refuses_its_own_certificate_from_clients_is_asked_without_one(tmp_path):
+@pytest.mark.parametrize("client_certs", ["optional", "required"])
+def test_node_that_refuses_its_own_certificate_from_clients_is_asked_without_one(tmp_path, client_certs):
     ours, clients = Authority(tmp_path), Authority(tmp_path, "clients")
     cert, key = ours.issue("node")
-    settings = {"tls_cert": cert, "tls_key": key, "tls_ca": clients.ca, "client_certs": "optional"}
+    settings = {"tls_cert": cert, "tls_key": key, "tls_ca": clients.ca, "client_certs": client_certs}
     members = {"peer_tls_cert": cert, "peer_tls_key": key, "peer_tls_ca": ours.ca}
     with Cluster(tmp_path, size=2, is_forked=True) as cluster:
         cluster.configure({name.upper(): value for name, value in {**settings, **members}.items()})
         cluster[1].start()
         assert "leader" in check_health(cluster.addresses[0], NodeConfig(**settings)), "it has no majority"
+        key.write_text("half replaced")
+        assert node_program.main(cluster[1].command("--live")[2:]) == 0
+
+
+def test_only_the_two_pages_need_no_tls_and_only_from_the_own_address(tmp_path):
+    def answer(source, *pieces):
+        host, _, port = cluster.addresses[0].rpartition(":")
+        with (
+            socket.create_connection((host, int(port)), 30, (source, 0)) as connected,
+            connected.makefile("rb") as file,
+        ):
+            connected.sendall(pieces[0])
+            status = file.readline()
+            connected.sendall(b"".join(pieces[1:]))
+            return status + file.read()
+
+    cert, key = Authority(tmp_path).issue("node")
+    with Cluster(tmp_path, 1, {"TLS_CERT": cert, "TLS_KEY": key}, is_forked=True) as cluster:
+        cluster[1].start()
+        assert answer("127.0.0.1", PROBES["/livez"], b"GET /version HTTP/1.0\r\n\r\n").endswith(b"\r\n\r\nok")
+        assert answer("127.0.0.2", PROBES["/livez"]) == b""
+        assert answer("127.0.0.1", b"RAFTKV PROBE /metrics\n") == b""
 
 
 def test_node_that_does_not_run_is_not_healthy(tmp_path, monkeypatch, capsys):
@@ -49,6 +80,8 @@ def test_node_that_does_not_run_is_not_healthy(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("RAFTKV_LISTEN", f":{free_port()}")
     assert node_program.main(["--health", "1", "h:1"]) == 1
     assert "Connection refused" in capsys.readouterr().out
+    assert node_program.main(["--live", "1", "h:1"]) == 1
+    assert "node 1 is not alive" in capsys.readouterr().out
 
 
 def test_node_that_has_not_joined_is_not_healthy():

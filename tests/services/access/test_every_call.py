@@ -3,6 +3,8 @@
 A new method, page, text command or kind of request fails here until it has a check and an example.
 """
 
+import re
+
 import pytest
 from google.protobuf.message import Message
 
@@ -98,7 +100,8 @@ def test_method_is_closed_to_others_and_open_to_those_who_may(ask, path):
 
 def test_json_paths_and_pages_have_permission_checks(members):
     assert {f"/{path}" for path in PATHS.values()} <= set(NEEDS)
-    assert set(members.leader()._etcd._pages._pages) == OPEN_PAGES | USER_PAGES
+    pages = {re.sub("(/livez|/readyz)/.*", r"\1", path) for path in members.leader()._etcd._pages._pages}
+    assert pages == OPEN_PAGES | USER_PAGES
 
 
 @pytest.mark.parametrize("command", ["GET", "KEYS", *(usage.split()[0] for usage in _USAGE.values())])
