@@ -201,6 +201,8 @@ def write(out: TextIO, data: bytes) -> None:
 def has_reader(out: TextIO) -> bool:
     """Whether the reader of a pipe is still there. A command that seldom writes would otherwise run on long after the
     reader has ended, as in `... | head -1`."""
+    if not hasattr(select, "poll"):  # on Windows, only the next write finds out
+        return True
     ends = select.poll()
     try:
         ends.register(out.fileno(), 0)

@@ -28,7 +28,14 @@ SCRIPTS: Final = [f"{ROOT}/{name}" for name in ("client.py", "raft_node.py", "st
 ADMIN: Final = f"{ROOT}/raftkv/admin.py"
 MAIN: Final = f"{ROOT}/raftkv/__main__.py"
 INSTALLED_COMMANDS: Final = ("raftkv", "raftkv-node")
-STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+
+
+def signals(*names: str) -> tuple[int, ...]:
+    """The numbers of those of the signals that the system has. Windows has few."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
+
+STOP_SIGNALS: Final = signals("SIGTERM", "SIGINT", "SIGHUP")
 """The signals that stop a node. It gets SIGHUP when its terminal is closed; under `nohup`, SIGHUP stays ignored."""
 INTERRUPTED: Final = 130
 """The exit status that shells use for a program ended by Ctrl-C."""

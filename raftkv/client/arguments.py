@@ -119,6 +119,15 @@ def checked_timeout(timeout: float) -> float:
     return float(timeout)
 
 
+def checked_max_age(max_age: float) -> float:
+    if not isinstance(max_age, int | float):
+        raise WrongType(f"max_age must be a number of seconds, not {type(max_age).__name__}", "INVALID_ARGUMENT")
+    if not max_age >= 3:
+        text = f"max_age must be at least 3 seconds, since a mirror is confirmed every 2; not {max_age}"
+        raise WrongValue(text, "INVALID_ARGUMENT")
+    return max_age
+
+
 def check_seconds(timeout: float) -> None:
     if not isinstance(timeout, int | float):
         raise WrongType(f"timeout must be a number of seconds, not {type(timeout).__name__}", "INVALID_ARGUMENT")

@@ -14,12 +14,12 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.client.access.access import FilePath, make_access
+from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.administration import Administration, ClusterMember, NodeStatus
 from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout
-from raftkv.client.client import forget, refuse_to_copy
+from raftkv.client.client import forget
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.pipeline.calls import GET, KEYS, Call
@@ -66,21 +66,27 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
     ) -> None:
         """The arguments are those of `Client`."""
         self._timeout = checked_timeout(timeout)
-        members, is_secure = checked_addresses(addresses)
+        self._addresses, is_secure = checked_addresses(addresses)
         access = make_access(ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password)
-        self._cluster = Cluster(members, self._timeout, access)
+        self._open(access, None)
+
+    def _open(self, access: Access, before: Cluster | None) -> None:
+        cluster = Cluster(self._addresses, self._timeout, access, before)
         self._outcomes = _Outcomes()
-        self._pipeline = Pipeline(self._cluster, self._outcomes.hand_over)
-        self._administration = Administration(self._cluster)
+        self._pipeline = Pipeline(cluster, self._outcomes.hand_over)
         self._sends_until = 0.0
         """If `_send` is scheduled, it should run before this time (time.monotonic); otherwise 0. A call after this time
         schedules it again, since an exception (Ctrl-C) may have stopped the loop before it ran."""
+        self._reset_tools(cluster)
+        self._cluster = cluster
+
+    @property
+    def _administration(self) -> Administration:
+        self._renew()
+        return Administration(self._cluster)
 
     def __del__(self) -> None:
         forget(self, getattr(self, "_pipeline", None))
-
-    def __reduce__(self) -> NoReturn:
-        refuse_to_copy()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -148,6 +154,7 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
         task is cancelled before all data has arrived, no backup is made."""
         from raftkv.client.backup_file import make_backup  # here, because most programs do not need it
 
+        self._renew()
         loop = asyncio.get_running_loop()
         is_wanted = True
 
@@ -170,10 +177,12 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
 
     async def close(self) -> None:
         """Close the connections. Unfinished calls fail."""
-        await self._end_tools()
+        if self._cluster.worker.loss() is None:
+            await self._end_tools()
         await in_thread(self._pipeline.close)
 
     async def _wait_for_calls(self) -> None:
+        self._renew()
         if self._outcomes.loop is asyncio.get_running_loop():
             # `line` has calls that are not submitted yet. Copy it before `calls_in_flight`: in the other order, a call
             # that is submitted in between would be missed.
@@ -185,6 +194,7 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
             await self._store.wait_for_calls()
 
     async def _call(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+        self._renew()
         loop, outcomes = asyncio.get_running_loop(), self._outcomes
         now = time.monotonic()
         call = _AsyncCall(code, key, value, expected, now + self._timeout, loop, outcomes)

@@ -8,12 +8,12 @@ with this name is always complete, even if the client or its machine has crashed
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, cast
 
 import google_crc32c
 
@@ -21,9 +21,10 @@ from raftkv.client.access.refusals import REFUSALS
 from raftkv.client.cluster import CallFailed, Cluster
 from raftkv.client.errors import NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.search import Backoff
+from raftkv.client.windows_disk import WindowsDisk
 from raftkv.rpc import StatusCode
 from raftkv.state.snapshot_format import check
-from raftkv.storage.disk import OS_DISK, disk_errors
+from raftkv.storage.disk import OS_DISK, Disk, disk_errors
 from raftkv.storage.interface import StorageError
 from raftkv.storage.snapshot_file import SnapshotFile
 from raftkv.wire.raft_pb2 import BackupReply, BackupRequest
@@ -73,8 +74,9 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
 
 
 def _write(cluster: Cluster, path: str, progress: Progress) -> BackupInfo:
-    with _locked(path + PART_SUFFIX):
-        file = SnapshotFile.create(OS_DISK, path + PART_SUFFIX)
+    is_posix = hasattr(os, "pwrite")
+    with _locked(path + PART_SUFFIX) if is_posix else nullcontext():
+        file = SnapshotFile.create(OS_DISK if is_posix else cast(Disk, WindowsDisk()), path + PART_SUFFIX)
         try:
             _refuse_existing(path)
             _receive(cluster, file, progress)
@@ -108,6 +110,8 @@ def _move(file: SnapshotFile, path: str) -> None:
 def _locked(path: str) -> BinaryIO:
     """Open the file and lock it until it is closed. Without the lock, a second client could write to the same
     file, even after the first client has completed and renamed it. Raises NotApplied or StorageError."""
+    import fcntl  # here, because Windows lacks it
+
     with disk_errors(path):
         file = open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
         try:

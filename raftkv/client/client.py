@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Iterable
 from concurrent.futures import Future, wait
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.administration import Administration, ClusterMember, NodeStatus
@@ -22,6 +22,7 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, W
 from raftkv.client.pipeline.calls import GET, KEYS, SET, BlockingCall
 from raftkv.client.pipeline.futures import FutureCall
 from raftkv.client.pipeline.pipeline import Pipeline
+from raftkv.client.threads import why_own_thread
 from raftkv.client.tools.coordination_methods import CoordinationMethods
 from raftkv.client.tools.key_methods import KeyMethods
 from raftkv.client.tools.watch_methods import WatchMethods
@@ -60,6 +61,9 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
 
     The thread that receives the cluster's answers runs the done-callbacks of futures. A callback may call further
     `_async` methods, but must not block.
+
+    A forked process may go on using the client, and a client can be pickled for a spawned one. Each process has a
+    session and connections of its own. Held locks, leases, watches and unfinished calls stay with the parent.
     """
 
     def __init__(
@@ -93,9 +97,15 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         self._open(access, None)
 
     def _open(self, access: Access, before: Cluster | None) -> None:
-        self._cluster = Cluster(self._addresses, self._timeout, access, before)
-        self._pipeline = Pipeline(self._cluster)
-        self._administration = Administration(self._cluster)
+        cluster = Cluster(self._addresses, self._timeout, access, before)
+        self._pipeline = Pipeline(cluster)
+        self._reset_tools(cluster)
+        self._cluster = cluster
+
+    @property
+    def _administration(self) -> Administration:
+        self._renew()
+        return Administration(self._cluster)
 
     def _successor(self) -> Client:
         """Return a new client with the same arguments, which already knows the members of the cluster."""
@@ -107,9 +117,6 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
     def __del__(self) -> None:
         forget(self, getattr(self, "_pipeline", None))
         self._end_portal(waits=False)
-
-    def __reduce__(self) -> NoReturn:
-        refuse_to_copy()
 
     def __enter__(self) -> Client:
         return self
@@ -214,6 +221,7 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         """
         from raftkv.client.backup_file import make_backup  # here, because most programs do not need it
 
+        self._renew()
         return make_backup(self._cluster, path, progress)
 
     @property
@@ -225,14 +233,17 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
 
     def close(self) -> None:
         """Close the connections. Unfinished calls fail."""
-        self._end_tools()
+        if self._cluster.worker.loss() is None:
+            self._end_tools()
         self._pipeline.close()
         self._end_portal()
 
     def _call(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+        self._renew()
         call = BlockingCall(code, key, value, expected, time.monotonic() + self._timeout)
         if self._cluster.worker.is_own_thread():
-            raise call.error("FAILED_PRECONDITION", "a future's callback must not wait for a call: use the _async form")
+            reason = why_own_thread("a future's callback must not wait for a call: use the _async form")
+            raise call.error("FAILED_PRECONDITION", reason)
         self._pipeline.submit(call)
         was_sent = False
         try:
@@ -247,6 +258,7 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         return call.result()
 
     def _begin(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Future[Any]:
+        self._renew()
         call = FutureCall(code, key, value, expected, time.monotonic() + self._timeout, self._pipeline)
         try:
             self._pipeline.submit(call)
@@ -261,9 +273,3 @@ def forget(client: object, pipeline: Pipeline | None) -> None:
     moment."""
     if pipeline is not None and pipeline.close_when_idle():
         warnings.warn(f"unclosed {client!r}: call close(), or use `with`", ResourceWarning, 2, source=client)
-
-
-def refuse_to_copy() -> NoReturn:
-    raise WrongType(
-        "a client can't be copied or sent to another process: create one in each process", "INVALID_ARGUMENT"
-    )

@@ -16,6 +16,7 @@ from raftkv.client.access.access import PLAIN, Access
 from raftkv.client.errors import NotApplied
 from raftkv.client.member_call import MemberCall
 from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, Member, Search
+from raftkv.client.threads import new_queue, why_own_thread
 from raftkv.client.worker import NEVER, Worker
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import StatusReply
@@ -67,18 +68,19 @@ class Cluster:
         self.worker.at_end.append(self._end_calls)
 
     def check(self, meaning: str) -> None:
-        """Raise NotApplied if the client can't be used, because it is closed, was created before a fork, or is called
-        by its own thread. `meaning` is the end of the error text: what the failure means for the caller's request."""
+        """Raise NotApplied if the client can't be used, because it is closed, belongs to the parent process, or is
+        called by its own thread. `meaning` is the end of the error text: what the failure means for the caller's
+        request."""
         refusal = self.worker.refusal()
         if refusal is None and self.worker.is_own_thread():
-            refusal = "FAILED_PRECONDITION", "a future's callback must not wait for a call"
+            refusal = "FAILED_PRECONDITION", why_own_thread("a future's callback must not wait for a call")
         if refusal is not None:
             raise NotApplied(_joined(refusal[1], meaning), refusal[0])
 
     def leader(self, deadline: float, meaning: str = "") -> Member:
         """Return the leader. Raises NotApplied if none is found in time. `meaning` is as for `check`."""
         self.check(meaning)
-        found: SimpleQueue[Any] = SimpleQueue()
+        found: SimpleQueue[Any] = new_queue()
         self.seek(deadline, found.put, meaning)
         leader = self.worker.wait(found, deadline + _GRACE_S)
         if isinstance(leader, Member):
@@ -105,7 +107,7 @@ class Cluster:
 
     def call(self, member: Member, method: str, request: Any, deadline: float) -> bytes:
         """Call a unary gRPC method of a member. Raises CallFailed."""
-        ends: SimpleQueue[Any] = SimpleQueue()
+        ends: SimpleQueue[Any] = new_queue()
         with self._begin(
             lambda: self.access.call(member.address, method, request.SerializeToString(), lambda *end: ends.put(end))
         ):
@@ -120,8 +122,8 @@ class Cluster:
     def listen(self, member: Member, method: str, request: Any, silence_s: float) -> Iterator[bytes]:
         """Call a server-streaming gRPC method of a member, and yield its messages. Raises CallFailed; its code is
         DEADLINE_EXCEEDED if nothing arrives for `silence_s`."""
-        events: SimpleQueue[Any] = SimpleQueue()
-        room: SimpleQueue[None] = SimpleQueue()
+        events: SimpleQueue[Any] = new_queue()
+        room: SimpleQueue[None] = new_queue()
         is_over = False
 
         def received(message: bytes) -> None:
@@ -167,7 +169,7 @@ class Cluster:
 
     def status_of(self, member: Member, until: float) -> StatusReply | None:
         """Return the member's status, or None if it has not answered by `until` (time.monotonic)."""
-        answers: SimpleQueue[Any] = SimpleQueue()
+        answers: SimpleQueue[Any] = new_queue()
         self.ask_status(member, answers.put)
         answer: StatusReply | None = self.worker.wait(answers, until)
         return answer
@@ -178,7 +180,7 @@ class Cluster:
 
     def statuses(self, deadline: float) -> list[tuple[Member, StatusReply | None]]:
         """Return the status of each member, or None for a member that does not answer within a second."""
-        answers: SimpleQueue[tuple[Member, StatusReply | None]] = SimpleQueue()
+        answers: SimpleQueue[tuple[Member, StatusReply | None]] = new_queue()
         replies: dict[Member, StatusReply | None] = {}
         until, missing = deadline, 0
         while True:

@@ -1,15 +1,34 @@
-"""Runs each blocking function in a new thread."""
+"""Runs blocking functions in new threads, and makes the queues on which threads wait."""
 
 from __future__ import annotations
 
-import threading
+import queue
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from raftkv.client.errors import NotApplied
+from raftkv.rpc.sockets.portable import has_green_threads, start_thread
 
 T = TypeVar("T")
+
+
+def new_queue() -> queue.SimpleQueue[Any]:
+    """Return a queue on which a thread can wait. Under gevent or eventlet, a wait for a `SimpleQueue` might block all
+    greenlets. Elsewhere that is the only queue whose `put` is safe in finalizers and signal handlers."""
+    return cast("queue.SimpleQueue[Any]", queue.Queue()) if has_green_threads() else queue.SimpleQueue()
+
+
+def why_own_thread(otherwise: str) -> str:
+    """Explain why one of the client's own threads has made a call that waits: a finalizer, or else `otherwise`."""
+    for frame, _ in traceback.walk_stack(None):
+        if frame.f_code.co_name == "__del__" or frame.f_globals.get("__name__") == "weakref":
+            return (
+                "the garbage collector runs this finalizer (__del__) on the client's own thread, which can't wait for "
+                "a call: use the _async form, or make the call before the object is dropped"
+            )
+    return otherwise
 
 
 def start(function: Callable[..., T], *arguments: Any) -> Future[T]:
@@ -24,7 +43,7 @@ def start(function: Callable[..., T], *arguments: Any) -> Future[T]:
             outcome.set_exception(error)
 
     try:
-        threading.Thread(target=work, daemon=True).start()
+        start_thread("call", work)
     except RuntimeError as error:
         raise NotApplied(f"{error}; nothing was done", "RESOURCE_EXHAUSTED") from None
     return outcome

@@ -74,6 +74,8 @@ class Worker:
         self.at_end: deque[Callable[[], object]] = deque()
         """Functions that the thread calls when it ends, after the client has been closed."""
         self._forks = _forks
+        self._make_lock = threading.Lock
+        """gevent and eventlet replace it when they patch the program."""
 
     def end(self) -> None:
         """Refuse new calls, and let the thread end."""
@@ -81,15 +83,22 @@ class Worker:
 
     def refusal(self) -> tuple[str, str] | None:
         """If no call can be made, return the name of a gRPC status and the reason."""
-        if self._forks != _forks or sys.is_finalizing():
+        if (self.is_inherited() and not self.is_closed) or sys.is_finalizing():
             return self.loss()
         return ("CANCELLED", "the client is closed") if self.is_closed else None
+
+    def is_inherited(self) -> bool:
+        """Whether the process has forked since the worker was made, or has replaced its threads by greenlets. Then
+        the client needs a new worker (inheritance.py)."""
+        return self._forks != _forks or self._make_lock is not threading.Lock
 
     def loss(self) -> tuple[str, str] | None:
         """If the client's thread no longer runs in this process, return a status and the reason. Then no unfinished
         call will ever end."""
         if self._forks != _forks:
-            return "FAILED_PRECONDITION", "the client was made before a fork: make one in each process"
+            return "FAILED_PRECONDITION", "it was begun before a fork, and stays with the parent process"
+        if self.is_inherited():
+            return "FAILED_PRECONDITION", "it was begun before gevent or eventlet patched the program"
         return ("CANCELLED", "the interpreter is ending") if sys.is_finalizing() else None
 
     def wake(self) -> None:
@@ -146,7 +155,7 @@ class Worker:
             return
         self._ident, self.is_running = threading.get_ident(), True
         try:
-            while not self.is_over:
+            while not self.is_over and self._forks == _forks:  # a greenlet goes on in a forked process
                 try:
                     self._work()
                 except BaseException as bug:
@@ -156,7 +165,7 @@ class Worker:
         finally:
             self._ident, self.is_running = 0, False
             self._start_token.append(None)
-            while self.at_end:
+            while self.at_end and self._forks == _forks:
                 self.at_end.popleft()()
 
     def _work(self) -> None:

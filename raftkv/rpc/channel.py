@@ -11,9 +11,10 @@ from typing import Any, Final
 
 from raftkv.compiling import mypyc_attr
 from raftkv.rpc.frames import Outgoing
+from raftkv.rpc.sockets import portable
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
-_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)
+_DONT_WAIT: Final = portable.DONT_WAIT
 
 
 class ConnectionLost(Exception):

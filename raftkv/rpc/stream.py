@@ -8,7 +8,6 @@ the server.
 from __future__ import annotations
 
 import errno
-import select
 import socket
 import ssl
 import struct
@@ -16,7 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.rpc import StatusCode, frames, headers, http2, messages
 from raftkv.rpc.channel import Channel, ConnectionLost
@@ -24,6 +23,7 @@ from raftkv.rpc.frames import frame
 from raftkv.rpc.hpack import Decoder
 from raftkv.rpc.http2 import ERROR, Http2
 from raftkv.rpc.sockets import connecting
+from raftkv.rpc.sockets.portable import PolledSocket, needs_polling, start_thread, wait_for
 from raftkv.rpc.tls.secure_socket import Incomplete
 from raftkv.version import __version__
 
@@ -122,7 +122,7 @@ class Stream(Channel):
         self._call = http2.Stream(1, begin)
         self._http2.begin(self._call)
         try:
-            threading.Thread(target=self._run, name="stream", daemon=True).start()
+            start_thread("stream", self._run)
         except RuntimeError as error:  # the system cannot start another thread
             self._end(StatusCode.UNAVAILABLE, str(error))
             self._finished()
@@ -158,16 +158,14 @@ class Stream(Channel):
                     self.break_off()
 
     def _write_rest(self) -> None:
-        poll = select.poll()
-        poll.register(self.socket, select.POLLOUT)
         while True:
             with self.lock:
                 if self.is_broken or not self.out.is_blocked:
                     self._writer = None
                     return
-            poll.poll()
-            self._asked_at = time.monotonic()  # the server reads, so it is alive
-            self.resume()
+            if wait_for([self.socket.fileno()], self._listen_s, to_write=True):
+                self._asked_at = time.monotonic()  # the server reads, so it is alive
+                self.resume()
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
@@ -240,13 +238,16 @@ class Stream(Channel):
         except OSError as error:
             raise ConnectionLost(error.strerror or "no answer in time") from None
         self.socket = connected  # from now on `close` closes it
-        # Python's own timeouts would need another system call for each read.
-        timeout = _TIMEVAL.pack(*divmod(int(self._listen_s * 1e6), 10**6))
         try:
-            connected.setblocking(True)
+            if needs_polling(connected):
+                self.socket = connected = cast(socket.socket, PolledSocket(connected, self._listen_s))
+            else:  # this saves a system call for each read
+                connected.setblocking(True)
+                timeout = _TIMEVAL.pack(*divmod(int(self._listen_s * 1e6), 10**6))
+                connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
+                connecting.close_after_fork(connected)
             # The local port, which the system chose, may be one at which a node will listen. This option lets it start.
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if hasattr(socket, "TCP_USER_TIMEOUT"):
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _CUT_MS)

@@ -12,13 +12,17 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
 from raftkv.storage.interface import RESTORE, StorageError
+
+try:
+    import fcntl
+except ImportError:  # Windows runs no node, but the client imports this module
+    fcntl = None  # type: ignore[assignment]
 
 
 class File(Protocol):

@@ -36,12 +36,13 @@ Answer = Callable[[StatusReply | str], None]
 """Gets the member's answer, or the reason why there is none. Called once, by any thread."""
 
 
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+"""None on Windows."""
 
 
 def read_clock() -> float:
     """The time on the clock that the nodes of this machine use, too."""
-    return time.clock_gettime(_CLOCK)
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
 
 
 class Ask(Protocol):

@@ -64,11 +64,11 @@ def test_command_fails_if_the_system_gives_no_thread_and_the_next_one_works(clus
     out = io.TextIOWrapper(io.BytesIO())
     shell = Shell(Client(cluster.addresses), out, as_json=False)
     with monkeypatch.context() as patched:
-        patched.setattr("raftkv.client.threads.threading.Thread.start", start)
+        patched.setattr("threading.Thread.start", start)
         shell.run("SET k 1")
     shell.run("SET k 2")
     with monkeypatch.context() as patched:
-        patched.setattr("raftkv.client.threads.threading.Thread.start", start)
+        patched.setattr("threading.Thread.start", start)
         shell.close()
     assert out.buffer.getvalue() == b"ERROR RESOURCE_EXHAUSTED: can't start new thread; nothing was done\nOK\n"
 

@@ -65,23 +65,14 @@ with Client(sys.argv[1:]) as client:
         assert ended == [under_way[-1]]
         assert len(wait(under_way).done) == 5000
         assert ended == [under_way[-1], under_way[-2]]
-        calls = [
-            lambda: client.set("key", "2"), lambda: client.get("key"), lambda: client.delete("key"), client.keys,
-            lambda: client.set_if_absent("key", "2"), lambda: client.compare_and_set("key", "1", "2"),
-            client.set_async("key", "2").result, client.status, client.members, client.transfer_leadership,
-            lambda: client.add_member(4, "h:1"), lambda: client.remove_member(4), lambda: client.backup("/no/file"),
-            lambda: asyncio.run(other.get("key")), lambda: asyncio.run(other.status()),
-            under_way[-1].result,
-        ]
-        for call in calls:
-            try:
-                call()
-            except Error as error:
-                print(error, flush=True)
-        print(len(calls), flush=True)
+        print(type(under_way[-1].exception()).__name__, under_way[-1].exception())
+        client.set("key", "2")
+        print(client.get_async("key").result(), asyncio.run(other.get("key")), len(client.members()), flush=True)
+        assert len(client.status()) == len(asyncio.run(other.status())) == 3
         client.close()
         os._exit(0)
-    os.wait()
+    assert not os.wait()[1]
+    assert all(call.exception() is None for call in under_way)
     client.set("key", "3")
     print(client.get("key").decode())
     asyncio.run(other.close())
@@ -89,22 +80,44 @@ with Client(sys.argv[1:]) as client:
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="the system has no fork")
-def test_every_call_of_an_inherited_client_refuses_at_once_and_the_other_process_keeps_its_connection(
-    cluster: FakeCluster,
-) -> None:
-    *refusals, calls, value = run(cluster, FORK).stdout.splitlines()
-    assert len(refusals) == int(calls)
-    assert all("the client was made before a fork: make one in each process" in line for line in refusals)
-    assert value == "3"
+def test_inherited_client_works_and_its_unanswered_writes_stay_with_the_parent(cluster: FakeCluster) -> None:
+    unanswered, in_child, in_parent = run(cluster, FORK).stdout.splitlines()
+    assert unanswered.startswith("OutcomeUnknown it was begun before a fork, and stays with the parent process")
+    assert (in_child, in_parent) == ("b'2' b'2' 3", "3")
+
+
+def test_client_can_be_sent_to_a_spawned_process(cluster: FakeCluster) -> None:
+    with Client(cluster.addresses) as client:
+        client.set("key", "parent")
+        worker = multiprocessing.get_context("spawn").Process(target=Client.set, args=(client, "key", "child"))
+        worker.start()
+        worker.join(60)
+        assert (worker.exitcode, client.get("key")) == (0, b"child")
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_client_that_is_sent_to_another_process_says_what_to_do(kind: type[Client] | type[AsyncClient]) -> None:
-    with pytest.raises(TypeError, match="create one in each process"):
-        pickle.dumps(kind(["127.0.0.1:1"]))
-    worker = multiprocessing.get_context("spawn").Process(target=print, args=(kind(["127.0.0.1:1"]),))
-    with pytest.raises(TypeError, match="create one in each process"):
-        worker.start()
+def test_copy_of_a_client_has_its_arguments(kind: type[Client] | type[AsyncClient]) -> None:
+    client = kind(["https://127.0.0.1:1"], 3, user="ann", password="secret")
+    copy = pickle.loads(pickle.dumps(client))
+    assert (type(copy), copy._addresses, copy._timeout) == (kind, ["127.0.0.1:1"], 3)
+    assert copy._cluster.access.arguments == client._cluster.access.arguments
+
+
+def test_finalizer_on_the_clients_own_thread_is_told_the_cause(cluster: FakeCluster) -> None:
+    errors = SimpleQueue[str]()
+
+    class Garbage:
+        def __del__(self) -> None:
+            for call in (lambda: client.get("key"), client.members, lambda: client.put("key", "")):
+                try:
+                    call()
+                except NotApplied as error:
+                    errors.put(str(error))
+
+    with Client(cluster.addresses) as client:
+        client._cluster.worker.post(Garbage)
+        for _ in range(3):
+            assert errors.get(timeout=30).startswith("the garbage collector runs this finalizer (__del__) on the")
 
 
 # ---- threads and descriptors -----------------------------------------------------------------------------------------

@@ -641,7 +641,7 @@ CLIENTS = [
     ),
     Mutant(
         "a client in a forked process waits for threads of its parent",
-        (Patch(_WORKER, "Worker.loss", "self._forks != _forks", "False"),),
+        (Patch(_WORKER, "Worker.is_inherited", "self._forks != _forks", "False"),),
         ("tests/client/test_worker.py",),
     ),
     Mutant(

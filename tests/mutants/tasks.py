@@ -104,9 +104,9 @@ TASKS = [
         (
             Patch(
                 _ASYNC,
-                "AsyncClient.__init__",
-                "Cluster(members, self._timeout, access)",
-                "Cluster(members, 5 * self._timeout, access)",
+                "AsyncClient._open",
+                "Cluster(self._addresses, self._timeout, access, before)",
+                "Cluster(self._addresses, 5 * self._timeout, access, before)",
             ),
         ),
         ("tests/client/test_administration.py",),

@@ -21,13 +21,14 @@ from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired
 from threading import Event
 from typing import IO, Final, Protocol
 
+from raftkv.cli.startup import signals
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied, NotHeld
 
-STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
-_FROM_TERMINAL: Final = (signal.SIGINT, signal.SIGQUIT)
+STOP_SIGNALS: Final = signals("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT")
+_FROM_TERMINAL: Final = signals("SIGINT", "SIGQUIT")
 """A terminal sends these to the program itself, so they are not passed on to a program that shares the terminal."""
-_PASSED_ON: Final = (*STOP_SIGNALS, signal.SIGUSR1, signal.SIGUSR2)
+_PASSED_ON: Final = (*STOP_SIGNALS, *signals("SIGUSR1", "SIGUSR2"))
 CHECK_INTERVAL_S: Final = 0.1
 """The interval between checks of the lease. The client library reports a lease as lost at least this long before
 another client can hold the lock."""
@@ -120,6 +121,9 @@ def interrupted_by(received: Sequence[int], status: int) -> KeyboardInterrupt:
 def run_program(held: Held, stdin: int | None, stdout: int | None) -> tuple[int, list[int]]:
     """Run the program. Returns its exit status (128 + n if signal n ended it), and those of STOP_SIGNALS that this
     process received. Raises an Error if the program did not start, or the lease was not renewed in time."""
+    if not hasattr(os, "fork"):
+        reason = "on Windows it could outlive the lease: use the lock from Python"
+        raise NotApplied(f"cannot start {os.fsdecode(held.program[0])}: {reason}", "UNIMPLEMENTED")
     # If the client's password came from a file, an inherited RAFTKV_PASSWORD would have priority over that file.
     left_out = _PASSWORDS if _PASSWORDS & held.environment.keys() else ()
     inherited = {name: value for name, value in os.environ.items() if name not in left_out}

@@ -7,13 +7,14 @@ import re
 import select
 import signal
 import sys
-import termios
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from shutil import get_terminal_size
 from typing import Any, Final, TextIO
 
+from raftkv.cli.startup import signals
 from raftkv.cli.tools.programs import Terminated, caught
 from raftkv.cli.top.picture import Screen, draw, leader_of
 from raftkv.client.client import Client
@@ -22,6 +23,13 @@ from raftkv.rpc import StatusCode
 from raftkv.view.moment import Moment
 from raftkv.view.observer import INTERVAL_S, TIMEOUT_S, Answer, Observer
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
+
+try:
+    import termios
+except ImportError:  # Windows
+    _HAS_TERMIOS = False
+else:
+    _HAS_TERMIOS = True
 
 _QUIT: Final = re.compile(rb"[qQ\x04]|^\x1b*\Z")
 """q, Ctrl-D or Escape alone. Also matches an empty input, which means that the terminal has gone."""
@@ -95,7 +103,7 @@ class Observed:
     def show(self, out: TextIO) -> None:
         """Redraw the picture until the user ends it. Raises Terminated if SIGTERM or SIGHUP ends it."""
         rate = _Rate()
-        with caught((signal.SIGINT, signal.SIGTERM, signal.SIGHUP)) as received, _screen(out) as has_quit:
+        with caught(signals("SIGINT", "SIGTERM", "SIGHUP")) as received, _screen(out) as has_quit:
             while not received:
                 moment = self._observer.moment()
                 size = get_terminal_size()
@@ -148,8 +156,8 @@ def _screen(out: TextIO) -> Iterator[Callable[[float], bool]]:
     with ExitStack() as at_end:
         at_end.callback(lambda: (out.write(_LEAVE), out.flush()))
         out.write(_ENTER)
-        if sys.stdin is None or not sys.stdin.isatty():
-            yield lambda seconds: bool(select.select([], [], [], seconds)[0])
+        if sys.stdin is None or not sys.stdin.isatty() or not _HAS_TERMIOS:
+            yield threading.Event().wait  # only a signal ends the picture
             return
         keyboard = sys.stdin.fileno()
         before = termios.tcgetattr(keyboard)

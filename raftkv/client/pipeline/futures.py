@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 
 from raftkv.client.errors import Error
 from raftkv.client.pipeline.calls import Call
+from raftkv.client.threads import new_queue
 from raftkv.state.operations import Code
 
 _LOCK_TIMEOUT_S: Final = 0.2
@@ -77,7 +78,7 @@ class _Event:
 
     def __init__(self) -> None:
         self._is_set = False
-        self._changes: SimpleQueue[None] = SimpleQueue()
+        self._changes: SimpleQueue[None] = new_queue()
         self.futures: dict[LeanFuture, None] = {}
         """The futures that will notify the waiter."""
         self.doubtful: Any = None
@@ -200,7 +201,7 @@ class LeanFuture(Future[Any]):
 
     def _wait(self, timeout: float | None) -> None:
         self.end_if_lost()
-        done: SimpleQueue[Any] = SimpleQueue()
+        done: SimpleQueue[Any] = new_queue()
         self._done_callbacks.insert(0, done.put)
         if self._state == PENDING:
             try:

@@ -29,7 +29,6 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from queue import SimpleQueue
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
@@ -43,6 +42,7 @@ from raftkv.client.pipeline.futures import CONDITIONS
 from raftkv.client.pipeline.outbox import Outbox
 from raftkv.client.pipeline.sender import Sender
 from raftkv.client.search import SHORTEST_ATTEMPT_S, gave_up
+from raftkv.client.threads import new_queue
 from raftkv.client.worker import NEVER
 from raftkv.rpc import StatusCode
 from raftkv.state.operations import Code, encode_operations
@@ -138,7 +138,7 @@ class Pipeline:
     def calls_in_flight(self) -> list[Call]:
         """The calls that have not ended. Empty if no thread is left to end them, or if the calling thread is one of the
         client's own: it would wait for itself."""
-        worker, found = self._worker, SimpleQueue[Any]()
+        worker, found = self._worker, new_queue()
         if worker.refusal() is None and worker.is_used and not worker.is_own_thread():
             with suppress(RuntimeError):  # the system cannot start a thread
                 worker.post(lambda: found.put(self._unfinished()))
@@ -152,7 +152,7 @@ class Pipeline:
             with suppress(RuntimeError):  # the system cannot start a thread, so there is nothing to close
                 self._worker.post(self._begin_closing)
             if not self._worker.is_own_thread():
-                self._worker.wait(SimpleQueue(), time.monotonic() + 2 * _CLOSE_S)
+                self._worker.wait(new_queue(), time.monotonic() + 2 * _CLOSE_S)
         self._worker.is_closed = True
 
     def close_when_idle(self) -> bool:

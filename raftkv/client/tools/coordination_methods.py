@@ -7,7 +7,9 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.client.arguments import as_bytes
+from raftkv.client.cluster import Cluster
 from raftkv.client.errors import Error, WrongValue
+from raftkv.client.inheritance import keep
 from raftkv.client.tools.coordination.elections import AsyncElection, Election
 from raftkv.client.tools.coordination.holding import NewPlace
 from raftkv.client.tools.coordination.leases import AsyncLease, Lease, OnLost
@@ -66,6 +68,12 @@ class AsyncCoordinationMethods(AsyncToolbox):
         lines: Lines | None = self.__dict__.get("_all_lines")
         return lines or self.__dict__.setdefault("_all_lines", Lines(self._store))
 
+    def _reset_tools(self, cluster: Cluster) -> None:
+        if lines := self.__dict__.get("_all_lines"):
+            keep(lines.keeper)
+            lines.keeper.reset()
+        super()._reset_tools(cluster)
+
     async def _end_tools(self) -> None:
         if "_all_lines" in self.__dict__:
             await self._lines.keeper.close()
@@ -112,6 +120,12 @@ class CoordinationMethods(Toolbox):
     def _lines(self) -> Lines:
         lines: Lines | None = self.__dict__.get("_all_lines")
         return lines or self.__dict__.setdefault("_all_lines", Lines(self._portal.store))
+
+    def _reset_tools(self, cluster: Cluster) -> None:
+        if lines := self.__dict__.get("_all_lines"):
+            keep(lines.keeper)
+            lines.keeper.reset()
+        super()._reset_tools(cluster)
 
     def _end_tools(self) -> None:
         if "_all_lines" in self.__dict__:

@@ -10,11 +10,12 @@ from __future__ import annotations
 import _thread
 import asyncio
 import logging
+import select
 import selectors
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -22,8 +23,11 @@ from typing import Any, Final, TypeVar
 
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
+from raftkv.client.inheritance import Inheritable, keep
 from raftkv.client.pipeline.pipeline import Pipeline
+from raftkv.client.threads import new_queue, start, why_own_thread
 from raftkv.client.tools.store import NOT_DONE, Store
+from raftkv.client.worker import Worker
 from raftkv.state.operations import Code
 
 T = TypeVar("T")
@@ -33,13 +37,48 @@ _CHECK_INTERVAL_S: Final = 1.0
 """How often a waiting thread checks for signals."""
 _END_S: Final = 1.0
 """How long the coroutines may take to end when the client is closed."""
+_FOR_EVER_S: Final = 1e6
+
+
+class _Selector(selectors.BaseSelector):
+    """Waits for the event loop. asyncio knows one running loop for each thread of the system, but under gevent and
+    eventlet all greenlets share that thread. So this loop counts as running only while it does not wait."""
+
+    def __init__(self, worker: Worker) -> None:
+        # Not epoll, whose descriptor a forked process would share.
+        self._selector = selectors.PollSelector() if hasattr(select, "poll") else selectors.SelectSelector()
+        self._worker = worker
+        self.outer_loop = asyncio._get_running_loop()
+        """The loop that another greenlet was running when this one woke up."""
+
+    def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+        return self._selector.register(fileobj, events, data)
+
+    def unregister(self, fileobj: Any) -> selectors.SelectorKey:
+        return self._selector.unregister(fileobj)
+
+    def get_map(self) -> Mapping[Any, selectors.SelectorKey]:
+        return self._selector.get_map()
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(self.outer_loop)
+        try:
+            events = self._selector.select(timeout)
+            while self._worker.is_inherited():  # the loop has survived a fork or a patch, and another one replaces it
+                time.sleep(_FOR_EVER_S)
+            return events
+        finally:
+            self.outer_loop = asyncio._get_running_loop()
+            asyncio._set_running_loop(loop)
 
 
 class _Loop:
     """An event loop on a thread, which the first `post` starts. The thread has no reference to the client, so that a
     client that the program no longer uses can be garbage-collected."""
 
-    def __init__(self) -> None:
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
         self.is_over = False
         """`end` has been called, so `post` no longer starts a thread."""
         self.at_end: deque[Callable[[], object]] = deque()
@@ -71,7 +110,7 @@ class _Loop:
                 loop.call_soon_threadsafe(self._work)
 
     def _start(self) -> None:
-        failures = SimpleQueue[str]()
+        failures = new_queue()
         try:
             _thread.start_new_thread(self._run, (failures,))
             failure = _wait_for(failures)
@@ -100,8 +139,7 @@ class _Loop:
     def _run(self, failures: SimpleQueue[str]) -> None:
         """`failures` gets the reason why the system refuses an event loop, or an empty string."""
         try:
-            # Not epoll, whose descriptor a forked process would share.
-            loop = asyncio.SelectorEventLoop(getattr(selectors, "PollSelector", selectors.SelectSelector)())
+            loop = asyncio.SelectorEventLoop(selector := _Selector(self._worker))
         except OSError as error:
             failures.put(str(error))
             return
@@ -118,10 +156,12 @@ class _Loop:
         loop.call_soon(self._work)
         while True:
             try:
+                asyncio._set_running_loop(None)
                 loop.run_forever()
                 break
             except BaseException:  # such as SystemExit in a callback: other callers still need the loop
                 _LOG.exception("a callback of a client's tools has failed")
+        asyncio._set_running_loop(selector.outer_loop)
         self._loop, self._ident = None, 0
         loop.close()
         while self.at_end:
@@ -137,7 +177,16 @@ class Portal:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self._loop = _Loop()
+        self._loop = _Loop(store.cluster.worker)
+        self.resumers: dict[int, Callable[[], object]] = {}
+        """Functions that let mirrors with callbacks go on after a fork. They may block."""
+
+    def reset(self, cluster: Cluster, pipeline: Pipeline) -> None:
+        """Use the client's new parts, and a new event loop."""
+        keep(self)
+        keep(self.store)
+        self._loop = _Loop(cluster.worker)
+        self.store.reset(cluster, pipeline)
 
     def run(
         self, coroutine: Coroutine[Any, Any, T], undo: Callable[[T], Coroutine[Any, Any, object]] | None = None
@@ -145,7 +194,12 @@ class Portal:
         """Wait for the coroutine, and return its result. If an exception (Ctrl-C) interrupts the waiting thread, the
         coroutine is cancelled. If the coroutine completes all the same, the caller does not get the result, and the
         event loop runs `undo(result)`."""
-        loop, done = self._loop, SimpleQueue[Any]()
+        try:
+            self.store.renew()
+        except BaseException:
+            coroutine.close()
+            raise
+        loop, done = self._loop, new_queue()
         unclaimed, tasks = deque([None]), list[asyncio.Task[T]]()
 
         def begin() -> None:
@@ -205,8 +259,9 @@ class Portal:
 
     def end(self, waits: bool = True) -> None:
         """Cancel all coroutines, and end the thread."""
-        loop, worker, ended = self._loop, self.store.cluster.worker, SimpleQueue[None]()
+        loop, worker = self._loop, self.store.cluster.worker
         if worker.loss() is None:
+            ended = new_queue()
             loop.at_end.append(partial(ended.put, None))
             # Cancel the coroutines only after `worker` has ended their calls, with errors that say whether these may
             # have been applied: `run` reports a cancelled coroutine as not applied.
@@ -220,7 +275,8 @@ class Portal:
     def _check(self) -> None:
         self.store.cluster.check(NOT_DONE)
         if self._loop.is_own_thread():
-            raise NotApplied(f"a callback must not wait for a call; {NOT_DONE}", "FAILED_PRECONDITION")
+            reason = why_own_thread("a callback must not wait for a call")
+            raise NotApplied(f"{reason}; {NOT_DONE}", "FAILED_PRECONDITION")
 
 
 def _wait_for(done: SimpleQueue[Any]) -> Any:
@@ -231,10 +287,9 @@ def _wait_for(done: SimpleQueue[Any]) -> Any:
             return done.get(timeout=_CHECK_INTERVAL_S)
 
 
-class Toolbox:
+class Toolbox(Inheritable):
     """Creates the `Portal` that the methods of `Client` use."""
 
-    _cluster: Cluster
     _pipeline: Pipeline
 
     def _call(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
@@ -243,8 +298,19 @@ class Toolbox:
 
     @property
     def _portal(self) -> Portal:
+        self._renew()
         portal: Portal | None = self.__dict__.get("_tools")
         return portal or self.__dict__.setdefault("_tools", Portal(Store(self._cluster, self._pipeline, self)))
+
+    def _reset_tools(self, cluster: Cluster) -> None:
+        """Let the existing tools use the client's new parts."""
+        if portal := self.__dict__.get("_tools"):
+            portal.reset(cluster, self._pipeline)
+
+    def _renewed(self) -> None:
+        if portal := self.__dict__.get("_tools"):
+            for resume in [*portal.resumers.values()]:
+                start(resume)
 
     def _end_tools(self) -> None:
         """Close the tools that have to contact the cluster when they close, such as leases."""

@@ -21,6 +21,7 @@ from google.protobuf.message import Message
 from raftkv.client.access.refusals import explain
 from raftkv.client.cluster import NO_EFFECT, NOT_READ, Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.inheritance import Inheritable, keep
 from raftkv.client.member_call import MemberCall
 from raftkv.client.pipeline.answers import plain
 from raftkv.client.pipeline.calls import CALL, Call, RequestOutcome
@@ -86,14 +87,20 @@ class _StoreCall(Call):
 class Store:
     """Takes and returns messages of etcd's API (raftkv/wire/etcd/rpc.proto)."""
 
-    def __init__(self, cluster: Cluster, pipeline: Pipeline, client: object) -> None:
+    def __init__(self, cluster: Cluster, pipeline: Pipeline, client: Inheritable) -> None:
         """The store keeps a reference to `client`. Otherwise the client would be garbage-collected, and closed, if the
         program keeps only a lock."""
-        self._client = client
+        self.client = client
         self.timeout = cluster.timeout
         """How long each call may take, in seconds."""
+        self.reset(cluster, pipeline)
+
+    def reset(self, cluster: Cluster, pipeline: Pipeline) -> None:
+        """Begin with these parts of the client, and without calls. After a fork, the client has new ones."""
         self.cluster = cluster
         self._pipeline = pipeline
+        self.hubs: dict[bool, Any] = {}
+        """The connections for watches (`hub_of`)."""
         self.calls: set[asyncio.Future[None]] = set()
         """A future for each call in progress. It is done when the call ends."""
         self.is_served = False
@@ -108,6 +115,11 @@ class Store:
         these calls has had its turn."""
         self._granted_ttls: set[int] = set()
         """TTLs that the cluster has granted without making them longer."""
+
+    def renew(self) -> None:
+        """After a fork, let the client replace its parts. An object that the program may keep, such as a lock, calls
+        this before it uses the store."""
+        self.client._renew()
 
     async def wait_for_calls(self) -> None:
         """Wait until all calls have ended, but at most for `timeout`."""
@@ -225,6 +237,7 @@ class Store:
         return outcome
 
     async def _finish(self, call: _StoreCall) -> Any:
+        self.renew()
         ended = asyncio.get_running_loop().create_future()
         self.calls.add(ended)
         try:
@@ -314,6 +327,7 @@ class Store:
     async def ask_leader(self, path: str, request: Message, deadline: float, meaning: str = NOT_DONE) -> bytes:
         """Call a method on a new connection to the leader. Returns the first message of the answer. For a read,
         `meaning` is NOT_READ: a read that fails has certainly changed nothing."""
+        self.renew()
         leader = await self._checked_leader(deadline, meaning)
         calls: list[MemberCall] = []
 
@@ -385,16 +399,22 @@ class Store:
                 worker.at_end.remove(callback)
 
 
-class AsyncToolbox:
+class AsyncToolbox(Inheritable):
     """Creates the `Store` that the methods of `AsyncClient` use."""
 
-    _cluster: Cluster
     _pipeline: Pipeline
 
     @property
     def _store(self) -> Store:
+        self._renew()
         store: Store | None = self.__dict__.get("_tools")
         return store or self.__dict__.setdefault("_tools", Store(self._cluster, self._pipeline, self))
+
+    def _reset_tools(self, cluster: Cluster) -> None:
+        """Let the existing tools use the client's new parts."""
+        if store := self.__dict__.get("_tools"):
+            keep(store)
+            store.reset(cluster, self._pipeline)
 
     async def _end_tools(self) -> None:
         """End the background tasks of the tools. Subclasses that start any override this."""

@@ -30,10 +30,12 @@ class AsyncWatchMethods(AsyncToolbox):
         """As `Client.watch`, for `async with` and `async for`."""
         return AsyncWatch(_feed(self._store, checked_range(key, end, prefix), revision, previous, state))
 
-    def mirror(self, prefix: str | bytes = b"", on_change: OnChange | None = None) -> AsyncMirror:
+    def mirror(
+        self, prefix: str | bytes = b"", on_change: OnChange | None = None, *, max_age: float | None = None
+    ) -> AsyncMirror:
         """As `Client.mirror`, for `async with` or `await`. The event loop calls `on_change`, which may be a coroutine
         function."""
-        return AsyncMirror(_feed(self._store, checked_range(None, None, prefix), state=True), on_change)
+        return AsyncMirror(_feed(self._store, checked_range(None, None, prefix), state=True), on_change, max_age)
 
 
 class WatchMethods(Toolbox):
@@ -64,13 +66,18 @@ class WatchMethods(Toolbox):
         range = checked_range(key, end, prefix)
         return Watch(portal, AsyncWatch(_feed(portal.store, range, revision, previous, state)))
 
-    def mirror(self, prefix: str | bytes = b"", on_change: OnChange | None = None) -> Mirror:
+    def mirror(
+        self, prefix: str | bytes = b"", on_change: OnChange | None = None, *, max_age: float | None = None
+    ) -> Mirror:
         """A read-only `dict` of the keys with a prefix, which stays current.
 
         After each change, a thread calls `on_change` with the key and its value, or None if the key was deleted. If a
-        key changes several times during a call, the next call gets only the last value."""
+        key changes several times during a call, the next call gets only the last value.
+
+        While the cluster can't be reached, the mirror keeps its last values, and the client logs a warning. With
+        `max_age`, reads raise NotApplied instead while the mirror may be older than so many seconds."""
         portal = self._portal
-        return Mirror(portal, _feed(portal.store, checked_range(None, None, prefix), state=True), on_change)
+        return Mirror(portal, _feed(portal.store, checked_range(None, None, prefix), state=True), on_change, max_age)
 
 
 def _feed(

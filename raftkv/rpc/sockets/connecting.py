@@ -12,14 +12,17 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import socket
 import threading
 import time
 from collections import Counter
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as NotDone
+from contextlib import suppress
 from typing import Any, Final
+from weakref import WeakSet
+
+from raftkv.rpc.sockets.portable import start_thread, wait_for
 
 _HEAD_START_S: Final = 0.25
 """If an address is silent for this long, the next one is tried in parallel."""
@@ -56,7 +59,6 @@ def _race(places: list[Place], deadline: float) -> socket.socket:
     failure: OSError = TimeoutError()
     head_start = min(_HEAD_START_S, (deadline - time.monotonic()) / len(places))
     attempts: dict[int, socket.socket] = {}
-    poll = select.poll()
     next_at = 0.0
     try:
         while (now := time.monotonic()) < deadline and (places or attempts):
@@ -68,14 +70,12 @@ def _race(places: list[Place], deadline: float) -> socket.socket:
                     failure, next_at = error, 0.0
                     continue
                 attempts[attempt.fileno()] = attempt
-                poll.register(attempt, select.POLLOUT)
             until = min(next_at, deadline) if places else deadline
-            for descriptor, _ in poll.poll(max(until - time.monotonic(), 0.0) * 1000):
+            for descriptor in wait_for(attempts, max(until - time.monotonic(), 0.0), to_write=True):
                 attempt = attempts.pop(descriptor)
                 code = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if not code:
                     return attempt
-                poll.unregister(descriptor)
                 attempt.close()
                 failure, next_at = OSError(code, os.strerror(code)), 0.0
         raise failure
@@ -89,7 +89,7 @@ def _begin(place: Place) -> socket.socket:
     attempt = socket.socket(family, kind, protocol)
     attempt.setblocking(False)
     code = attempt.connect_ex(address)
-    if code not in (0, errno.EINPROGRESS):
+    if code not in (0, errno.EINPROGRESS, errno.EWOULDBLOCK):  # the last one on Windows
         attempt.close()
         raise OSError(code, os.strerror(code))
     return attempt
@@ -140,7 +140,7 @@ class _Names:
             if lookup is None:
                 lookup = self._lookups[key] = Future()
                 try:
-                    threading.Thread(target=self._run, args=(key, lookup), name="resolve", daemon=True).start()
+                    start_thread("resolve", self._run, key, lookup)
                 except RuntimeError as error:  # the system cannot start another thread
                     del self._lookups[key]
                     raise OSError(errno.EAGAIN, str(error)) from None
@@ -175,12 +175,22 @@ def _look_up(host: str, port: int, flags: int = 0) -> list[Place]:
 
 
 _names = _Names()
+_connections: Final = WeakSet[socket.socket]()
+
+
+def close_after_fork(connected: socket.socket) -> None:
+    """Let a forked process close its copy of the socket. The copy would keep the connection open after this process has
+    ended."""
+    _connections.add(connected)
 
 
 def _after_fork() -> None:
-    """Forget the lookups in progress, since their threads do not exist in the child process."""
+    """Forget the lookups in progress and the connections, since their threads do not exist in the child process."""
     global _names
     _names = _Names()
+    for connected in [*_connections]:
+        with suppress(OSError):
+            connected.close()
 
 
 if hasattr(os, "register_at_fork"):

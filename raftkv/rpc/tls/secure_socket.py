@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
+from raftkv.rpc.sockets.portable import DONT_WAIT
 from raftkv.rpc.tls.names import Certificate, common_name
 
 _AT_ONCE: Final = 1 << 16
@@ -194,7 +195,7 @@ class SecureSocket:
         while self._unsent or self._outgoing.pending:
             data = self._unsent or self._outgoing.read()
             try:
-                size = self._socket.send(data, socket.MSG_DONTWAIT)
+                size = self._socket.send(data, DONT_WAIT)
             except BlockingIOError:
                 size = 0
             self._unsent = data[size:]

@@ -53,7 +53,7 @@ def tasks_of(portal):
 
 FORK = """
 import asyncio, os, sys, warnings
-from raftkv import AsyncClient, Client, Error, Put
+from raftkv import AsyncClient, Client, Put
 
 async def begin():
     client = AsyncClient(sys.argv[1:])
@@ -65,17 +65,13 @@ with Client(sys.argv[1:]) as client:
     client.put("key", "1")
     other = asyncio.run(begin())
     if not os.fork():
-        calls = [
-            lambda: client.put("key", "2"), lambda: client.entry("key"), client.items, client.range,
-            lambda: client.transaction(then=Put("key", "2")), lambda: client.update("key", lambda value: "2"),
-            lambda: asyncio.run(other.put("key", "2")), lambda: asyncio.run(other.entry("key")),
-        ]
-        for call in calls:
-            try:
-                call()
-            except Error as error:
-                print(error, flush=True)
-        print(len(calls), flush=True)
+        async def put_and_read():
+            await other.put("other", "4")
+            return await other.entry("other")
+
+        client.put("key", "2")
+        assert client.transaction(then=Put("key", "3"))
+        print(client.update("key", lambda value: value * 2), asyncio.run(put_and_read()).value, flush=True)
         client.close()
         os._exit(0)
     os.wait()
@@ -119,11 +115,8 @@ def test_process_can_exit_while_a_thread_uses_tools(cluster):
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="the system has no fork")
-def test_tools_of_an_inherited_client_refuse_at_once(cluster):
-    *refusals, calls, value = run(cluster, FORK).stdout.splitlines()
-    assert len(refusals) == int(calls)
-    assert all("the client was made before a fork: make one in each process" in line for line in refusals)
-    assert value == "3"
+def test_tools_of_an_inherited_client_work_in_both_processes(cluster):
+    assert run(cluster, FORK).stdout.splitlines() == ["b'33' b'4'", "3"]
 
 
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="the system does not list threads as files")

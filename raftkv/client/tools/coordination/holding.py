@@ -14,8 +14,9 @@ from typing import Any, Final
 
 from raftkv.client.arguments import as_bytes, check_wait
 from raftkv.client.errors import NotApplied, NotHeld
+from raftkv.client.inheritance import keep
 from raftkv.client.search import gave_up
-from raftkv.client.tools.coordination.leases import AsyncLoss, Keeper, Loss, OnLost, in_thread
+from raftkv.client.tools.coordination.leases import INHERITED, AsyncLoss, Keeper, Loss, OnLost, in_thread
 from raftkv.client.tools.coordination.line import Place
 from raftkv.client.tools.portal import Portal
 from raftkv.client.tools.store import NOT_DONE
@@ -48,6 +49,11 @@ class AsyncHolding:
         self._keeper = keeper
         self._new_place = new_place
         self._on_lost = on_lost
+        self._is_reentrant = is_reentrant
+        self._reset()
+
+    def _reset(self) -> None:
+        self._epoch = self._keeper.epoch
         self._gate = asyncio.Lock()
         """One task of this program holds this from `take` to `release`, even if the lease is lost. So a late `release`
         can't release the lock of the next task."""
@@ -62,7 +68,6 @@ class AsyncHolding:
         self._leaving: asyncio.Task[None] | None = None
         """Removes the place of an attempt that has failed."""
         self._owner: object = None
-        self._is_reentrant = is_reentrant
         self._depth = 0
         """How often the owner has acquired the reentrant lock again."""
 
@@ -109,6 +114,8 @@ class AsyncHolding:
     def holder(self) -> Place:
         if self._place is None:
             raise NotHeld("not held: it was never acquired, or has been released")
+        if self._keeper.is_inherited(self._epoch):
+            raise NotHeld(INHERITED)
         return self._place
 
     async def take(self, owner: object, blocking: bool, timeout: float, value: bytes = b"") -> bool:
@@ -118,6 +125,9 @@ class AsyncHolding:
         in time, this raises an Error. Then the call may last up to a second longer than `timeout`; if it does not wait
         for the lock, it may last as long as the client's own timeout."""
         check_wait(timeout)
+        if self._keeper.is_inherited(self._epoch):
+            keep(self)
+            self._reset()
         if self._is_reentrant and self._owner == owner and self._place is not None:
             if not self.is_held():  # acquiring it anew, as below, would hide the loss from the outer `with` block
                 raise NotHeld("lost: release the lock before you acquire it again")
@@ -227,7 +237,7 @@ class AsyncHolding:
     def check_resigned(self, owner: object) -> None:
         """Raise NotHeld if another thread or task led, has lost its lease, and has not resigned yet. It may still act
         as the leader, and another campaign with the same object would hide the loss from it."""
-        if self.is_lost() and self._owner != owner:
+        if self.is_lost() and self._owner != owner and not self._keeper.is_inherited(self._epoch):
             raise NotHeld("lost: the thread or task that led must resign first; until then use another election object")
 
     async def undo(self, is_held: bool) -> None:

@@ -23,6 +23,7 @@ from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.tools.portal import Portal
 from raftkv.client.tools.store import Store
 from raftkv.rpc import StatusCode
+from raftkv.rpc.sockets.portable import start_thread
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _DRIFT: Final = 0.01
@@ -48,6 +49,11 @@ _AGAIN_S: Final = 0.2
 _CLOSE_S: Final = 1.0
 """How long a client that is closed waits for its leases to be revoked."""
 _LOG: Final = logging.getLogger(__name__)
+
+INHERITED: Final = (
+    "not held: it was acquired before a fork (or a patch by gevent or eventlet), and stays with the parent process; "
+    "nothing was done"
+)
 
 OnLost = Callable[[], object]
 """A function that is called when a lease is lost. With AsyncClient, it may be a coroutine function."""
@@ -87,7 +93,7 @@ def in_thread(on_lost: OnLost | None) -> OnLost | None:
     def call() -> None:
         assert on_lost is not None
         try:
-            threading.Thread(target=on_lost, name="on_lost", daemon=True).start()
+            start_thread("on_lost", on_lost)
         except RuntimeError:  # the system cannot start another thread
             on_lost()
 
@@ -123,6 +129,7 @@ class AsyncLease:
         """The lease has been granted, and is neither revoked nor known to be lost."""
         self.renew_at = 0.0
         self.idle_since = float("inf")
+        self._epoch = keeper.epoch
 
     async def __aenter__(self) -> AsyncLease:
         return await self.grant()
@@ -130,17 +137,25 @@ class AsyncLease:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self.revoke()
+        with suppress(NotHeld):  # in a forked process
+            await self.revoke()
 
     async def grant(self) -> AsyncLease:
         """Get the lease from the cluster, and keep it alive from now on."""
-        if not self.is_alive:
+        if self._is_inherited or not self.is_alive:
             await self._keeper.grant(self)
         return self
 
     async def revoke(self) -> None:
         """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
+        if self._is_inherited:
+            raise NotHeld(INHERITED)
         await self._keeper.revoke(self)
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether a parent process has granted the lease."""
+        return self._keeper.is_inherited(self._epoch) and self._is_kept
 
     @property
     def remaining(self) -> float:
@@ -161,7 +176,7 @@ class AsyncLease:
     def begin(self, id: int, ttl: int, sent: float) -> None:
         self.id, self.ttl, self._until = id, ttl, _end_of(ttl, sent)
         self.lost.clear()
-        self._is_kept = True
+        self._is_kept, self._epoch = True, self._keeper.epoch
 
     def extend(self, ttl: int, sent: float) -> None:
         """Extend the lease after a successful renewal, which was sent at `sent`. But a lost lease stays lost, since the
@@ -204,6 +219,13 @@ class Keeper:
 
     def __init__(self, store: Store) -> None:
         self.store = store
+        self.epoch = 0
+        """Grows with each `reset`. Leases of earlier epochs are those of a parent process."""
+        self.reset()
+
+    def reset(self) -> None:
+        """Begin without leases."""
+        self.epoch += 1
         self._leases: dict[AsyncLease, None] = {}
         """The leases to keep alive, in the order of their grants. A set would have a different order in each run, and
         the simulator of the tests has to reproduce runs."""
@@ -214,6 +236,11 @@ class Keeper:
         """Leases without keys, for the next locks."""
         self._few = asyncio.Semaphore(_MAX_RENEWALS)
         self._is_closed = False
+
+    def is_inherited(self, epoch: int) -> bool:
+        """Whether this epoch is that of a parent process. Afterwards the keeper is ready for use in this process."""
+        self.store.renew()
+        return epoch != self.epoch
 
     async def grant(self, lease: AsyncLease) -> None:
         self._check()
@@ -426,3 +453,7 @@ class Lease:
     def is_alive(self) -> bool:
         """Whether the lease is certain to exist in the cluster."""
         return self._lease.is_alive
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._lease._is_inherited

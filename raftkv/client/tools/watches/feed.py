@@ -13,6 +13,7 @@ from typing import Final, Literal, NamedTuple
 
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
+from raftkv.client.search import gave_up
 from raftkv.client.tools.watches.hub import Watcher, WatchHub
 from raftkv.wire.etcd import kv_pb2 as kv
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
@@ -51,7 +52,11 @@ class Feed(Watcher):
         super().__init__(key, end, revision or 0, with_previous)
         self.events: deque[Event] = deque()
         self.is_closed = False
+        self.worker = hub.worker
         self._hub = hub
+        self._first = revision or 0
+        """Earlier events are dropped. A member reports no progress on a connection with a watch of a future revision,
+        so such a watch begins at the present one."""
         self._with_state = with_state
         self._bytes = 0
         """The size of `events`."""
@@ -61,6 +66,11 @@ class Feed(Watcher):
         self._error: Error | None = None
         """The error with which the watch has ended."""
         self._beginning = asyncio.create_task(self._begin(reads_state=with_state and not revision, is_patient=False))
+
+    @property
+    def age(self) -> float:
+        """The reader can have all changes that were acknowledged at least this many seconds ago."""
+        return now() - self.confirmed_at
 
     async def begun(self) -> None:
         """Wait until it is certain that all later changes will be delivered. Raises NotApplied."""
@@ -105,6 +115,10 @@ class Feed(Watcher):
         while self.next_revision <= revision or self.events:
             if self._error is not None:
                 raise self._error
+            if now() >= began + self._hub.timeout:
+                raise NotApplied(
+                    gave_up("no member has sent the latest changes", self._hub.timeout), "DEADLINE_EXCEEDED"
+                )
             await self._hub.ask_progress()
         self.confirmed_at = max(self.confirmed_at, began)
 
@@ -118,28 +132,31 @@ class Feed(Watcher):
     # ---- called by the hub -------------------------------------------------------------------------------------------
 
     def take(self, events: Iterable[kv.Event]) -> None:
-        self._add(_event(event) for event in events)
+        self._add(_event(event) for event in events if event.kv.mod_revision >= self._first)
         if self._bytes > _MAX_WAITING_BYTES:
             self._hub.remove(self)
             self._is_paused = True
 
     def fail(self, error: Error) -> None:
-        if self._with_state and isinstance(error, Compacted):
+        if isinstance(error, Compacted) and self.next_revision < error.revision <= self._first:
+            self.next_revision = error.revision  # only changes that the watch would drop are gone
+            self._hub.add(self)
+        elif self._with_state and isinstance(error, Compacted):
             self._beginning = asyncio.create_task(self._begin(reads_state=True, is_patient=True))
         else:
             self._end(error)
 
     async def _begin(self, reads_state: bool, is_patient: bool) -> None:
+        began = now()
         try:
             if reads_state:
-                began = now()
                 found = await self._hub.read(RangeRequest(key=self.key, range_end=self.end), is_patient)
                 self._add(_state(found.kvs, self.next_revision - 1))
                 self.next_revision, self.confirmed_at = found.header.revision + 1, began
             else:
-                # Read the revision even if it is not needed: this checks that there is a leader.
                 revision = await self._hub.revision(self.key)
-                self.next_revision = self.next_revision or revision + 1
+                if not 0 < self.next_revision <= revision:
+                    self.next_revision, self.confirmed_at = revision + 1, began
         except Error as error:
             self._end(error)
         else:

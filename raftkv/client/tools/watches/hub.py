@@ -5,12 +5,14 @@ lost or repeated. While the keys do not change, progress responses increase this
 key that rarely changes would keep an old revision. Once that is compacted, the next member would refuse the watch.
 
 A member may be partitioned or paused while its connection stays open. So every `_CHECK_S` seconds, the hub asks the
-leader for the current revision, and checks that the member has sent all events up to this revision.
+leader for the current revision, and checks that the member has sent all events up to this revision. If
+these checks fail for long, the hub logs that. If the cluster has been replaced, it ends the watches with an error.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 from collections import deque
 from collections.abc import Iterable
@@ -20,14 +22,17 @@ from weakref import WeakMethod
 from raftkv.client.access.refusals import explain
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
-from raftkv.client.search import Backoff
+from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.tools.store import Store
 from raftkv.client.tools.watches.stream import MemberStream, StreamEnded
 from raftkv.state.operations import DENIED
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import Event
 
+_LOG: Final = logging.getLogger(__name__)
 _CHECK_S: Final = 2.0
+_STALE_S: Final = 10.0
+"""If no check succeeds for this long, the hub logs a warning."""
 _STEP_S: Final = 0.25
 _STEPS: Final = 8
 """To check a member, the hub asks for its progress every `_STEP_S` seconds. After this many requests in a row without
@@ -118,6 +123,12 @@ class WatchHub:
         self._news = asyncio.Event()
         """Set when the member has answered."""
         self._is_closed = False
+        self._confirmed_at = 0.0
+        """When the last successful check began (clock.now)."""
+        self._has_met_stranger = False
+        """A member of another cluster has answered since this was last set to False."""
+        self.worker = store.cluster.worker
+        self.timeout = store.timeout
         client_ended = WeakMethod(self._client_ended)  # else `at_end` would keep a client alive that is never closed
         store.cluster.worker.at_end.append(lambda: (end := client_ended()) and end())
 
@@ -130,6 +141,8 @@ class WatchHub:
                 self._cluster_id = response.header.cluster_id
                 return response
             except NotApplied as error:
+                if is_patient and (replaced := self._replaced()):
+                    raise replaced from None
                 if not is_patient or error.code not in _PASSING or self._store.cluster.worker.refusal():
                     raise
             await asyncio.sleep(backoff.next_seconds())
@@ -203,6 +216,7 @@ class WatchHub:
     async def _run(self) -> None:
         """Keep a connection to some member while there are watchers."""
         error = _closed()
+        warning = None if self._prefers_leader else asyncio.create_task(self._warn_while_stale())
         try:
             if not self._cluster_id:
                 await self._check_login()
@@ -212,6 +226,9 @@ class WatchHub:
                 tried.add(address)
                 if await self._serve(address):
                     tried, backoff = {address}, Backoff()
+                elif self._has_met_stranger:
+                    self._has_met_stranger = False
+                    await self._revision_now()
                 elif self._watchers and self._store.cluster.access.login is not None:
                     await self._check_login()
                 await asyncio.sleep(backoff.next_seconds())
@@ -219,7 +236,21 @@ class WatchHub:
             error = refusal
         finally:
             self._task = None
+            if warning is not None:
+                warning.cancel()
             self._end_all(error)
+
+    async def _warn_while_stale(self) -> None:
+        self._confirmed_at, has_warned = now(), False
+        while True:
+            await asyncio.sleep(_CHECK_S)
+            age = now() - self._confirmed_at if self._watchers else 0.0
+            if age > _STALE_S and not has_warned:
+                text = "raftkv: watches and mirrors may be out of date: the cluster has not confirmed them for %.0f s"
+                _LOG.warning(text, age)
+            elif age <= _STALE_S and has_warned and self._watchers:
+                _LOG.warning("raftkv: watches and mirrors are current again")
+            has_warned = age > _STALE_S
 
     async def _check_login(self) -> None:
         """Read the key of a watch. This also finds out the cluster's id. Raises NotApplied if the password is wrong. A
@@ -263,6 +294,7 @@ class WatchHub:
             while True:
                 for response in await stream.receive():
                     if response.header.cluster_id != self._cluster_id:
+                        self._has_met_stranger = True
                         return False
                     self._take(response)
                     has_served = True
@@ -325,6 +357,8 @@ class WatchHub:
             elif began - needed_at > _IDLE_S:
                 stream.cancel("not needed")
                 return
+            else:
+                self._confirmed_at = began
             await asyncio.sleep(_CHECK_S)
 
     async def _follow_leader(self, stream: MemberStream) -> None:
@@ -351,7 +385,7 @@ class WatchHub:
                 revision, watchers = asking.result(), [*self._watchers.values()]
                 if self._is_heard and all(watcher.next_revision > revision for watcher in watchers):
                     for watcher in watchers if revision else ():
-                        watcher.confirmed_at = began
+                        watcher.confirmed_at = self._confirmed_at = began
                     return True
                 silent = 0 if self._has_moved else silent + 1
             return not self._watchers
@@ -359,11 +393,30 @@ class WatchHub:
             asking.cancel()
 
     async def _revision_now(self) -> int:
-        """Return the current revision, or 0 if the read fails: there is probably no leader, and so no new revision."""
+        """Return the current revision, or 0 if the read fails: there is probably no leader, and so no new revision.
+        Ends the watches that would wait in vain, because the cluster or its data have been replaced."""
+        seen = {watcher: watcher.next_revision - 1 for watcher in self._watchers.values()}
         try:
-            return await self.revision(self._any_key())
+            revision = await self.revision(self._any_key())
         except NotApplied:
+            if replaced := self._replaced():
+                self._end_all(replaced)
             return 0
+        for watcher, last in seen.items():
+            if last > revision and watcher.id:
+                self.remove(watcher)
+                text = f"the cluster has gone back from revision {last} to {revision}: its data have been replaced"
+                watcher.fail(NotApplied(f"{text}; begin the watch or mirror anew", "DATA_LOSS"))
+        return revision
+
+    def _replaced(self) -> NotApplied | None:
+        """The error for all watches if only members of another cluster answer, as after a restore from a backup."""
+        members = self._store.cluster.search.members
+        stranger = next((member for member in members if member.error == OTHER_CLUSTER), None)
+        if stranger is not None and all(member.error for member in members):
+            text = f"{stranger.address} {OTHER_CLUSTER} now: if it was restored from a backup, create a new client"
+            return NotApplied(text, "FAILED_PRECONDITION")
+        return None
 
 
 def _closed() -> NotApplied:
@@ -373,6 +426,8 @@ def _closed() -> NotApplied:
 def hub_of(store: Store, prefers_leader: bool = False) -> WatchHub:
     """Return the hub that all watches of a client share. With `prefers_leader`, return a second one, for watches that
     the leader should serve. Call this in the client's event loop."""
-    name = "_urgent_watches" if prefers_leader else "_watches"
-    hub: WatchHub | None = vars(store).get(name)
-    return hub or vars(store).setdefault(name, WatchHub(store, prefers_leader))
+    store.renew()
+    if prefers_leader not in store.hubs:
+        store.hubs[prefers_leader] = WatchHub(store, prefers_leader)
+    hub: WatchHub = store.hubs[prefers_leader]
+    return hub

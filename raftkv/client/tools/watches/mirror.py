@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import time
 from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from typing import Any, Final, TypeVar, overload
 
-from raftkv.client.arguments import as_bytes
-from raftkv.client.clock import now
+from raftkv.client.arguments import as_bytes, checked_max_age
 from raftkv.client.errors import Error, NotApplied, WrongType
+from raftkv.client.inheritance import WITH_CALLBACKS, keep
 from raftkv.client.threads import in_thread
 from raftkv.client.tools.portal import Portal
 from raftkv.client.tools.watches.feed import Event, Feed
@@ -26,9 +27,11 @@ OnChange = Callable[[bytes, bytes | None], object]
 class _Copy(Mapping[bytes, bytes]):
     """Any thread may read it at any time. All changes of a transaction become visible together."""
 
-    def __init__(self, begin: Callable[[], Feed], on_change: OnChange | None) -> None:
+    def __init__(self, begin: Callable[[], Feed], on_change: OnChange | None, max_age: float | None = None) -> None:
         if on_change is not None and not callable(on_change):
             raise WrongType(f"on_change must be a function, not {type(on_change).__name__}", "INVALID_ARGUMENT")
+        self._max_age = None if max_age is None else checked_max_age(max_age)
+        self._is_closed = False
         self._begin = begin
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
@@ -41,18 +44,34 @@ class _Copy(Mapping[bytes, bytes]):
         self._pending: dict[bytes, bytes | None] = {}
         """Changed keys for which `on_change` has not been called yet, each with its value before these changes."""
         self._has_pending = asyncio.Event()
+        self._next_feed: Feed | None = None
+        """Replaces `_feed` when it has all keys."""
 
     @property
     def age(self) -> float:
         """How old the mirror may be, in seconds: it has all changes that were acknowledged at least that long ago.
         Below 3 while the cluster can be reached."""
-        return float("inf") if self._feed is None else now() - self._feed.confirmed_at
+        return float("inf") if self._feed is None else self._feed.age
+
+    def _is_inherited(self) -> bool:
+        """Whether the mirror was open in a parent process, and has not caught up in this one."""
+        feed = self._feed
+        return feed is not None and feed.worker.is_inherited() and not (self._is_closed or feed.worker.is_closed)
+
+    def _resume(self) -> None:
+        """Let an inherited mirror catch up, or raise NotApplied."""
+        text = "the mirror was begun before a fork: write `await mirror` once in this process; nothing was read"
+        raise NotApplied(text, "FAILED_PRECONDITION")
 
     def _current(self) -> dict[bytes, bytes]:
         if self._feed is None:
             raise NotApplied("the mirror has not begun: write `await client.mirror(...)`", "FAILED_PRECONDITION")
+        if self._is_inherited():
+            self._resume()
         if self._error is not None:
             raise self._error.with_traceback(None)  # else the traceback would grow with each read
+        if self._max_age is not None and self.age > self._max_age:
+            raise NotApplied(f"the cluster has not confirmed the mirror for {self.age:.0f} s (max_age)", "UNAVAILABLE")
         return self._items
 
     def __getitem__(self, key: str | bytes) -> bytes:
@@ -85,33 +104,53 @@ class _Copy(Mapping[bytes, bytes]):
     # ---- in the event loop -------------------------------------------------------------------------------------------
 
     async def _open(self) -> None:
-        if self._feed is not None and not self._feed.is_closed:
-            await self._feed.begun()  # the mirror was awaited before, as in `async with await client.mirror(...)`
-            return
-        feed, self._error = self._begin(), None
-        self._feed = feed
+        if self._feed is not None and not (self._is_closed or self._is_inherited()):
+            return  # the mirror was awaited before, as in `async with await client.mirror(...)`
+        feed = self._next_feed
+        if feed is None or feed.worker.is_inherited():
+            if self._is_inherited():
+                keep(self)
+            feed = self._next_feed = self._begin()
         try:
             await feed.begun()
         except BaseException:
             feed.close()
-            self._feed = None
             raise
+        finally:
+            if self._next_feed is feed:
+                self._next_feed = None
+        if self._feed is not feed:  # else another caller has waited for it too
+            self._adopt(feed)
+
+    def _adopt(self, feed: Feed) -> None:
+        self._has_pending = asyncio.Event()
         self._apply([feed.pop() for _ in range(len(feed.events))])
-        self._pending.clear()
+        if not self._is_inherited():  # else `on_change` gets the changes since the fork
+            self._pending.clear()
+        self._error, self._is_closed = None, False
+        self._feed = feed  # last, since other threads then read the mirror
         self._tasks = [asyncio.create_task(self._follow(feed))]
         if self._on_change is not None:
             self._tasks.append(asyncio.create_task(self._call_back(self._on_change)))
 
     async def _refresh(self) -> None:
-        if self._feed is not None:
-            self._current()
+        if self._is_inherited():
+            await self._open()
+        elif self._error is not None:
+            raise self._error.with_traceback(None)
+        elif self._is_closed:
+            raise NotApplied("the mirror is closed", "CANCELLED")
+        elif self._feed is not None:
             await self._feed.catch_up()
 
     async def _end(self) -> None:
-        if self._feed is not None:
-            self._feed.close()
-        for task in self._tasks:
-            task.cancel()
+        self._is_closed = True
+        for feed in (self._feed, self._next_feed):
+            if feed is not None and not feed.worker.is_inherited():
+                feed.close()
+        if self._feed is not None and not self._feed.worker.is_inherited():
+            for task in self._tasks:
+                task.cancel()
 
     async def _follow(self, feed: Feed) -> None:
         try:
@@ -210,10 +249,35 @@ class Mirror(_Copy):
     It has all keys when `client.mirror` returns, and stays current until the mirror or the client is closed.
     """
 
-    def __init__(self, portal: Portal, begin: Callable[[], Feed], on_change: OnChange | None) -> None:
-        super().__init__(begin, on_change)
+    def __init__(
+        self, portal: Portal, begin: Callable[[], Feed], on_change: OnChange | None, max_age: float | None = None
+    ) -> None:
+        super().__init__(begin, on_change, max_age)
         self._portal = portal
         portal.run(self._open(), undo=lambda _: self._end())
+        if on_change is not None:
+            portal.resumers[id(self)] = self._resume_callbacks
+            WITH_CALLBACKS.add(portal.store.client)
+
+    @property
+    def age(self) -> float:
+        """How old the mirror may be, in seconds: it has all changes that were acknowledged at least that long ago.
+        Below 3 while the cluster can be reached."""
+        if self._is_inherited():
+            with suppress(NotApplied):
+                self._resume()
+        return super().age
+
+    def _resume(self) -> None:
+        self._portal.run(self._open())
+
+    def _resume_callbacks(self) -> None:
+        while self._is_inherited() and self._portal.store.cluster.worker.refusal() is None:
+            try:
+                self._resume()
+            except NotApplied as error:
+                _LOG.warning("raftkv: a mirror is out of date since the fork: %s", error)
+                time.sleep(self._portal.store.timeout)
 
     def __enter__(self) -> Mirror:
         return self
@@ -227,6 +291,8 @@ class Mirror(_Copy):
 
     def close(self) -> None:
         """Stop following the store. What the mirror has can still be read."""
+        self._is_closed = True
+        self._portal.resumers.pop(id(self), None)
         with suppress(NotApplied):  # the client is closed
             self._portal.run(self._end())
 

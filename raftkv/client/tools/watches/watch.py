@@ -66,15 +66,30 @@ class AsyncWatch:
 
     async def close(self) -> None:
         """End the watch. Loops over it end, too."""
-        self._opened().close()
+        if not self._is_inherited():
+            self._opened().close()
+
+    @property
+    def age(self) -> float:
+        """The watch has received all changes that were acknowledged at least this many seconds ago. Below 3 while the
+        cluster can be reached, and the program reads the events."""
+        return float("inf") if self._feed is None else self._feed.age
 
     def _opened(self) -> Feed:
+        self._check_process()
         if self._feed is None:
             self._feed, self._loop = self._begin(), asyncio.get_running_loop()
         return self._feed
 
+    def _is_inherited(self) -> bool:
+        return self._feed is not None and self._feed.worker.is_inherited()
+
+    def _check_process(self) -> None:
+        if self._feed is not None and (loss := self._feed.worker.loss()):
+            raise NotApplied(f"the watch has ended: {loss[1]}; begin a new one", loss[0])
+
     def __del__(self) -> None:
-        if self._feed is not None and self._loop is not None and not self._feed.is_closed:
+        if self._feed is not None and self._loop is not None and not (self._feed.is_closed or self._is_inherited()):
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._feed.close)
 
@@ -116,8 +131,15 @@ class Watch:
     def __iter__(self) -> Watch:
         return self
 
+    @property
+    def age(self) -> float:
+        """The watch has received all changes that were acknowledged at least this many seconds ago. Below 3 while the
+        cluster can be reached, and the program reads the events."""
+        return self._watch.age
+
     def __next__(self) -> Event:
         try:
+            self._watch._check_process()
             while True:
                 try:
                     return self._events.popleft()
@@ -131,6 +153,7 @@ class Watch:
     def next(self, timeout: float | None = None) -> Event | None:
         """The next event; None if there is none within `timeout` seconds."""
         check_seconds(timeout or 0)
+        self._watch._check_process()
         until = time.monotonic() + (timeout or 0)
         while True:
             try:
@@ -144,5 +167,6 @@ class Watch:
         """End the watch. Loops over it end, too."""
         self._is_closed = True
         self._events.clear()
-        with suppress(NotApplied):  # the client is closed, and all its watches with it
-            self._portal.run(self._watch.close())
+        if not self._watch._is_inherited():
+            with suppress(NotApplied):  # the client is closed, and all its watches with it
+                self._portal.run(self._watch.close())

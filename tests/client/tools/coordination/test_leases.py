@@ -107,6 +107,8 @@ class FakeStore:
         self.renewed = []
         self.revoked = []
 
+    def renew(self): ...
+
     async def grant(self, ttl):
         self.clock.now += self.delay
         return rpc.LeaseGrantResponse(ID=7 + len(self.renewed), TTL=ttl)

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.client.access.access import PLAIN
 from raftkv.client.errors import NotApplied
+from raftkv.client.search import Member
 from raftkv.client.tools.watches import hub as hub_module
 from raftkv.client.tools.watches.hub import Watcher, WatchHub
 from raftkv.client.tools.watches.stream import StreamEnded
@@ -22,9 +23,10 @@ class Store:
     def __init__(self, revision):
         self.revision = revision
         self.forbidden = None
+        self.timeout = 10.0
         self.cluster = SimpleNamespace(
             worker=SimpleNamespace(at_end=deque(), refusal=lambda: None),
-            search=SimpleNamespace(members=[SimpleNamespace(address="a"), SimpleNamespace(address="b")], leader=None),
+            search=SimpleNamespace(members=[Member("a"), Member("b")], leader=None),
             access=PLAIN,
         )
 

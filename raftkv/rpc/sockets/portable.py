@@ -1,0 +1,84 @@
+"""Sockets and threads for outgoing connections on Windows, and under gevent and eventlet.
+
+These two libraries replace threads by greenlets, and sockets by ones that switch to other greenlets while they wait. A
+program may do this after it has imported raftkv, so nothing here may be decided or looked up at import.
+"""
+
+from __future__ import annotations
+
+import _thread
+import errno
+import os
+import select
+import socket
+import threading
+from collections.abc import Callable, Collection
+from types import BuiltinFunctionType
+from typing import Any, Final
+
+DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
+"""The flag for a `send` that must not block. Windows has none, and gets a `PolledSocket` instead."""
+
+
+def has_green_threads() -> bool:
+    """Whether gevent or eventlet has replaced threads by greenlets."""
+    return not isinstance(threading.get_ident, BuiltinFunctionType)
+
+
+def start_thread(name: str, function: Callable[..., object], *arguments: Any) -> None:
+    """Run the function in a daemon thread. Raises RuntimeError if the system cannot start one."""
+    if has_green_threads():
+        # `Thread.start` would switch to other greenlets, while the caller holds a lock or runs in an event loop.
+        _thread.start_new_thread(function, arguments)
+    else:
+        threading.Thread(target=function, args=arguments, name=name, daemon=True).start()
+
+
+def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = False) -> list[int]:
+    """Wait until some of these sockets can be read (or written), or have failed. Returns those; none after
+    `seconds`."""
+    if hasattr(select, "poll"):  # select() can't handle descriptors above 1023, except on Windows
+        poll = select.poll()
+        for descriptor in descriptors:
+            poll.register(descriptor, select.POLLOUT if to_write else select.POLLIN)
+        return [descriptor for descriptor, _ in poll.poll(seconds * 1000)]
+    sockets = [*descriptors]
+    if not to_write:
+        return select.select(sockets, [], [], seconds)[0]
+    _, writable, failed = select.select([], sockets, sockets, seconds)  # on Windows, a refused connection has failed
+    return [*{*writable, *failed}]
+
+
+def needs_polling(connected: socket.socket) -> bool:
+    """Whether the socket ignores or lacks SO_RCVTIMEO and MSG_DONTWAIT."""
+    return not DONT_WAIT or type(connected).__module__.startswith(("gevent", "eventlet"))
+
+
+class PolledSocket:
+    """Makes a non-blocking socket behave like a blocking one with SO_RCVTIMEO, to which all sends are with
+    MSG_DONTWAIT.
+
+    Unlike threads, greenlets go on in a forked process. There they must not use or end their parent's connection."""
+
+    def __init__(self, connected: socket.socket, receive_timeout_s: float) -> None:
+        connected.setblocking(False)
+        self._socket = connected
+        self._timeout_s = receive_timeout_s
+        self._process = os.getpid()
+        self.fileno, self.setsockopt, self.close = connected.fileno, connected.setsockopt, connected.close
+
+    def recv(self, size: int) -> bytes:
+        """Raises BlockingIOError if nothing arrives in time."""
+        wait_for([self._own().fileno()], self._timeout_s)
+        return self._own().recv(size)
+
+    def send(self, data: bytes | memoryview, flags: int = 0) -> int:
+        return self._own().send(data)
+
+    def shutdown(self, how: int) -> None:
+        self._own().shutdown(how)
+
+    def _own(self) -> socket.socket:
+        if os.getpid() != self._process:
+            raise OSError(errno.ENOTCONN, "the connection belongs to the parent process")
+        return self._socket

@@ -1,0 +1,249 @@
+"""The client in forked processes, under gevent and eventlet, and with only those names that Windows has."""
+
+import subprocess
+import sys
+import textwrap
+from uuid import uuid4
+
+import pytest
+
+from tests.support.long_tests import slow_test
+from tests.support.processes import ROOT
+
+PATCHES = {
+    "threads": "",
+    "gevent": "from gevent import monkey; monkey.patch_all()\n",
+    "eventlet": "import eventlet; eventlet.monkey_patch()\n",
+}
+IMPORT = """
+import asyncio, os, sys, threading, time
+from raftkv import AsyncClient, Client, Error, NotApplied, NotHeld
+name, *addresses = sys.argv[1:]
+
+def refusal(call):
+    try:
+        call()
+    except Error as error:
+        return str(error)
+    raise AssertionError("it was not refused")
+
+def until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+def in_child(function):
+    if not (child := os.fork()):
+        function()
+        sys.exit()
+    assert os.waitpid(child, 0)[1] == 0
+"""
+
+
+def run(addresses, *parts, warnings=""):
+    """Run a program, which must end without an error. Returns its output."""
+    program = "\n".join(map(textwrap.dedent, parts))
+    command = [sys.executable, "-W", "ignore", "-c", program, uuid4().hex, *addresses]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
+    assert [line for line in done.stderr.splitlines() if not warnings or warnings not in line] == []
+    return done.stdout
+
+
+# ---- forks -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", PATCHES)
+def test_child_has_the_client_and_its_mirror_but_not_what_the_parent_holds(addresses, kind):
+    program = """
+        client = Client(addresses, timeout=30)
+        client.set(name + "/color", "red")
+        settings, watch = client.mirror(name + "/"), client.watch(name + "/color")
+        held, free, lease = client.lock(name + "-held", ttl=60), client.lock(name + "-free"), client.lease(60).grant()
+        held.acquire()
+
+        def child():
+            with Client(addresses, timeout=30) as other:
+                other.set(name + "/color", "blue")
+            assert settings[name + "/color"] == b"blue"
+            client.set(name + "/color", "green")
+            until(lambda: settings[name + "/color"] == b"green")
+            assert (held.locked(), held.lost.is_set(), lease.is_alive) == (False, True, False)
+            uses = held.release, lambda: held.token, lambda: held.set(name, ""), lease.revoke, watch.next
+            for use in (*uses, lambda: client.put(name, "", lease=lease)):
+                assert "stays with the parent process" in refusal(use)
+            assert not held.acquire(blocking=False)
+            with free, lease:
+                client.put(name, "", lease=lease)
+            client.close()
+
+        in_child(child)
+        assert [watch.next(30).value, watch.next(30).value] == [b"blue", b"green"]
+        client.put(name, "", lease=lease)
+        held.release()
+        client.close()
+    """
+    run(addresses, PATCHES[kind], IMPORT, program)
+
+
+def test_inherited_mirror_calls_back_although_the_child_never_uses_the_client(addresses):
+    program = """
+        client, seen = Client(addresses, timeout=30), []
+        client.mirror(name, on_change=lambda key, value: seen.append(value))
+
+        def child():
+            with Client(addresses, timeout=30) as other:
+                other.set(name, "new")
+            until(lambda: seen == [b"new"])
+
+        in_child(child)
+    """
+    run(addresses, IMPORT, program)
+
+
+def test_inherited_mirror_of_asyncio_refuses_reads_until_it_is_awaited(addresses):
+    program = """
+        client = AsyncClient(addresses, timeout=30)
+        lock = client.lock(name + "-lock")
+
+        async def begin():
+            return await client.mirror(name)
+
+        async def go_on():
+            async with client, lock:
+                await client.set(name, "new")
+                assert "write `await mirror`" in refusal(lambda: mirror.get(name))
+                assert (await mirror)[name] == b"new"
+
+        mirror = asyncio.new_event_loop().run_until_complete(begin())
+        if not os.fork():
+            asyncio.run(go_on())
+            os._exit(0)
+        os._exit(os.wait()[1] > 0)
+    """
+    run(addresses, IMPORT, program)
+
+
+def test_threads_of_a_child_may_all_be_the_first_to_use_the_client(addresses):
+    program = """
+        from concurrent.futures import ThreadPoolExecutor
+        client = Client(addresses, timeout=30)
+        mirror = client.mirror(name)
+
+        def count(_):
+            len(mirror)
+            with client.lock(name + "-lock"):
+                client.set(name, client.get(name) + b"+")
+
+        def child():
+            sys.setswitchinterval(1e-5)
+            list(ThreadPoolExecutor(8).map(count, range(8)))
+
+        client.set(name, "")
+        in_child(lambda: in_child(child))
+        print(client.get(name).decode())
+    """
+    assert run(addresses, IMPORT, program) == "++++++++\n"
+
+
+# ---- gevent and eventlet ---------------------------------------------------------------------------------------------
+
+CREATE = """
+    one, two = (Client([each.replace("127.0.0.1", "localhost") for each in addresses], timeout=30) for _ in "12")
+"""
+USE = """
+    mirror = one.mirror(name)
+    with one.lock(name + "-lock"):
+        pass
+"""
+EVERYTHING = """
+    from concurrent.futures import wait
+    mirror = globals().get("mirror", None) or one.mirror(name)
+
+    def count(client):
+        for _ in range(3):
+            with client.lock(name + "-lock"):
+                value = client.get(name) or b""
+                time.sleep(0.001)
+                client.set(name, value + b"+")
+            assert asyncio._get_running_loop() is None  # else Django would refuse to use its database
+
+    threads = [threading.Thread(target=count, args=(client,)) for client in (one, two, one, two)]
+    with two.watch(name) as watch:
+        [thread.start() for thread in threads]
+        assert [len(watch.next(30).value) for _ in range(12)] == [*range(1, 13)]
+        [thread.join() for thread in threads]
+        assert watch.next(0.1) is None
+    until(lambda: mirror.get(name) == b"+" * 12)
+    large = b"x" * 1000000
+    assert not wait([one.set_async("large", large) for _ in range(8)], 60).not_done
+    assert two.get_async("large").result(30) == large
+    assert len(one.status()) == 3
+    with one.lock(name + "-lock"):
+        assert not two.lock(name + "-lock").acquire(timeout=0.1)
+    one.close(), two.close()
+
+    import socket
+    silent = socket.socket()
+    silent.bind(("127.0.0.1", 0))
+    silent.listen()
+    with Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=0.3) as client:
+        for call in (lambda: client.set("k", ""), client.lock("k").acquire, client.mirror):
+            assert "gave up after 0.3 s" in refusal(call)
+"""
+ORDERS = {
+    "patch first": lambda patch: (patch, IMPORT, CREATE),
+    "after the import": lambda patch: (IMPORT, patch, CREATE),
+    "after the client is created": lambda patch: (IMPORT, CREATE, patch),
+    "after the client is used": lambda patch: (IMPORT, CREATE, USE, patch),
+}
+
+
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+@pytest.mark.parametrize("order", [pytest.param(o, marks=[slow_test] * ("client" in o)) for o in ORDERS])
+def test_two_clients_work_among_greenlets(addresses, library, order):
+    run(addresses, *ORDERS[order](PATCHES[library]), EVERYTHING, warnings="not greened")
+
+
+@slow_test
+def test_clients_work_if_gevent_leaves_threads_alone(addresses):
+    run(addresses, "from gevent import monkey; monkey.patch_all(thread=False, queue=False)", IMPORT, CREATE, EVERYTHING)
+
+
+# ---- Windows ---------------------------------------------------------------------------------------------------------
+
+WINDOWS = """
+    import asyncio, os, select, selectors, signal, socket, subprocess, sys, time
+    sys.modules.update(dict.fromkeys(["fcntl", "termios", "tty", "pty", "resource", "pwd", "grp", "readline"]))
+    LACKS = {
+        os: "fork register_at_fork pread pwrite fdatasync posix_fadvise getuid geteuid killpg setsid ctermid "
+        "tcgetpgrp getpgrp fpathconf fchmod O_DIRECTORY O_NOCTTY O_CLOEXEC O_NONBLOCK",
+        select: "poll epoll POLLIN POLLOUT",
+        selectors: "PollSelector EpollSelector",
+        signal: "SIGHUP SIGQUIT SIGKILL SIGUSR1 SIGUSR2 SIGPIPE SIGSTOP SIGCONT SIGWINCH SIGALRM pthread_sigmask",
+        socket: "MSG_DONTWAIT MSG_NOSIGNAL TCP_USER_TIMEOUT SO_REUSEPORT",
+        time: "clock_gettime CLOCK_BOOTTIME CLOCK_MONOTONIC",
+    }
+    for module, names in LACKS.items():
+        for name in names.split():
+            vars(module).pop(name, None)
+"""
+
+
+def test_library_needs_nothing_that_windows_lacks(addresses, tmp_path):
+    backup = f"assert Client(addresses).backup({str(tmp_path / 'backup')!r}).keys"
+    in_asyncio = "asyncio.run(AsyncClient(addresses).put(name, ''))"
+    run(addresses, WINDOWS, IMPORT, CREATE, EVERYTHING, "Client(addresses).delete('large')", backup, in_asyncio)
+    assert [path.name for path in tmp_path.iterdir()] == ["backup"]
+
+
+def test_interactive_client_needs_nothing_that_windows_lacks(addresses):
+    program = """
+        from raftkv.cli.client import main
+        commands = ["SET windows 11", "GET windows", "PUT windows 12 --ttl 60", "TOP --once", "DOCTOR"]
+        main([*sys.argv[2:], *(word for command in [*commands, "LOCK windows -- true"] for word in ("-c", command))])
+    """
+    lines = run(addresses, WINDOWS, program, warnings="cannot start true: on Windows").splitlines()
+    assert lines[:2] == ["OK", "11"]
+    assert not [line for line in lines if line.startswith("ERROR")]

@@ -1,0 +1,92 @@
+"""The programs of docs/web-servers.md, run with the commands on that page."""
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection
+
+import pytest
+
+from tests.support.long_tests import slow_test
+from tests.support.processes import ROOT, wait_until
+
+PAGE = (ROOT / "docs/web-servers.md").read_text(encoding="utf-8")
+COMMANDS = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)).splitlines()
+QUICK = "gunicorn --workers 2 --worker-class gevent --preload flask_app:app", "python workers.py fork"
+
+
+def commands(*programs):
+    found = [command for command in COMMANDS if command.startswith(programs)]
+    assert found
+    return [pytest.param(command, marks=[] if command in QUICK else [slow_test]) for command in found]
+
+
+@pytest.fixture
+def place(tmp_path, addresses):
+    """The arguments of a process that finds the page's programs and the cluster."""
+    for name, source in re.findall(r"^```python\n# (\w+\.py)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL):
+        (tmp_path / name).write_text(source)
+    environment = {**os.environ, "RAFTKV_ADDRESSES": " ".join(addresses), "PYTHONPATH": str(ROOT)}
+    return {"cwd": tmp_path, "env": environment | {"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}}
+
+
+@contextmanager
+def serving(command, place):
+    """Run a web server, and yield its port. It must log no traceback."""
+    log = place["cwd"] / "log"
+    with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as output:
+        number = listener.fileno()
+        words = [*command.split(), f"--bind=fd://{number}" if "gunicorn" in command else f"--fd={number}"]
+        server = subprocess.Popen(
+            [sys.executable, "-m", *words],
+            **place,
+            pass_fds=[number],
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+        try:
+            yield listener.getsockname()[1]
+            told = log.read_text()
+            server.terminate()
+            server.wait(60)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(server.pid, signal.SIGKILL)
+            server.wait()
+            print(log.read_text())
+    assert "Traceback" not in told
+
+
+def ask(port, method, path):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request(method, path)
+        response = connection.getresponse()
+        assert response.status == 200
+        return response.read()
+
+
+@pytest.mark.parametrize("command", commands("gunicorn", "uvicorn"))
+def test_workers_of_a_web_server_share_a_lock_and_follow_settings(command, place, client):
+    client.delete("last-order")
+    client.set("settings/color", "green")
+    with serving(command, place) as port, ThreadPoolExecutor(8) as users:
+
+        def answers(method, path):
+            return [*users.map(lambda _: ask(port, method, path), range(24))]
+
+        assert {*answers("GET", "/color")} == {b"green"}
+        assert sorted(map(int, answers("POST", "/order"))) == [*range(1, 25)]
+        client.set("settings/color", "blue")
+        wait_until(lambda: {*answers("GET", "/color")} == {b"blue"}, "all workers have the new color", 30)
+
+
+@pytest.mark.parametrize("command", commands("python"))
+def test_processes_get_the_client_as_an_argument(command, place):
+    done = subprocess.run([sys.executable, *command.split()[1:]], **place, capture_output=True, text=True, timeout=100)
+    assert (done.returncode, done.stdout) == (0, "45\n"), done.stderr

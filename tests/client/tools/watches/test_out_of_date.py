@@ -1,0 +1,96 @@
+"""A watch or a mirror is current, or says that it is not."""
+
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from raftkv import NotApplied
+from raftkv.client.tools.watches import hub
+from tests.client.tools.watches.compaction import compact
+from tests.support.long_tests import slow_test
+from tests.support.processes import ROOT, Cluster, wait_until
+
+
+@pytest.fixture
+def lone(tmp_path, monkeypatch):
+    monkeypatch.setattr(hub, "_CHECK_S", 0.1)
+    with Cluster(tmp_path, 1, is_forked=True) as cluster:
+        cluster.start()
+        cluster.leader()
+        yield cluster
+
+
+def refusal(read):
+    try:
+        read()
+    except NotApplied as error:
+        return error
+    return None
+
+
+def test_watch_of_a_future_revision_begins_there_and_stalls_no_mirror(client, nodes):
+    revision = client.put("future", "0")
+    with client.mirror("unchanged/") as mirror, client.watch("future", revision=revision + 3) as watch:
+        client.set("future", "1")
+        mirror.refresh()
+        client.set("future", "2")
+        compact(nodes)
+        client.set("future", "3")
+        assert watch.next(30)[2:4] == (b"3", revision + 3)
+
+
+def test_refresh_ends_at_the_timeout_if_no_member_reports_progress(nodes, monkeypatch):
+    monkeypatch.setattr(hub, "_PROGRESS", hub.rpc.WatchRequest())
+    with nodes.client(timeout=2) as client, client.mirror("unchanged/") as mirror:
+        client.set("other", "")
+        with pytest.raises(NotApplied, match="no member has sent the latest changes"):
+            mirror.refresh()
+
+
+def test_restore_from_a_backup_ends_watches_and_mirrors(lone, tmp_path):
+    [node] = lone.nodes
+    with lone.client(timeout=3) as client:
+        client.backup(tmp_path / "backup")
+        client.set("k", "rolled back")
+        mirror, watch = client.mirror("k"), client.watch("k")
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        words = ["restore", tmp_path / "backup", "1", node.address, "--data-dir", node.data_dir]
+        subprocess.run([sys.executable, "-m", "raftkv.admin", *words], cwd=ROOT, check=True, capture_output=True)
+        node.start()
+        with pytest.raises(NotApplied, match="if it was restored from a backup, create a new client"):
+            watch.next(60)
+        assert wait_until(lambda: refusal(lambda: mirror["k"]), "the mirror refuses").code == "FAILED_PRECONDITION"
+
+
+def test_older_copy_of_the_data_ends_watches(lone, tmp_path):
+    [node] = lone.nodes
+    with lone.client(timeout=30) as client:
+        client.put("k", "old")
+        node.stop()
+        shutil.copytree(node.data_dir, tmp_path / "copy")
+        node.start()
+        client.put("k", "rolled back")
+        watch = client.watch("k")
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        (tmp_path / "copy").rename(node.data_dir)
+        node.start()
+        with pytest.raises(NotApplied, match="has gone back from revision 3 to 2"):
+            watch.next(60)
+
+
+@slow_test
+def test_outage_is_logged_and_fails_the_reads_of_a_mirror_with_max_age(lone, monkeypatch, caplog):
+    monkeypatch.setattr(hub, "_STALE_S", 2.0)
+    with lone.client(timeout=30) as client:
+        client.set("k", "v")
+        patient, strict, watch = client.mirror("k"), client.mirror("k", max_age=3), client.watch("k")
+        lone.nodes[0].kill()
+        assert wait_until(lambda: refusal(lambda: strict["k"]), "the mirror is too old", 30).code == "UNAVAILABLE"
+        wait_until(lambda: "may be out of date" in caplog.text and watch.age > 3, "a warning is logged")
+        assert patient["k"] == b"v"
+        lone.nodes[0].start()
+        wait_until(lambda: "current again" in caplog.text and not refusal(lambda: strict["k"]), "it is current", 60)
