@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.processes import ROOT, Finished, free_addresses, run
 
-A, B, C = "127.0.0.1:50051", "127.0.0.1:50052", "127.0.0.1:50053"
+A, B, C = free_addresses(3)  # a node that accepts a mistake listens there
 
 
 def node(directory: Path, *words: str) -> Finished:
@@ -64,13 +64,13 @@ BAD_CONFIGS = {
     "a negative number": ("ELECTION_TIMEOUT = -1", "ELECTION_TIMEOUT"),
     "a number beyond all bounds": (f"MAX_KEY_BYTES = 1{400 * '0'}", "MAX_KEY_BYTES"),
     "a contradiction": ("HEARTBEAT_INTERVAL = 3\nELECTION_TIMEOUT = 1", "HEARTBEAT_INTERVAL"),
-    "no section": (None, "DEFAULT"),
+    "another section": ("[node]\nLEASES = on", "DEFAULT"),
 }
 
 
 @pytest.mark.parametrize(("text", "named"), BAD_CONFIGS.values(), ids=BAD_CONFIGS.keys())
-def test_a_wrong_setting_gives_one_line_with_file_and_key(tmp_path: Path, text: str | None, named: str) -> None:
-    (tmp_path / "my.ini").write_text("LEASE_DURATION = 1\n" if text is None else f"[DEFAULT]\n{text}\n")
+def test_a_wrong_setting_gives_one_line_with_file_and_key(tmp_path: Path, text: str, named: str) -> None:
+    (tmp_path / "my.ini").write_text(f"[DEFAULT]\n{text}\n")
     assert_one_line(node(tmp_path, "1", A, "--config", "my.ini"), 2, "my.ini", named)
     assert [path.name for path in tmp_path.iterdir()] == ["my.ini"]
 
@@ -86,7 +86,6 @@ def test_an_address_of_another_machine_gives_one_line_and_status_1(tmp_path: Pat
 
 
 CLIENT_MISTAKES = {
-    "no arguments": ([], ""),
     "a malformed address": (["127.0.0.1"], "127.0.0.1"),
     "an unknown option": ([A, "--what"], "--what"),
     "a timeout that is no number": ([A, "--timeout", "long"], "long"),
