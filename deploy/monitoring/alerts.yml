@@ -128,6 +128,33 @@ groups:
           description: >-
             Mend the cause, then run etcdctl alarm disarm.
 
+      # The member stops by itself, so the others report it. It may hold the only copy of a write.
+      - alert: RaftkvStateDiffers
+        expr: max by (job, peer) (raftkv_peer_state_differs{job=~"raftkv.*"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the state of member {{ $labels.peer }} differs from that of the majority"
+          description: >-
+            Read the last line of its log, and look at its data. Then move its data directory away, and start it.
+
+      # The answer to a read depends on the member. The alarm CORRUPT follows unless a majority decides.
+      - alert: RaftkvStateDisputed
+        expr: max by (job) (raftkv_state_disputed{job=~"raftkv.*"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the members' states differ, and no majority agrees"
+          description: >-
+            Start the members that are down, so that a majority can decide. If all run, DOCTOR says what to do.
+
+      # The member replaces the file by itself, but its disk may be failing.
+      - alert: RaftkvFileDamaged
+        expr: increase(raftkv_damaged_files_total{job=~"raftkv.*"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a file of the data directory was damaged"
+          description: >-
+            Check the disk, and replace it if this recurs. The node's log names the file.
+
       # A node stops when it can't write. Beside the log there must be room for a new snapshot.
       - alert: RaftkvDiskNearlyFull
         expr: raftkv_disk_free_bytes{job=~"raftkv.*"} < 0.1 * raftkv_disk_size_bytes{job=~"raftkv.*"}

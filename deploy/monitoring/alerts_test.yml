@@ -259,6 +259,48 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvAlarm"}', value: 1 }
 
+  # A member's state differs.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_peer_state_differs{job="raftkv",instance="1",peer="2"}'
+        values: '_x4 1x6'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RaftkvStateDiffers"}', value: 1 }
+
+  # No majority has the same state.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_state_disputed{job="raftkv",instance="1"}'
+        values: '0x4 1x6'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RaftkvStateDisputed"}', value: 1 }
+
+  # A file is damaged.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_damaged_files_total{job="raftkv",instance="1"}'
+        values: '0x4 1x6'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="RaftkvFileDamaged"}', value: 1 }
+
   # A certificate ends soon, another one later.
   - interval: 15s
     input_series:

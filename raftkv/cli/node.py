@@ -51,6 +51,7 @@ from raftkv.services.server import Server
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
+from raftkv.storage.diverged import refuse_diverged
 from raftkv.storage.interface import Identity, StorageError
 
 log = logging.getLogger("raftkv")
@@ -97,6 +98,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     fail = _FatalErrorHandler(node_log)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
+        refuse_diverged(os.path.abspath(directory))
         _raise_file_limit()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         if members is None:

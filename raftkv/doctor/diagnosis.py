@@ -13,10 +13,12 @@ from raftkv.doctor.view import View, look
 CHECKS: Final[tuple[Callable[[View], Iterable[Finding]], ...]] = (
     cluster_checks.check_majority,
     cluster_checks.check_leader,
+    member_checks.check_states,
     member_checks.check_alarms,
     cluster_checks.check_clock_speed,
     cluster_checks.check_disks,
     cluster_checks.check_connections,
+    member_checks.check_files,
     member_checks.check_state_size,
     member_checks.check_disk_space,
     member_checks.check_certificates,

@@ -33,6 +33,42 @@ def check_alarms(view: View) -> Iterator[Finding]:
         )
 
 
+def check_states(view: View) -> Iterator[Finding]:
+    """What the members have found when they compared their states."""
+    differing = {int(id) for member in view.members for id in _labelled(member, "raftkv_peer_state_differs", "peer")}
+    for id in sorted(differing):
+        yield Finding(
+            CRITICAL,
+            "state_differs",
+            f"the state of member {id} differs from that of the majority; it may hold the only copy of a write",
+            "It stops, and the last line of its log says how to see its data. To have it repaired, move its data "
+            "directory away, and start it with its usual command.",
+            [id],
+        )
+    disputing = [member.id for member in view.members if member.metric("raftkv_state_disputed")]
+    if disputing:
+        yield Finding(
+            CRITICAL,
+            "state_disputed",
+            "the members' states differ and no majority agrees, so a read depends on the member that answers it",
+            "Start the members that are down, so that a majority can decide. If all run, stop them, choose the data to "
+            "keep (python -m raftkv.cli.dump DIR), and continue with these (python -m raftkv.admin force-new-cluster).",
+            disputing,
+        )
+
+
+def check_files(view: View) -> Iterator[Finding]:
+    for member in view.answering:
+        if count := member.metric("raftkv_damaged_files_total"):
+            yield Finding(
+                WARNING,
+                "damaged_file",
+                f"{member.name} has found damage in {count:.0f} of its files since its start",
+                "It replaces them from memory; its log names them. Check the disk, and replace it if this recurs.",
+                [member.id],
+            )
+
+
 def _labelled(member: MemberView, name: str, label: str) -> Iterator[str]:
     """Yield the values of `label` for which the metric `name` is 1."""
     for key, value in member.metrics.items():

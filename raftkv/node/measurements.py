@@ -13,6 +13,7 @@ from raftkv.peers.sender import PeerSender
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.replica.commit_times import CommitTimes
+from raftkv.replica.comparison import Comparison
 from raftkv.replica.replica import Replica
 from raftkv.services.host import Measurements, PeerLink, PeerState
 from raftkv.services.http.exposition import Metric, values
@@ -23,7 +24,7 @@ from raftkv.wire import raft_pb2 as wire
 
 
 def measure(
-    replica: Replica, storage: LogStorage, commits: CommitTimes, senders: Mapping[int, PeerSender]
+    replica: Replica, storage: LogStorage, commits: CommitTimes, senders: Mapping[int, PeerSender], compared: Comparison
 ) -> Measurements:
     machine, snapshots = replica.machine, replica.snapshots
     return Measurements(
@@ -39,6 +40,10 @@ def measure(
         leases=len(machine.leases),
         sessions=machine.session_count,
         alarms=[kind for _, kind in [*machine.alarms]],
+        differing=sorted(compared.differing),
+        is_disputed=compared.disputed_since is not None,
+        agreed_index=compared.agreed_index,
+        damaged_files=storage.damage.count,
     )
 
 

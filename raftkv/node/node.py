@@ -26,6 +26,7 @@ Its threads:
     handshakes         does the TLS handshakes with clients
     tls                reloads certificates that have changed (rpc/tls/server.py)
     snapshot           writes snapshots, and deletes the files that they replace (snapshot_thread.py)
+    checks             hashes the state for the comparison with other members, and checks the files (checks_thread.py)
 
 No thread owns the replica. A thread with an input takes the replica's lock if it is free, and runs the replica, that
 is, lets it process the input. Otherwise it leaves the input to the thread that holds the lock. Other shared state has
@@ -47,6 +48,7 @@ from typing import Final
 
 from raftkv.compiling import mypyc_attr
 from raftkv.node import clock
+from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.config import NodeConfig
 from raftkv.node.measurements import certificate_files, examine, measure
 from raftkv.node.replica_lock import ReplicaLock
@@ -188,6 +190,8 @@ class RaftNode:
             self._etcd.show_cluster(self._clients.callers)
         self._clients.serve_member, self._clients.serve_call = self._etcd.serve_member, self._etcd.serve_call
         self._full_settings = full_settings(config, identity.cluster_id or bytes(16))
+        self._checks = ChecksThread(self, self._replica, storage, config, fail)
+        self.compare_state, self.raise_corrupt_alarm = self._checks.answer, self._etcd.raise_corrupt_alarm
         machine.auth_changed = server.follow_auth
         self._peers = PeerRegistry(
             storage,
@@ -213,6 +217,7 @@ class RaftNode:
         )
         self._replica_lock.start()
         self._etcd.start()
+        self._checks.start()
 
     def hand_over(self) -> bool:
         """If this node leads, transfer the leadership, so that the cluster need not wait for an election timeout when
@@ -240,6 +245,7 @@ class RaftNode:
     def stop(self, grace: float = STOP_GRACE) -> None:
         """Stop for good. Calls in flight have `grace` seconds to succeed. After that, writes that are in the log are
         answered with *unknown*, since they may still be committed. Other writes and all reads get "not the leader"."""
+        self._checks.close()
         self._receiver.close()
         self._snapshots.close()
         self._server.drain(grace)
@@ -277,7 +283,8 @@ class RaftNode:
         return Counts(len(machine), machine.revision, machine.state_bytes, machine.max_state_bytes)
 
     def measure(self) -> Measurements:
-        return measure(self._replica, self._storage, self._commit_times, self._peers.senders_in_use)
+        senders = self._peers.senders_in_use
+        return measure(self._replica, self._storage, self._commit_times, senders, self._checks.comparison)
 
     def examine(self) -> wire.Examination:
         return examine(self._config, self._server, self._replica.machine, self._etcd.metrics.collect(), self.now())
@@ -399,7 +406,7 @@ class RaftNode:
     # ---- the interface for sending snapshots (snapshot_sender.Host) --------------------------------------------------
 
     def open_snapshot(self, meta: SnapshotMeta) -> SnapshotReader | None:
-        return self._storage.open_snapshot() if self._storage.snapshot == meta else None
+        return self._replica.snapshots.open() if self._storage.snapshot == meta else None
 
 
 class _Stopped:

@@ -26,6 +26,11 @@ _MAX_SLEEP: Final = 0.1
 interpreter lock."""
 
 
+def pause_after(seconds: float) -> float:
+    """How long a background thread sleeps after a step that has taken so long."""
+    return min(_SLEEP_RATIO * seconds, _MAX_SLEEP)
+
+
 class SnapshotThread:
     """Implements `raftkv.replica.saving.Saver`."""
 
@@ -86,7 +91,7 @@ class SnapshotThread:
                 if self._stopped.is_set():
                     give_up()
                 else:
-                    self._sleep(min(_SLEEP_RATIO * (time.perf_counter() - began), _MAX_SLEEP))
+                    self._sleep(pause_after(time.perf_counter() - began))
         except StopIteration as end:
             result: _T = end.value
             return result

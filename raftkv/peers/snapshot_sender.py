@@ -48,8 +48,8 @@ class Host(Protocol):
     def membership(self) -> Membership: ...
 
     def open_snapshot(self, meta: SnapshotMeta) -> SnapshotReader | None:
-        """Open a snapshot. Returns None if a later one has just replaced it. The caller holds the replica's lock.
-        Raises StorageError."""
+        """Open a snapshot. Returns None if a later one has just replaced it, or is about to because it is damaged. The
+        caller holds the replica's lock. Raises StorageError."""
 
     def leads(self, term: int) -> bool:
         """Whether this member is the leader of that term. Safe from any thread."""
@@ -189,6 +189,7 @@ class _Transfer:
     def run(self) -> InstallSnapshotReply:
         """Send the whole snapshot, and return the reply of the follower's Raft algorithm. Raises _TransferFailed,
         StorageError, Malformed, DecodeError."""
+        # `checksum_of` raises if this member's own file is damaged, before the follower could be blamed for that.
         outgoing = OutgoingSnapshot(self._message, self._reader, checksum_of(self._reader), self._identity)
         stream = self._stream = Stream(
             self.address,

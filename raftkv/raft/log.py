@@ -42,6 +42,10 @@ class LogStore(Protocol):
         """The latest snapshot, which a restart loads; None: there is none. `last_index` is never below the index of the
         snapshot's last entry."""
 
+    @property
+    def has_damage(self) -> bool:
+        """Whether the store has found damaged files, which a new snapshot is about to replace."""
+
     def previous(self) -> LogPosition:
         """The position before `first_index`; ORIGIN while nothing has been compacted."""
 
@@ -182,6 +186,15 @@ class Log:
         if start <= durable:
             return found  # the store has reached the limit
         return limit_size(found + self._tail[start - durable - 1 : last - durable], max_bytes)
+
+    def entries_unless_damaged(self, first: int, last: int, max_bytes: int) -> list[Entry]:
+        """Like `entries`, but none if they can't be read from a damaged store."""
+        try:
+            return self.entries(first, last, max_bytes)
+        except Exception:
+            if self._store.has_damage:
+                return []
+            raise
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Add entries at the end. A leader does nothing else to its log (Leader Append-Only, 5.3)."""

@@ -157,7 +157,10 @@ def _send_entries(member: Member, leader: Leader, peer: int, progress: Progress)
             _send_snapshot(member, leader, peer, progress)
         return False
     last = min(log.last_index, progress.next_index + MAX_APPEND_ENTRIES - 1)
-    entries = log.entries(progress.next_index, last, member.config.max_append_bytes)
+    entries = log.entries_unless_damaged(progress.next_index, last, member.config.max_append_bytes)
+    if not entries:
+        progress.call_failed()  # the follower will get the snapshot that replaces them
+        return False
     _send_append(member, leader, peer, progress.next_index - 1, entries)
     progress.entries_sent(entries[-1].index, member.now)
     return True

@@ -113,6 +113,7 @@ class Replica:
         """A function that returns when to call `run_round` next, if there is no input before."""
         self._snapshots = Snapshots(policy, storage, machine, self.raft, saver, note)
         self._storage = storage
+        self._damage = storage.damage
         self.send = send
         """May be replaced by a wrapper, for example to count the messages."""
         self._note = note
@@ -178,6 +179,8 @@ class Replica:
             self._carry_out(ready)
             self._snapshots.after_round(ready.committed, now)
             is_more = self.raft.has_ready()
+        if self._damage.is_pending:
+            is_more = self._snapshots.repair(now) or is_more
         return is_more or (bool(self._snapshots.requests) and self._snapshots.work_for_requests(now))
 
     def step(self, inputs: Iterable[Input], now: float) -> None:

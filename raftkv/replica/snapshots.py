@@ -8,6 +8,8 @@ entries before it, except some that slow followers may still need.
 The logs of all members grow alike, so all members would save at the same time. A save slows down its member, so clients
 would have to wait. But a quorum is enough to commit an entry, so the members take turns: the first save of each member
 is due at its own fraction of these limits, and the later ones keep the distance.
+
+A save also begins when the snapshot or a segment of the log is found damaged: the new snapshot replaces that file.
 """
 
 from __future__ import annotations
@@ -40,6 +42,9 @@ work."""
 _MERGED_EACH_SECOND: Final = 100_000
 """While there are few writes, the rounds merge up to about this many keys per second, which takes 1% or 2% of the
 time. A read of a large range copies all keys, which takes several times as long while some are not merged."""
+_APPLY_TIMEOUT: Final = 5.0
+"""Seconds for which a member waits until the entries of a damaged segment are applied. The newest ones never are while
+clients write."""
 _ENTRY_BYTES: Final = 30
 """The approximate size of an entry in the log without its payload."""
 
@@ -77,6 +82,8 @@ class Snapshots:
         self._note = note
         self._save: Save | None = None
         """The save that is in progress; there is at most one."""
+        self._unapplied_since: float | None = None
+        """Since when a damaged segment has entries that are not applied."""
         self._is_lent = False
         """Whether the state is frozen for another purpose than a save."""
         self._growth = storage.log_bytes(max(storage.first_index(), self._saved_index + 1))
@@ -134,7 +141,8 @@ class Snapshots:
             written, self._revision = self._machine.revision - self._revision, self._machine.revision
             due, self._merged_at = int((now - self._merged_at) * _MERGED_EACH_SECOND), now
             count = _MERGED_EACH_ROUND + max(written, growth // _BYTES_PER_KEY)
-            self._machine.merge(_MERGED_AT_ONCE if self.requests else max(count, min(due, _MERGED_AT_ONCE)))
+            is_urgent = self.requests or self._storage.damage.needs_snapshot
+            self._machine.merge(_MERGED_AT_ONCE if is_urgent else max(count, min(due, _MERGED_AT_ONCE)))
         elif self.requests or (now >= self._not_before and self._is_due()):
             state = self._machine.freeze()
             configuration = self._raft.log.configurations.at(self._machine.applied_index)
@@ -157,6 +165,40 @@ class Snapshots:
         self._is_lent = self._is_idle = False
         self._machine.thaw()
 
+    # ---- damaged files -----------------------------------------------------------------------------------------------
+
+    def repair(self, now: float) -> bool:
+        """Work towards a snapshot that replaces the damaged files. Returns whether to call this again at once. Raises
+        StorageError if the state in memory can't replace them."""
+        damage = self._storage.damage
+        for line in damage.confirm():
+            self._note(line)
+        if self._machine.applied_index >= damage.needed_index:
+            self._unapplied_since = None
+        elif self._unapplied_since is None:
+            self._unapplied_since = now
+        elif now - self._unapplied_since >= _APPLY_TIMEOUT:
+            raise StorageError(
+                f"the log is damaged, and a snapshot can't replace it, since entry {damage.needed_index} is not known "
+                "to be committed; check the disk, then start the node again"
+            )
+        if not self._can_repair() or self._save is not None or self._is_lent or now < self._not_before:
+            return False
+        return not self._merge_or_save(0, now)
+
+    def _can_repair(self) -> bool:
+        damage = self._storage.damage
+        return damage.needs_snapshot and self._machine.applied_index >= damage.needed_index
+
+    def open(self) -> SnapshotReader | None:
+        """Open the latest snapshot; None if it is damaged. Raises StorageError."""
+        try:
+            return self._storage.open_snapshot()
+        except StorageError:
+            if self._storage.damage.affects_snapshot:
+                return None
+            raise
+
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     def request(self, request: SnapshotRequest) -> None:
@@ -168,10 +210,13 @@ class Snapshots:
         self.requests = [request for request in self.requests if request.index > self._saved_index]
         for request in satisfied:
             try:
-                answer: SnapshotReader | str = self._storage.open_snapshot()
+                answer: SnapshotReader | str | None = self.open()
             except StorageError as error:
                 answer = short_reason(error)
-            request.answer(answer)
+            if answer is None:
+                self.requests.append(request)
+            else:
+                request.answer(answer)
 
     def refuse_requests(self, reason: str) -> None:
         requests, self.requests = self.requests, []
@@ -188,6 +233,8 @@ class Snapshots:
         fraction, policy = self._fraction, self._policy
         entries = self._machine.applied_index - (snapshot.last.index if snapshot else 0)
         growth = fraction * max(policy.log_bytes, self._storage.snapshot_bytes)
+        if self._storage.damage.needs_snapshot:
+            return self._can_repair()
         return entries > 0 and (self._growth >= growth or entries >= fraction * policy.log_entries)
 
     def _grows_with_others(self) -> bool:

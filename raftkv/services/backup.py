@@ -3,7 +3,7 @@
 A backup is a snapshot, the same file in which a member saves its state (state/snapshot_format.py). The call first reads
 the applied index, as a linearizable read, and then sends a snapshot that includes all entries up to this index. If
 there is no such snapshot, the member saves one (`SnapshotRequest`). So the backup has every write that was acknowledged
-before the call.
+before the call. A damaged snapshot is not sent: the member saves a new one.
 
 The file stays readable while it is open, even if a newer snapshot replaces it. A slow client keeps one thread and one
 open file busy, and only one piece is in memory at a time.
@@ -20,6 +20,7 @@ from typing import Any, Final
 import google_crc32c
 
 from raftkv.replica.inputs import NotLeader, Query, Served, SnapshotRequest
+from raftkv.replica.saving import short_reason
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.services.host import BlockingCaller, Host
@@ -54,6 +55,15 @@ class Backups:
 
     def _replies(self) -> Generator[wire.BackupReply, None, None]:
         index = self._read_applied_index()
+        try:
+            yield from self._send_snapshot(index)
+        except _Unreadable:  # the storage knows by now, so this member saves a new snapshot first
+            try:
+                yield from self._send_snapshot(index)
+            except _Unreadable as error:
+                raise Refusal(StatusCode.UNAVAILABLE, str(error)) from None
+
+    def _send_snapshot(self, index: int) -> Generator[wire.BackupReply, None, None]:
         snapshot = _RequestedSnapshot()
         self._host.submit(SnapshotRequest(index, snapshot.take))
         try:
@@ -61,6 +71,7 @@ class Backups:
                 yield wire.BackupReply()
             if isinstance(answer, str):
                 raise Refusal(StatusCode.UNAVAILABLE, answer)
+            yield from _check(answer)
             yield from _pieces(answer)
         finally:
             snapshot.close()
@@ -79,6 +90,30 @@ class Backups:
         return index
 
 
+class _Unreadable(Exception):
+    """The snapshot can't be read. Nothing of it has been sent."""
+
+
+def _check(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
+    """Read the whole file, which checks it: once a piece has been sent, it is too late to choose another snapshot."""
+    replied_at = time.perf_counter()
+    for offset in range(0, reader.size, PIECE_BYTES):
+        began = time.perf_counter()
+        try:
+            reader.read(offset, PIECE_BYTES)
+        except StorageError as error:
+            raise _Unreadable(short_reason(error)) from None
+        _pause(began)
+        if began - replied_at >= _KEEPALIVE:
+            replied_at = began
+            yield wire.BackupReply()
+
+
+def _pause(began: float) -> None:
+    """Sleep for as long as a piece has taken, so that the threads that answer clients can run."""
+    time.sleep(min(time.perf_counter() - began, 0.05))
+
+
 def _pieces(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
     yield wire.BackupReply(size=reader.size)
     for offset in range(0, reader.size, PIECE_BYTES):
@@ -86,10 +121,9 @@ def _pieces(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
         try:
             data = reader.read(offset, PIECE_BYTES)
         except StorageError as error:
-            raise Refusal(StatusCode.UNAVAILABLE, str(error).partition("; ")[0]) from None
+            raise Refusal(StatusCode.UNAVAILABLE, short_reason(error)) from None
         yield wire.BackupReply(offset=offset, data=data, data_checksum=google_crc32c.value(data))
-        # Sleep for as long as this piece has taken, so that the threads that answer clients can run.
-        time.sleep(min(time.perf_counter() - began, 0.05))
+        _pause(began)
 
 
 class _RequestedSnapshot:

@@ -49,6 +49,7 @@ from raftkv.services.http.pages import Pages
 from raftkv.services.http.session import Connection, Request, Response, Session
 from raftkv.services.limits import ServiceLimits
 from raftkv.state.etcd.checks import MAX_OPERATIONS
+from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.machine import StateMachine
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
@@ -339,6 +340,13 @@ class EtcdApi:
         """Whether the alarm CORRUPT is raised. Then writes of etcd's API fail, even those that this server makes
         itself, for example to revoke an expired lease. Safe from any thread."""
         return rpc.CORRUPT in {kind for _, kind in list(self._machine.alarms)}
+
+    def raise_corrupt_alarm(self) -> None:
+        """Propose the alarm, unless it is raised. As in etcd, member 0 stands for an unknown one. May fail silently."""
+        if not self._is_corrupt():
+            request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
+            self._backend.write_as_server(request_operation(RequestKind.ALARM, request), lambda _: None)
+            self._backend.run()
 
     # ---- between members ---------------------------------------------------------------------------------------------
 

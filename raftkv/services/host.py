@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from raftkv.peers.membership import Membership
-from raftkv.replica.inputs import Input, Outcome
+from raftkv.replica.comparison import HashRequest
+from raftkv.replica.inputs import Caller, Input, Outcome
 from raftkv.replica.replica import Status
 from raftkv.rpc.call import Call
 from raftkv.services.access.callers import State
@@ -68,6 +69,13 @@ class Measurements(NamedTuple):
     sessions: int
     alarms: Sequence[int]
     """The kinds of the alarms that are raised."""
+    differing: Sequence[int] = ()
+    """The other members whose state differs from that of the majority."""
+    is_disputed: bool = False
+    """Whether the states of voters differ, and no majority agrees."""
+    agreed_index: int = 0
+    """The last index at which a majority had the state of this member."""
+    damaged_files: int = 0
 
 
 class Host(Protocol):
@@ -122,6 +130,9 @@ class Host(Protocol):
 
     def view(self, request: wire.ViewRequest) -> bytes:
         """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
+
+    def compare_state(self, sender: int, request: HashRequest, caller: Caller) -> None:
+        """Pass on a peer's request for the hash of this member's state. `caller` is served a HashReply."""
 
     def lacks_room_for(self, operation: Operation) -> bool:
         """Whether this node leads, and the operation would fail now with NO_SPACE. Does not need the replica's lock."""

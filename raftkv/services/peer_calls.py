@@ -1,7 +1,7 @@
-"""Answers the calls of other members: AppendEntries, RequestVote, TimeoutNow and InstallSnapshot.
+"""Answers the calls of other members: AppendEntries, RequestVote, TimeoutNow, InstallSnapshot and CompareState.
 
-Each request is converted to a message for the algorithm, with a number. The algorithm's reply has the same number,
-which shows the call that it answers.
+Each request of Raft is converted to a message for the algorithm, with a number. The algorithm's reply has the same
+number, which shows the call that it answers.
 """
 
 from __future__ import annotations
@@ -24,16 +24,17 @@ from raftkv.peers.conversion import (
     reply_to_wire,
     request_from_wire,
 )
+from raftkv.peers.hash_exchange import hash_request_from_wire
 from raftkv.peers.membership import MisdirectedRequest, sender_of
 from raftkv.peers.probe import seems_stopped
 from raftkv.peers.snapshot_protocol import offer_from_wire
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, Reply
-from raftkv.replica.inputs import Input, SeemsStopped
+from raftkv.replica.inputs import Input, SeemsStopped, Served
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Refusal
 from raftkv.rpc.loop import Loop
-from raftkv.services.host import Host, Slot, time_to_wait
+from raftkv.services.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.services.limits import ONLY_MEMBERS, invalid
 from raftkv.wire import raft_pb2 as wire
 
@@ -69,6 +70,17 @@ class PeerCalls:
             self._waiting.pop(number, None)
             raise Refusal(StatusCode.DEADLINE_EXCEEDED, "the node is too busy to answer")
         return self._to_wire(reply)
+
+    def compare_state(self, request: wire.CompareStateRequest, call: Call) -> wire.CompareStateReply:
+        """The reply is empty if this member can't compare its state with the caller's."""
+        self._require_member(call)
+        admitted = hash_request_from_wire(request, self._host.membership)
+        if admitted is not None:
+            caller = BlockingCaller()
+            self._host.compare_state(request.identity.sender, admitted, caller)
+            if isinstance(outcome := caller.wait(time_to_wait(call, self._timeout)), Served):
+                return wire.CompareStateReply(index=outcome.value.index, hash=outcome.value.hash)
+        return wire.CompareStateReply()
 
     def admit_append(self, data: bytes, call: Call, leader: KnownLeader | None) -> tuple[AppendEntries, KnownLeader]:
         """Decode and check a request of a stream. Returns it with its sender, to be passed as `leader` with the next
@@ -132,8 +144,7 @@ class PeerCalls:
 
     def _admit(self, request: Any, call: Call, decode: Callable[[Any, int, int], Decoded]) -> tuple[int, Decoded]:
         """Check the sender and the recipient of a request, and decode it with a new number."""
-        if self._needs_proof and not call.is_member:
-            raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
+        self._require_member(call)
         number, membership = next(self._numbers), self._host.membership
         try:
             membership.admit(request)
@@ -143,6 +154,10 @@ class PeerCalls:
         except MisdirectedRequest as misdirected:
             self._host.note_misdirected(sender_of(request), call.peer(), str(misdirected))
             raise Refusal(StatusCode.FAILED_PRECONDITION, str(misdirected)) from None
+
+    def _require_member(self, call: Call) -> None:
+        if self._needs_proof and not call.is_member:
+            raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
 
     def _to_wire(self, reply: Reply) -> WireReply:
         assert not isinstance(reply, InstallSnapshotReply), "the receiver answers these"

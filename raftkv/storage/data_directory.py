@@ -45,6 +45,8 @@ class DataDirectory:
         """Does not access the disk yet."""
         self.path = path
         self._disk = disk
+        self.written: dict[str, bytes] = {}
+        """IDENTITY and METADATA -> the content that this object has written last."""
 
     def path_of(self, name: str) -> str:
         return os.path.join(self.path, name)
@@ -55,7 +57,7 @@ class DataDirectory:
 
     def write_identity(self, identity: Identity) -> None:
         """Replace the file `identity`, atomically and durably."""
-        replace_file(self._disk, self.path_of(IDENTITY), encode_identity(identity)).close()
+        self._write(IDENTITY, encode_identity(identity))
 
     def read_metadata(self) -> Metadata:
         path = self.path_of(METADATA)
@@ -63,7 +65,11 @@ class DataDirectory:
 
     def write_metadata(self, metadata: Metadata) -> None:
         """Replace the file `metadata`, atomically and durably."""
-        replace_file(self._disk, self.path_of(METADATA), encode_metadata(metadata)).close()
+        self._write(METADATA, encode_metadata(metadata))
+
+    def _write(self, name: str, data: bytes) -> None:
+        replace_file(self._disk, self.path_of(name), data).close()
+        self.written[name] = data
 
     def open_snapshot(self, snapshot: SnapshotMeta) -> SnapshotFile:
         return SnapshotFile.open(self._disk, self.path_of(snapshot_name(snapshot.last.index)))

@@ -44,6 +44,9 @@ class File(Protocol):
     def begin_sync(self) -> None:
         """Start writing to the disk without waiting for it, so that `sync` takes less time later."""
 
+    def drop_cache(self) -> None:
+        """Let later reads come from the disk instead of the page cache, if the system supports this."""
+
     def close(self) -> None: ...
 
 
@@ -146,6 +149,10 @@ class _OsFile:
             os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         except (AttributeError, OSError):  # not supported here
             self.sync()
+
+    def drop_cache(self) -> None:
+        with suppress(AttributeError, OSError):
+            os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:
         os.close(self._descriptor)

@@ -107,6 +107,38 @@ class SnapshotWriter(SnapshotContent, Protocol):
         """Delete it, at any time before it is adopted or installed. Raises nothing."""
 
 
+class Damage(Protocol):
+    """The files that are found damaged while the member runs (damage.py). One thread at a time calls the methods."""
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether damage has been reported that is not repaired yet. `confirm` brings it up to date."""
+
+    @property
+    def count(self) -> int:
+        """How many files were found damaged since the start. Safe from any thread."""
+
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether the member has to save a snapshot to replace damaged files, even of the same entry as the last."""
+
+    @property
+    def affects_snapshot(self) -> bool:
+        """Whether the valid snapshot is damaged, so that it can't be opened."""
+
+    @property
+    def needed_index(self) -> int:
+        """The entry that a snapshot must include to replace all damaged segments; 0 if there are none."""
+
+    def check_files(self) -> Generator[None, None, None]:
+        """Return the steps that read all present files and report the damaged ones. Any thread may carry them out.
+        Each takes about a millisecond, plus disk time."""
+
+    def confirm(self) -> list[str]:
+        """Process the reports, and return a line for the node's log about each damaged file. Raises StorageError,
+        which is final."""
+
+
 class LogStorage(LogStore, Protocol):
     """The durable state of one member. One thread at a time calls it, except the methods that are safe from any."""
 
@@ -121,6 +153,12 @@ class LogStorage(LogStore, Protocol):
     def commit_index(self) -> int:
         """Entries up to here are known to be committed; more may be. It is within the durable log, and not below the
         snapshot."""
+
+    @property
+    def damage(self) -> Damage: ...
+
+    def mark_diverged(self, reason: str) -> StorageError:
+        """Keep all nodes from starting with these data. Returns the error with which the member has to stop."""
 
     @property
     def snapshot_bytes(self) -> int:
@@ -165,7 +203,8 @@ class LogStorage(LogStore, Protocol):
         """
 
     def open_snapshot(self) -> SnapshotReader:
-        """Open the latest snapshot, which must exist. Raises StorageError."""
+        """Open the latest snapshot, which must exist. Raises StorageError. If opening or reading it shows damage,
+        that is reported to `damage`, too."""
 
     def adopt_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter, keep_from: int) -> None:
         """Replace the snapshot by a newer one of this member's own state, which `writer` has finished.
@@ -216,7 +255,10 @@ def assert_can_persist(
 def assert_can_adopt(storage: LogStorage, meta: SnapshotMeta, keep_from: int) -> None:
     last = meta.last
     assert last.term == storage.term(last.index), f"the log does not hold {last}"
-    assert storage.snapshot is None or storage.snapshot.last < last, f"{storage.snapshot} is newer than {last}"
+    is_repair = storage.damage.needs_snapshot and storage.snapshot is not None and storage.snapshot.last == last
+    assert storage.snapshot is None or storage.snapshot.last < last or is_repair, (
+        f"{storage.snapshot} is newer than {last}"
+    )
     assert keep_from <= last.index + 1, f"entry {keep_from - 1} is not in the snapshot, which ends at {last}"
 
 

@@ -116,6 +116,11 @@ class LogIndex:
             first = end + 1
             batch += 1
 
+    def last_index_in(self, segment: int) -> int:
+        """The last entry in this segment or an earlier one; previous.index if there is none."""
+        row = bisect_right(self._segment, segment)
+        return self._first[row] - 1 if row < len(self._first) else self.last_index
+
     def drop_before(self, keep_from: int) -> None:
         """Drop the segments that have only entries before `keep_from`, but never the last segment."""
         row = bisect_right(self._first, keep_from) - 1

@@ -90,6 +90,8 @@ class SegmentedLog:
         """The encoded last batch of the last segment. Set only from `recover` until `repair`."""
         self._writer: File | None = None
         self._reader: tuple[int, File] | None = None
+        self.last_read = 0
+        """The segment that `read` has used last."""
 
     @property
     def segment_count(self) -> int:
@@ -104,6 +106,11 @@ class SegmentedLog:
     def is_last_empty(self) -> bool:
         """Between `recover` and `repair`: whether there is a last segment without a batch."""
         return bool(self._segments) and not self._last_frame
+
+    def segments(self) -> list[tuple[SegmentHeader, int]]:
+        """The header of each segment, and the number of its batches."""
+        ends = [*[segment.first_batch for segment in self._segments[1:]], self._last_batch + 1]
+        return [(segment, end - segment.first_batch) for segment, end in zip(self._segments, ends, strict=False)]
 
     def path(self, number: int) -> str:
         return os.path.join(self._directory, segment_name(number))
@@ -300,6 +307,7 @@ class SegmentedLog:
                 yield from decode_entries(*frame)[skipped : skipped + place.last - place.first + 1]
 
     def _open(self, number: int) -> File:
+        self.last_read = number
         if number == self.last_segment and self._writer is not None:
             return self._writer
         if self._reader is None or self._reader[0] != number:

@@ -22,8 +22,10 @@ from typing import Final
 from raftkv.compiling import mypyc_attr
 from raftkv.raft.log import Compacted, limit_size
 from raftkv.raft.types import Entry, HardState, LogPosition, SnapshotMeta
+from raftkv.storage.damage import DamagedFiles, StoredFile
 from raftkv.storage.data_directory import METADATA, DataDirectory
 from raftkv.storage.disk import OS_DISK, READ_BYTES, TEMPORARY_SUFFIX, Disk, disk_errors
+from raftkv.storage.diverged import mark_diverged
 from raftkv.storage.durations import Durations
 from raftkv.storage.entry_cache import EntryCache
 from raftkv.storage.file_remover import FileRemover
@@ -104,6 +106,7 @@ class Storage:
             fill_bytes = min(fill_bytes, segment_bytes)
             self._log = self._directory.open_log(self.identity, fill_bytes)
             opened.callback(self._log.close)
+            self.damage = DamagedFiles(self._directory, disk, self._log, self._snapshot_file, self._end_segment)
             self._recover()
             self._opened = opened.pop_all()
 
@@ -191,7 +194,11 @@ class Storage:
         assert 1 <= first <= last <= self.last_index(), f"entries {first}..{last} of a log of {self.last_index()}"
         cached = self._cache.read(first, last)
         if cached is None:
-            return limit_size(self._log.read(first, last, min(max_bytes, READ_BYTES)), max_bytes)
+            try:
+                return limit_size(self._log.read(first, last, min(max_bytes, READ_BYTES)), max_bytes)
+            except StorageError as error:
+                self.damage.report_segment(self._log.last_read, error)
+                raise
         return cached if first == last else limit_size(cached, max_bytes)
 
     def configurations(self) -> list[Entry]:
@@ -252,12 +259,17 @@ class Storage:
 
     def open_snapshot(self) -> SnapshotReader:
         self._refuse_if_unusable()
-        assert self.snapshot is not None, "there is no snapshot"
-        return self._file_remover.open_snapshot(self._snapshot_path(self.snapshot))
+        return self.damage.open_snapshot(self._file_remover.open_snapshot)
 
     def adopt_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter, keep_from: int) -> None:
         assert_can_adopt(self, meta, keep_from)
         with self._writing:
+            if 0 < self.damage.needed_index <= meta.last.index:
+                keep_from = max(keep_from, self.damage.needed_index + 1)
+                if keep_from > self.last_index():  # `drop_before` would keep the segment with the last entry
+                    self._replace_snapshot(meta, writer, self._log.restart_after(meta.last))
+                    self._start_segment()
+                    return
             self._replace_snapshot(meta, writer, self._log.drop_before(keep_from))
 
     def install_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter) -> None:
@@ -274,13 +286,15 @@ class Storage:
         """Make every restart load this snapshot and the segments that the log still has. `old_segments`: the files of
         the segments that it has dropped."""
         assert isinstance(writer, SnapshotFile)
-        writer.move_to(self._snapshot_path(meta))
-        old, self.snapshot = self.snapshot, meta
+        path = self._snapshot_path(meta)
+        old = [] if self.snapshot is None else [self._snapshot_path(self.snapshot)]
+        if old == [path]:  # the same entry again, because of damage
+            self.damage.release([old.pop()])
+        writer.move_to(path)
+        self.snapshot = meta
         self.snapshot_bytes, self._snapshot_checksum = writer.size, writer.checksum
         self._write_metadata(self.hard_state)
-        if old is not None:
-            self._file_remover.add([self._snapshot_path(old)])
-        self._file_remover.add(old_segments)
+        self._file_remover.add(self.damage.release(old + old_segments))
 
     def remove_leftovers(self) -> Generator[None, None, None]:
         for _ in self._file_remover.remove():
@@ -290,6 +304,24 @@ class Storage:
 
     def _snapshot_path(self, snapshot: SnapshotMeta) -> str:
         return self._directory.path_of(snapshot_name(snapshot.last.index))
+
+    # Damage while the member runs
+
+    @property
+    def has_damage(self) -> bool:
+        return self.damage.is_pending
+
+    def _snapshot_file(self) -> StoredFile | None:
+        if self.snapshot is None:
+            return None
+        return StoredFile(self._snapshot_path(self.snapshot), self.snapshot_bytes, self._snapshot_checksum)
+
+    def _end_segment(self) -> None:
+        with self._writing:
+            self._start_segment()
+
+    def mark_diverged(self, reason: str) -> StorageError:
+        return mark_diverged(self._directory.path, reason, self._disk)
 
     # The end
 

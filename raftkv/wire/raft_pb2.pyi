@@ -427,6 +427,28 @@ class TransferLeadershipReply(_message.Message):
     leader_address: str
     def __init__(self, success: bool = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ...) -> None: ...
 
+class CompareStateRequest(_message.Message):
+    __slots__ = ("identity", "hash_version", "index", "invites", "stops")
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    HASH_VERSION_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    INVITES_FIELD_NUMBER: _ClassVar[int]
+    STOPS_FIELD_NUMBER: _ClassVar[int]
+    identity: Identity
+    hash_version: int
+    index: int
+    invites: bool
+    stops: bool
+    def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., hash_version: _Optional[int] = ..., index: _Optional[int] = ..., invites: bool = ..., stops: bool = ...) -> None: ...
+
+class CompareStateReply(_message.Message):
+    __slots__ = ("index", "hash")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    hash: bytes
+    def __init__(self, index: _Optional[int] = ..., hash: _Optional[bytes] = ...) -> None: ...
+
 class BackupRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

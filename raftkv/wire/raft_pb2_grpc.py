@@ -84,6 +84,11 @@ class RaftNodeStub(object):
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.TimeoutNowRequest.SerializeToString,
                 response_deserializer=raftkv_dot_wire_dot_raft__pb2.TimeoutNowReply.FromString,
                 _registered_method=True)
+        self.CompareState = channel.unary_unary(
+                '/RaftNode/CompareState',
+                request_serializer=raftkv_dot_wire_dot_raft__pb2.CompareStateRequest.SerializeToString,
+                response_deserializer=raftkv_dot_wire_dot_raft__pb2.CompareStateReply.FromString,
+                _registered_method=True)
         self.TransferLeadership = channel.unary_unary(
                 '/RaftNode/TransferLeadership',
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.TransferLeadershipRequest.SerializeToString,
@@ -168,6 +173,13 @@ class RaftNodeServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CompareState(self, request, context):
+        """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def TransferLeadership(self, request, context):
         """For operators: make another member the leader. The reply comes once it leads. FAILED_PRECONDITION: the transfer was
         refused, and nothing has changed. ABORTED: the target was not elected in time, and the old leader continues.
@@ -232,6 +244,11 @@ def add_RaftNodeServicer_to_server(servicer, server):
                     servicer.TimeoutNow,
                     request_deserializer=raftkv_dot_wire_dot_raft__pb2.TimeoutNowRequest.FromString,
                     response_serializer=raftkv_dot_wire_dot_raft__pb2.TimeoutNowReply.SerializeToString,
+            ),
+            'CompareState': grpc.unary_unary_rpc_method_handler(
+                    servicer.CompareState,
+                    request_deserializer=raftkv_dot_wire_dot_raft__pb2.CompareStateRequest.FromString,
+                    response_serializer=raftkv_dot_wire_dot_raft__pb2.CompareStateReply.SerializeToString,
             ),
             'TransferLeadership': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeadership,
@@ -487,6 +504,33 @@ class RaftNode(object):
             '/RaftNode/TimeoutNow',
             raftkv_dot_wire_dot_raft__pb2.TimeoutNowRequest.SerializeToString,
             raftkv_dot_wire_dot_raft__pb2.TimeoutNowReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CompareState(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/RaftNode/CompareState',
+            raftkv_dot_wire_dot_raft__pb2.CompareStateRequest.SerializeToString,
+            raftkv_dot_wire_dot_raft__pb2.CompareStateReply.FromString,
             options,
             channel_credentials,
             insecure,

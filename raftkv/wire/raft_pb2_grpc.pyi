@@ -89,6 +89,12 @@ class RaftNodeStub:
     (dissertation, 3.10).
     """
 
+    CompareState: grpc.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.CompareStateRequest,
+        raftkv.wire.raft_pb2.CompareStateReply,
+    ]
+    """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
+
     TransferLeadership: grpc.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
         raftkv.wire.raft_pb2.TransferLeadershipReply,
@@ -171,6 +177,12 @@ class RaftNodeAsyncStub:
     """Between members: the leader transfers its leadership to the recipient, which starts an election at once
     (dissertation, 3.10).
     """
+
+    CompareState: grpc.aio.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.CompareStateRequest,
+        raftkv.wire.raft_pb2.CompareStateReply,
+    ]
+    """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
 
     TransferLeadership: grpc.aio.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
@@ -272,6 +284,14 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         """Between members: the leader transfers its leadership to the recipient, which starts an election at once
         (dissertation, 3.10).
         """
+
+    @abc.abstractmethod
+    def CompareState(
+        self,
+        request: raftkv.wire.raft_pb2.CompareStateRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[raftkv.wire.raft_pb2.CompareStateReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.CompareStateReply]]:
+        """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
 
     @abc.abstractmethod
     def TransferLeadership(

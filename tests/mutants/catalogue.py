@@ -9,6 +9,7 @@ from typing import Final
 from tests.mutants.access import ACCESS
 from tests.mutants.addresses import ADDRESSES
 from tests.mutants.algorithm import ALGORITHM
+from tests.mutants.checks import CHECKS
 from tests.mutants.client_access import CLIENT_ACCESS
 from tests.mutants.clients import CLIENTS
 from tests.mutants.deployment import DEPLOYMENT
@@ -46,6 +47,7 @@ MUTANTS: Final = (
     *REPLICATION,
     *SNAPSHOTS,
     *INSTALLING,
+    *CHECKS,
     *MEMBERSHIP,
     *READS,
     *TRANSFERS,

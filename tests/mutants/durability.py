@@ -358,7 +358,7 @@ DURABILITY = [
     ),
     Mutant(
         "a written file is not closed",
-        (Patch(_DIRECTORY, "DataDirectory.write_metadata", ".close()", ""),),
+        (Patch(_DIRECTORY, "DataDirectory._write", ".close()", ""),),
         ("tests/storage", "tests/processes/test_resources.py"),
     ),
 ]

@@ -15,7 +15,7 @@ TLS = [
     _mutant(
         "anyone can vote although members have TLS",
         "services/peer_calls.py",
-        "PeerCalls._admit",
+        "PeerCalls._require_member",
         "self._needs_proof and not call.is_member",
         "False",
         by="services/test_peer_calls",

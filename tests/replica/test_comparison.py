@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.raft.messages import InstallSnapshot
 from raftkv.raft.types import Config, Configuration, Entry, EntryKind, HardState, Proposal
-from raftkv.replica.comparison import ALARM_AFTER, NO_REPLY, TICK, Comparison, HashRequest, Verdict, judge
+from raftkv.replica.comparison import ALARM_AFTER, NO_REPLY, TICK, Comparison, HashReply, HashRequest, Verdict, judge
 from raftkv.replica.inputs import SnapshotReceived, SnapshotRequest, TransferRequest, Write
 from raftkv.replica.replica import Replica
 from raftkv.replica.snapshots import SnapshotPolicy
@@ -278,3 +278,30 @@ def test_hash_of_a_state_that_a_snapshot_has_replaced_is_not_used():
     assert not cluster.events
     member.run(SnapshotRequest(21, lambda _: None))
     assert len(member.saver.saves) == 1
+
+
+def test_hashes_of_another_index_are_no_evidence():
+    cluster = Cluster("aaa")
+    member = cluster[1]
+    while not member.jobs:
+        cluster.run(TICK / STEPS_IN_TICK)
+    index = member.jobs[0].state.applied_index
+    member.finish_hashes()
+    for peer in (2, 3):
+        member.comparison.replied(peer, HashReply(index + 1, b"later"), cluster.now)
+    assert cluster.outcome == ([], False)
+
+
+def test_member_that_is_past_the_index_gives_no_hash():
+    cluster = Cluster("aaa").run(5)
+    member, index = cluster[1], cluster[1].replica.machine.applied_index + 1
+    member.replica.snapshots.lend()  # as during a save
+    member.comparison.answer(2, HashRequest(index, invites=True), cluster.now)
+    while member.replica.machine.applied_index <= index:
+        cluster.write()
+        while cluster.events:
+            cluster.events.popleft()()
+    member.replica.snapshots.take_back()
+    member.replica.machine.merge(100)
+    member.comparison.answer(2, HashRequest(index), cluster.now)
+    assert not member.jobs

@@ -148,7 +148,7 @@ class FakeMember(RaftNodeServicer):
     def AppendEntriesStream(self, requests: object, context: Context) -> NoReturn:  # noqa: N802
         raise NotImplementedError
 
-    RequestVote = TimeoutNow = AppendEntries
+    RequestVote = TimeoutNow = CompareState = AppendEntries
 
     def ServeClient(self, request: ServeClientRequest, context: Context) -> ServeClientReply:  # noqa: N802
         """Only a read is understood."""

@@ -379,6 +379,9 @@ class _MemoryFile:
     def begin_sync(self) -> None:
         pass  # unsynced changes may survive in any case
 
+    def drop_cache(self) -> None:
+        pass
+
     def close(self) -> None:
         if self._boot == self._disk._boots:
             self._begin("close")

@@ -7,6 +7,7 @@ simulated by handing the same object to the next member.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Mapping, Sequence
+from types import SimpleNamespace
 
 import google_crc32c
 
@@ -25,6 +26,9 @@ from raftkv.storage.interface import (
 
 class MemoryStorage:
     """See `LogStorage`."""
+
+    damage = SimpleNamespace(is_pending=False, needs_snapshot=False, affects_snapshot=False, count=0, needed_index=0)
+    has_damage = False
 
     def __init__(self, member_id: int = 1, members: Mapping[int, str] | None = None, joined: int = 0) -> None:
         self.identity = Identity(member_id, dict(members or {member_id: "memory"}), bytes(16), joined=joined)

@@ -98,6 +98,10 @@ class NodeConfig:
     snapshot_log_entries: int = number(300_000, 1, 1_000_000_000_000, "the same in entries", "entries")
     kept_log_bytes: int = size(8 * MIB, 1, TIB, "log that is kept for members that were away for a short time")
 
+    # Checks
+    state_check_interval: float = seconds(300.0, 1, 366 * 86400, "how often the members compare their states")
+    file_check_interval: float = seconds(3600.0, 1, 366 * 86400, "how often a node reads and checks all its files")
+
     # TLS
     tls_cert: Path | None = file("certificate to show to clients; without it, they use no TLS")
     tls_key: Path | None = file("its key")

@@ -79,6 +79,7 @@ class Metrics:
         yield from self._of_raft(measured)
         yield from self._of_state(measured)
         yield from _of_disk(measured)
+        yield from _of_checks(measured)
         yield from _of_peers(measured)
         yield from _of_links(measured.links)
         yield from self._of_clients(self.count_server())
@@ -224,6 +225,28 @@ def _of_disk(measured: Measurements) -> Iterator[Metric]:
     yield gauge("raftkv_snapshot_size_bytes", measured.snapshot_bytes, "The size of the latest snapshot; 0: none.")
     yield gauge(
         "raftkv_log_growth_bytes", measured.unsaved_bytes, "How much the log has grown since the latest snapshot."
+    )
+
+
+def _of_checks(measured: Measurements) -> Iterator[Metric]:
+    yield Metric(
+        "raftkv_peer_state_differs",
+        "gauge",
+        "1 for each other member whose state differs from that of the majority, until it is repaired or removed.",
+        [Sample(1, labels(peer=peer)) for peer in measured.differing],
+    )
+    yield gauge(
+        "raftkv_state_disputed",
+        int(measured.is_disputed),
+        "1 if members' states differ and no majority agrees, else 0.",
+    )
+    yield gauge(
+        "raftkv_state_agreed_index",
+        measured.agreed_index,
+        "The last log entry at which a majority had the same state as this member; 0: none since its start.",
+    )
+    yield counter(
+        "raftkv_damaged_files_total", measured.damaged_files, "Files that this member has found damaged while it ran."
     )
 
 

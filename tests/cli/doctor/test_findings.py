@@ -309,3 +309,17 @@ def test_manual_has_the_names_of_all_findings():
     assert len(names) > 20
     manual = (root / "docs/monitoring.md").read_text()
     assert {name for name in names if f"`{name}`" not in manual} == set()
+
+
+@pytest.mark.parametrize(
+    ("metric", "finding"),
+    [
+        ('raftkv_peer_state_differs{peer="3"}', ("critical", "state_differs", [3])),
+        ("raftkv_state_disputed", ("critical", "state_disputed", [2])),
+        ("raftkv_damaged_files_total", ("warning", "damaged_file", [2])),
+    ],
+)
+def test_results_of_the_checks_of_state_and_files_are_reported(metric, finding):
+    seen = cluster()
+    seen[1].reply.examination.metrics[metric] = 1
+    assert findings(seen) == [finding]

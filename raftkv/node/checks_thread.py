@@ -1,0 +1,150 @@
+"""Compares the node's state with those of the other members, and checks its files, in a background thread.
+
+Like the snapshot thread, it works in short steps and sleeps in between, so that clients hardly notice it. A hash comes
+before the files, since the state stays frozen meanwhile, and other members wait for the result.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Generator
+from typing import Any, Final, Protocol
+
+from raftkv.node.config import NodeConfig
+from raftkv.node.snapshot_thread import pause_after
+from raftkv.peers.hash_exchange import HashSender
+from raftkv.peers.membership import Membership
+from raftkv.replica.comparison import TICK, Comparison, HashJob, HashReply, HashRequest
+from raftkv.replica.inputs import Caller, Input, LocalQuery
+from raftkv.replica.replica import Replica
+from raftkv.services.host import BlockingCaller
+from raftkv.state.state_hash import hash_state
+from raftkv.storage.interface import LogStorage
+
+log = logging.getLogger("raftkv")
+
+_Steps = Generator[None, None, None]
+_FINISHED: Final = object()
+
+
+class Host(Protocol):
+    """The part of the node that this module uses. All methods are safe from any thread."""
+
+    @property
+    def membership(self) -> Membership: ...
+
+    @property
+    def now(self) -> Callable[[], float]: ...
+
+    @property
+    def delegate(self) -> Callable[[Input], None]: ...
+
+    def submit(self, item: Input) -> None: ...
+
+    def raise_corrupt_alarm(self) -> None: ...
+
+
+class ChecksThread:
+    """Implements `raftkv.replica.comparison.Driver`."""
+
+    def __init__(
+        self,
+        host: Host,
+        replica: Replica,
+        storage: LogStorage,
+        config: NodeConfig,
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self._host = host
+        self._storage = storage
+        self._file_interval = config.file_check_interval
+        self._fail = fail
+        self.comparison = Comparison(replica, config.state_check_interval, self, log.warning, host.now())
+        self._sender = HashSender(config.peer_timeout, self._replied)
+        self._hashes: deque[_Steps] = deque()
+        self._file_checks: deque[_Steps] = deque()
+        """The holder of the replica's lock appends jobs to these two, and the thread removes them."""
+        self._files_due_at = host.now() + self._file_interval
+        self._wants_alarm = False
+        self._is_closed = False
+        self._wake = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="checks", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._wake.set()
+        if self._thread.is_alive():
+            self._thread.join()
+
+    def answer(self, sender: int, request: HashRequest, caller: Caller) -> None:
+        """Let `caller` get the HashReply to a peer's request. Safe from any thread."""
+        self._host.submit(LocalQuery(lambda _: self.comparison.answer(sender, request, self._host.now()), caller))
+
+    def _replied(self, peer: int, reply: HashReply) -> None:
+        self._with_lock(lambda now: self.comparison.replied(peer, reply, now))
+
+    def _with_lock(self, work: Callable[[float], Any]) -> None:
+        """Let another thread do this soon, with the replica's lock held."""
+        self._host.delegate(LocalQuery(lambda _: work(self._host.now()), BlockingCaller()))
+
+    # ---- with the replica's lock held --------------------------------------------------------------------------------
+
+    def _tick(self, now: float) -> None:
+        self.comparison.tick(now)
+        if now >= self._files_due_at and not self._file_checks:
+            self._files_due_at = now + self._file_interval
+            self._file_checks.append(self._storage.damage.check_files())
+            self._wake.set()
+
+    def ask(self, peer: int, request: HashRequest) -> None:
+        self._sender.ask(self._host.membership, peer, request)
+
+    def compute(self, job: HashJob) -> None:
+        self._hashes.append(self._hash(job))
+        self._wake.set()
+
+    def stop(self, reason: str) -> None:
+        error = self._storage.mark_diverged(reason)
+        self._sender.wait()  # the others report this member once they know why it has stopped
+        raise error
+
+    def raise_alarm(self) -> None:
+        self._wants_alarm = True
+
+    # ---- the thread --------------------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        tick_at = 0.0
+        try:
+            while not self._is_closed:
+                self._wake.clear()
+                began, jobs = time.monotonic(), self._hashes or self._file_checks
+                if began >= tick_at:
+                    tick_at = began + TICK
+                    self._every_tick()
+                elif jobs:
+                    if next(jobs[0], _FINISHED) is _FINISHED:
+                        jobs.popleft()
+                    time.sleep(pause_after(time.monotonic() - began))
+                else:
+                    self._wake.wait(tick_at - began)
+            for steps in [*self._file_checks]:
+                steps.close()
+        except BaseException as error:
+            self._fail(error)
+
+    def _every_tick(self) -> None:
+        self._with_lock(self._tick)
+        if self._wants_alarm:
+            self._wants_alarm = False
+            self._host.raise_corrupt_alarm()
+
+    def _hash(self, job: HashJob) -> _Steps:
+        hash = yield from hash_state(job.state)
+        self._with_lock(lambda now: self.comparison.hashed(job, hash, now))

@@ -1,0 +1,79 @@
+"""Carries the requests and replies with which members compare their states (replica/comparison.py)."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv.peers.membership import Membership
+from raftkv.replica.comparison import NO_REPLY, HashReply, HashRequest
+from raftkv.rpc import StatusCode
+from raftkv.rpc.stream import Stream
+from raftkv.state.state_hash import HASH_VERSION
+from raftkv.wire import raft_pb2 as wire
+
+COMPARE_STATE: Final = "/RaftNode/CompareState"
+_MAX_REPLY_BYTES: Final = 1024
+
+
+def hash_request_from_wire(request: wire.CompareStateRequest, membership: Membership) -> HashRequest | None:
+    """None if the hashes of the sender and of this member must not be compared, or the sender takes this member for
+    another one."""
+    identity = request.identity
+    is_of_cluster = bool(membership.cluster_id) and identity.cluster_id == membership.cluster_id
+    if not is_of_cluster or identity.recipient != membership.me or request.hash_version != HASH_VERSION:
+        return None
+    return HashRequest(request.index, request.invites, request.stops)
+
+
+class HashSender:
+    """Sends each request on a connection of its own, since there are only a few in several minutes."""
+
+    def __init__(self, timeout: float, replied: Callable[[int, HashReply], None]) -> None:
+        """`replied` gets a peer and its reply, or NO_REPLY. Any thread may call it, so it must not block."""
+        self._timeout = timeout
+        self._replied = replied
+        self._ended: dict[int, threading.Event] = {}
+        """Peer -> whether the last call to it has ended."""
+
+    def ask(self, membership: Membership, peer: int, request: HashRequest) -> None:
+        """Never blocks. A mere repetition is dropped while the peer has not answered."""
+        if peer in self._ended and not self._ended[peer].is_set() and not (request.invites or request.stops):
+            return
+        if not membership.address_of(peer):
+            self._replied(peer, NO_REPLY)
+            return
+        has_ended = self._ended[peer] = threading.Event()
+        messages: list[bytes] = []
+
+        def end(code: StatusCode, _: str) -> None:
+            reply = wire.CompareStateReply()
+            if code == StatusCode.OK and messages:
+                with suppress(DecodeError):
+                    reply = wire.CompareStateReply.FromString(messages[0])
+            has_ended.set()
+            self._replied(peer, HashReply(reply.index, reply.hash))
+
+        message = wire.CompareStateRequest(
+            identity=membership.identity_for(peer),
+            hash_version=HASH_VERSION,
+            index=request.index,
+            invites=request.invites,
+            stops=request.stops,
+        )
+        address, timeout = membership.address_of(peer), self._timeout
+        stream = Stream(
+            address, COMPARE_STATE, messages.append, end, timeout, _MAX_REPLY_BYTES, timeout, membership.tls
+        )
+        stream.send(message.SerializeToString())
+
+    def wait(self) -> None:
+        """Wait until all calls have ended, at most for the timeout."""
+        deadline = time.monotonic() + self._timeout
+        for has_ended in self._ended.values():
+            has_ended.wait(deadline - time.monotonic())

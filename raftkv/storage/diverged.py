@@ -1,0 +1,46 @@
+"""The file `diverged`, which marks the directory of a member whose state differs from that of the majority.
+
+No node starts in such a directory, and none repairs it: it may hold the only copy of a write.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from contextlib import suppress
+from typing import Final
+
+from raftkv.storage.disk import OS_DISK, Disk, read_file, replace_file
+from raftkv.storage.interface import StorageError
+
+DIVERGED: Final = "diverged"
+
+
+class Diverged(StorageError):
+    """The member must not run with this directory."""
+
+    def __init__(self, directory: str, reason: str) -> None:
+        super().__init__(
+            f"{directory}: {reason}; the directory is kept, since it may hold the only copy of a write, and "
+            f"`python -m raftkv.cli.dump {shlex.quote(directory)}` shows its data; to have this member repaired, "
+            "move the directory away while the node is stopped, and start the node with its usual command"
+        )
+
+
+def mark_diverged(directory: str, reason: str, disk: Disk = OS_DISK) -> Diverged:
+    """Write the file, and return the error with which the node has to stop. If the disk fails, the node stops all the
+    same, and the comparison after its next start finds the difference again."""
+    with suppress(StorageError, OSError):
+        replace_file(disk, os.path.join(directory, DIVERGED), f"{reason}\n".encode()).close()
+    return Diverged(directory, reason)
+
+
+def refuse_diverged(directory: str, disk: Disk = OS_DISK) -> None:
+    """Raise Diverged if the directory is marked. Changes nothing."""
+    try:
+        names = disk.names(directory)
+    except OSError:
+        return  # there is no directory yet, or opening it will report the error
+    if DIVERGED in names:
+        reason = read_file(disk, os.path.join(directory, DIVERGED)).decode(errors="replace")
+        raise Diverged(directory, " ".join(reason.split()))

@@ -1,0 +1,97 @@
+"""Mutants of the comparison of states, and of the checks of files."""
+
+from __future__ import annotations
+
+from tests.mutants.mutant import Mutant, Patch
+
+_HASH = "state/state_hash.py", "tests/state/test_state_hash.py"
+_COMPARISON = "replica/comparison.py", "tests/replica/test_comparison.py"
+_LENDING = "replica/snapshots.py", "tests/replica/test_comparison.py"
+_EXCHANGE = "peers/hash_exchange.py", "tests/peers/test_hash_exchange.py"
+_FILES, _NODES = "tests/replica/test_damaged_files.py", "tests/processes/test_checks.py"
+_DAMAGE, _STORAGE, _REPAIR = (
+    ("storage/damage.py", _FILES),
+    ("storage/storage.py", _FILES),
+    ("replica/snapshots.py", _FILES),
+)
+
+
+def _mutant(name: str, module_and_test: tuple[str, str], place: str, old: str, new: str) -> Mutant:
+    module, test = module_and_test
+    return Mutant(f"checks: {name}", (Patch(module, place, old, new),), (test,))
+
+
+CHECKS = [
+    _mutant("the hash leaves out the leases", _HASH, "hash_state", " {of_leases}", ""),
+    _mutant("the hash leaves out the users", _HASH, "hash_state", " + encode_auth(state.auth)", ""),
+    _mutant("the hash leaves out half of the large values", _HASH, "_sum_of_some", "return first + (", "return ("),
+    _mutant(
+        "half of the voters are a majority", _COMPARISON, "judge", "len(voters) // 2 + 1", "(len(voters) + 1) // 2"
+    ),
+    _mutant("the hashes of learners count", _COMPARISON, "judge", " if member in voters", ""),
+    _mutant("missing hashes count as different ones", _COMPARISON, "judge", "len(counts) < 2", "False"),
+    _mutant("hashes of other indexes count", _COMPARISON, "Comparison._hashes", "reply.index == self._index and ", ""),
+    _mutant(
+        "a later state is hashed", _COMPARISON, "Comparison._freeze", "applied_index == self", "applied_index >= self"
+    ),
+    _mutant("a hash is computed without a partner", _COMPARISON, "Comparison._freeze", "not has_partner or ", ""),
+    _mutant("an idle state is never hashed again", _COMPARISON, "Comparison._open", " or is_old", ""),
+    _mutant(
+        "a new leader causes no comparison",
+        *(_COMPARISON, "Comparison.tick", "min(self._due_at, self.agreed_at + _REST_RATIO * self._hash_seconds)"),
+        "self._due_at",
+    ),
+    _mutant("the alarm does not wait for missing hashes", _COMPARISON, "Comparison._dispute", "if is_final", "if True"),
+    _mutant("a lasting dispute raises no alarm", _COMPARISON, "Comparison._dispute", ">= ALARM_AFTER", "< 0"),
+    _mutant("the hash of a replaced state is used", _COMPARISON, "Comparison.hashed", "job is not self._job", "False"),
+    _mutant("the state stays frozen after a hash", _LENDING, "Snapshots.take_back", "self._machine.thaw()", "pass"),
+    _mutant("hashes of two versions are compared", _EXCHANGE, "", " or request.hash_version != HASH_VERSION", ""),
+    _mutant("hashes of two clusters are compared", _EXCHANGE, "", "not is_of_cluster or ", ""),
+    _mutant(
+        "a member that differs starts again",
+        ("storage/diverged.py", _NODES),
+        "refuse_diverged",
+        "DIVERGED in names",
+        "False",
+    ),
+    _mutant(
+        "a damaged snapshot is sent as a backup",
+        ("services/backup.py", _NODES),
+        "",
+        "yield from _check(answer)",
+        "pass",
+    ),
+    _mutant("files are read from the page cache", _DAMAGE, "DamagedFiles._check", "file.drop_cache()", "pass"),
+    _mutant(
+        "an obsolete file counts as damaged",
+        _DAMAGE,
+        "DamagedFiles.confirm",
+        " or file not in self._stored_files()",
+        "",
+    ),
+    _mutant("every error counts as damage", _DAMAGE, "DamagedFiles.report", "error.__cause__.errno in _DAMAGE", "True"),
+    _mutant("the log goes on in a damaged segment", _DAMAGE, "DamagedFiles.confirm", "self._start_segment()", "pass"),
+    _mutant("another directory is overwritten", _DAMAGE, "DamagedFiles._rewrite", "name == IDENTITY", "False"),
+    _mutant("damaged files are deleted", _DAMAGE, "DamagedFiles._set_aside", "if names:", "if False:"),
+    _mutant("a snapshot is sent unchecked", _DAMAGE, "_CheckedSnapshot._read", "self._checked == self.size", "False"),
+    _mutant("the end of a segment is not checked", _DAMAGE, "_check_segment", "rest != bytes(len(rest))", "False"),
+    _mutant(
+        "a damaged segment is kept for followers", _STORAGE, "Storage.adopt_snapshot", "needed_index + 1", "count * 0"
+    ),
+    _mutant("the repaired snapshot is deleted", _STORAGE, "Storage._replace_snapshot", "[old.pop()]", "old"),
+    _mutant("a member runs on with damage it cannot repair", _REPAIR, "Snapshots.repair", ">= _APPLY_TIMEOUT", "< 0"),
+    _mutant(
+        "a missing snapshot stops the leader",
+        _REPAIR,
+        "Snapshots.open",
+        "self._storage.damage.affects_snapshot",
+        "False",
+    ),
+    _mutant(
+        "a damaged segment stops the leader",
+        ("raft/log.py", _FILES),
+        "Log.entries_unless_damaged",
+        "self._store.has_damage",
+        "False",
+    ),
+]
