@@ -211,7 +211,7 @@ class RaftNode:
         self._server.serve(
             ClientCalls(self._clients),
             self._peer_calls,
-            ClusterCalls(self, timeout),
+            ClusterCalls(self, timeout, self._clients),
             Backups(self, timeout),
             self._etcd,
         )

@@ -64,6 +64,11 @@ class Carrier(Channel):
         """Whether the client has proved to be a member of the cluster, by its certificate."""
         return isinstance(self.socket, SecureSocket) and self.socket.is_member
 
+    @property
+    def common_name(self) -> str:
+        """The common name in the client's certificate; empty if it has presented none."""
+        return self.socket.common_name if isinstance(self.socket, SecureSocket) else ""
+
     def move(self, loop: Loop) -> None:
         """Let another loop read the connection from the next request on. Only the first `move` has an effect."""
         raise NotImplementedError
@@ -190,8 +195,7 @@ class Call(Stream):
     @property
     def common_name(self) -> str:
         """The common name in the client's certificate; empty if it has presented none."""
-        connected = self._connection.socket
-        return connected.common_name if isinstance(connected, SecureSocket) else ""
+        return self._connection.common_name
 
     @property
     def is_member(self) -> bool:

@@ -8,6 +8,7 @@ unknown, unless the error text says that nothing has been done.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Final
 
@@ -27,6 +28,7 @@ from raftkv.replica.inputs import (
 )
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Refusal
+from raftkv.services.context import ClientContext
 from raftkv.services.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.services.limits import invalid
 from raftkv.version import __version__
@@ -38,8 +40,9 @@ _UNKNOWN: Final = "the change may have been made: look at the list of members"
 class ClusterCalls:
     """Each method answers one call. It may block the calling thread, and raises Refusal if the call fails."""
 
-    def __init__(self, host: Host, timeout: float) -> None:
-        """`timeout`: the longest time that a call waits, in seconds."""
+    def __init__(self, host: Host, timeout: float, clients: ClientContext | None = None) -> None:
+        """`timeout`: the longest time that a call waits, in seconds. `clients` knows which tokens are in use."""
+        self._clients = clients
         self._host = host
         self._timeout = timeout
 
@@ -71,7 +74,15 @@ class ClusterCalls:
             serves_requests=self._host.serves_requests,
             examination=self._host.examine() if request.examine else None,
             view=self._host.view(request.view) if request.HasField("view") else b"",
+            token_uses=self._token_uses(request.tokens_used_within_ms, call),
         )
+
+    def _token_uses(self, within_ms: int, call: Call) -> list[wire.TokenUse]:
+        clients = self._clients
+        if not within_ms or clients is None or not clients.callers.is_member(call):
+            return []
+        uses = clients.tokens.uses(within_ms / 1000)
+        return [wire.TokenUse(digest=digest, age_ms=math.ceil(1000 * age)) for digest, age in uses.items()]
 
     def transfer_leadership(self, request: wire.TransferLeadershipRequest, call: Call) -> wire.TransferLeadershipReply:
         """Transfer the leadership, and wait until another member leads. Only one transfer can be in progress."""

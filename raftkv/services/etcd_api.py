@@ -20,6 +20,7 @@ from raftkv.services import failures
 from raftkv.services.access.callers import Callers, proof_of_membership
 from raftkv.services.access.guard import GuardedMethods
 from raftkv.services.access.passwords import Passwords
+from raftkv.services.access.token_exchange import TokenExchange
 from raftkv.services.access.tokens import Tokens
 from raftkv.services.context import RunInBackground
 from raftkv.services.etcd.admission import Admission, refusal_with
@@ -111,6 +112,7 @@ class EtcdApi:
             "LeaseLeases": (rpc.LeaseLeasesRequest, self._leases.leases),
         }
         self._passwords = Passwords(limits.bcrypt_cost)
+        self._token_exchange = TokenExchange(host, tokens)
         self._users = Users(kv, self._backend, tokens, self._passwords, lambda: machine.auth)
         trusted = KV(
             self._backend, self._sorter, run_in_background, MAX_OPERATIONS, limits.max_batch_bytes, is_for_server=True
@@ -151,6 +153,7 @@ class EtcdApi:
         self._lessor.stop()
         self._link.close()
         self._passwords.stop()
+        self._token_exchange.cancel()
 
     @property
     def has_clients(self) -> bool:
@@ -196,6 +199,7 @@ class EtcdApi:
         self._backend.tick()
         self._concurrency.tick()
         self._link.tick()
+        self._token_exchange.tick()
         self.metrics.tick()
         self._admission.tick()
         if self._admission.refusal is failures.SERVER_STOPPED:

@@ -85,4 +85,8 @@ ELECTION_LEADER_MISSING: Final = Failure(UNKNOWN, '"leader" field must be provid
 SESSION_EXPIRED: Final = Failure(UNKNOWN, "mutex: session is expired")
 WRONG_PASSWORD: Final = Failure(INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password")
 NO_PASSWORD: Final = Failure(UNKNOWN, "auth: authentication failed, password was given for no password user")
+PASSWORD_MISSING: Final = Failure(INVALID_ARGUMENT, "the request has no new password: give password or hashedPassword")
+INVALID_HASH: Final = Failure(
+    INVALID_ARGUMENT, "hashedPassword must be a hash by bcrypt with a cost from 4 to 20, encoded in base64"
+)
 PASSWORD_TOO_LONG: Final = Failure(UNKNOWN, "bcrypt: password length exceeds 72 bytes")

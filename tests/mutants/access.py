@@ -8,6 +8,9 @@ _GUARD = "services/access/guard.py"
 _STREAMS = "services/clients/checked_requests.py"
 _USES = "services/access/uses.py"
 _WATCHES = "services/etcd/watches/checked_stream.py"
+_USERS = "services/etcd/users.py"
+_PASSWORDS = "services/access/passwords.py"
+_TEST_PASSWORDS = "tests/services/access/test_setting_passwords.py"
 _TEST_GUARD = "tests/services/access/test_guard.py"
 _TEST_RANDOM = "tests/services/access/test_random_requests.py"
 _TEST_RIGHTS = "tests/services/access/test_rights.py"
@@ -63,6 +66,46 @@ ACCESS = [
         "a read that began without a user is answered after users have to log in",
         *("services/clients/client_calls.py", "_WaitingCall._reply_to", "not self._is_checked and", "False and"),
         _TEST_GUARD,
+    ),
+    _mutant(
+        "a change of password ignores the hash in the request",
+        *(_USERS, "Users.change_password", "if request.hashedPassword:", "if False:"),
+        _TEST_PASSWORDS,
+    ),
+    _mutant(
+        "a user that is added without a password gets the empty one",
+        *(_PASSWORDS, "Passwords.hash", "if _is_empty(given)", "if False"),
+        _TEST_PASSWORDS,
+    ),
+    _mutant(
+        "the empty password logs in",
+        *(_PASSWORDS, "Passwords.check", " and not _is_empty(given)", ""),
+        _TEST_PASSWORDS,
+    ),
+    _mutant(
+        "any bytes are stored as the hash of a password",
+        *(_PASSWORDS, "decode_hash", "if _HASH.fullmatch(hashed)", "if hashed"),
+        _TEST_PASSWORDS,
+    ),
+    _mutant(
+        "a token in use expires at the other members",
+        *("services/etcd_api.py", "EtcdApi.tick", "self._token_exchange.tick()", "pass"),
+        "tests/services/access/test_token_exchange.py",
+    ),
+    _mutant(
+        "members keep a token valid for ever by reporting it to each other",
+        *("services/access/tokens.py", "Tokens.add_uses", "now - age", "now"),
+        "tests/services/access/test_tokens.py",
+    ),
+    _mutant(
+        "any user learns which tokens are in use",
+        *("services/cluster_calls.py", "ClusterCalls._token_uses", " or not clients.callers.is_member(call)", ""),
+        "tests/services/access/test_token_exchange.py",
+    ),
+    _mutant(
+        "a page of any site logs in with the browser's certificate",
+        *("services/http/session.py", "HttpCaller.__init__", 'b"origin" in self._headers', "False"),
+        "tests/services/access/test_certificates.py",
     ),
     _mutant(
         "a watch goes on after its user has lost the right",

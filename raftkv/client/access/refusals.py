@@ -25,6 +25,8 @@ _MENDS: Final = {
     "needs TLS": "give the CA certificate that signed the server's certificate (ca, --cacert)",
     _NOT_TLS: "perhaps it does not speak TLS at all: then leave out ca, cert, key and https://",
     "speak TLS correctly": "perhaps it does not speak TLS at all: then leave out ca, cert, key and https://",
+    "permission denied: user": "none of the user's roles allows this",
+    "who is no user": "root can add this user (USER ADD), or give a name and a password (user and password, --user)",
     "permission denied": "the cluster has no such user, or none of the user's roles allows this",
     "root user does not exist": "add the user root first (users.add, USER ADD root)",
     "user name is empty": "authentication is on: give a name and a password (user and password, --user)",

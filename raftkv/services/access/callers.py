@@ -14,8 +14,9 @@ from raftkv.peers.membership import JOINING, MEMBER_HEADER
 from raftkv.services.access.uses import Use
 from raftkv.services.failures import INVALID_TOKEN, NO_USER, PERMISSION_DENIED, Failure
 from raftkv.state.auth.auth import Auth
-from raftkv.state.auth.rights import Rights
+from raftkv.state.auth.rights import Rights, quoted
 from raftkv.state.etcd.leases import Leases
+from raftkv.state.operations import DENIED
 
 _BEARER: Final = "Bearer "
 _ALL: Final = Rights(is_root=True)
@@ -24,9 +25,12 @@ _ALL: Final = Rights(is_root=True)
 class Denied(Exception):
     """The caller may not do this. Nothing has been done."""
 
-    def __init__(self, failure: Failure) -> None:
+    def __init__(self, failure: Failure, reason: str = "") -> None:
         super().__init__(failure.text)
         self.failure = failure
+        """The error in etcd's API, whose clients compare the whole text."""
+        self.reason = reason or failure.text.removeprefix("etcdserver: ")
+        """The text everywhere else."""
 
 
 class Call(Protocol):
@@ -93,13 +97,17 @@ class Caller:
         found = self.state.leases.get(lease)
         return () if found is None else tuple(found.keys)  # this copy is atomic
 
-    def may(self, uses: Iterable[Use]) -> bool:
-        return self.rights.is_root or all(use.is_allowed_to(self) for use in uses)
+    def denial(self, uses: Iterable[Use]) -> str:
+        """Name the first use to which the user has no right; empty if it has all rights."""
+        for use in () if self.rights.is_root else uses:
+            if not use.is_allowed_to(self):
+                return f"{DENIED}: user {quoted(self.name.encode())} may not {use.describe()}"
+        return ""
 
     def require(self, uses: Iterable[Use]) -> None:
         """Raise Denied unless the user has the right to each use, such as reading or writing a key."""
-        if not self.may(uses):
-            raise Denied(PERMISSION_DENIED)
+        if reason := self.denial(uses):
+            raise Denied(PERMISSION_DENIED, reason)
 
 
 class Callers:
@@ -117,20 +125,26 @@ class Callers:
         certificates: then the node is known by its certificate."""
         return not self.needs_proof and call.metadata(MEMBER_HEADER) == JOINING
 
+    def is_member(self, call: Call) -> bool:
+        """Whether the caller has proved to be a member."""
+        auth, proof = self.state.auth, call.metadata(MEMBER_HEADER)
+        may_prove = bool(proof and auth.token_key) and not self.needs_proof
+        return call.is_member or (may_prove and hmac.compare_digest(proof.encode(), _prove(auth).encode()))
+
     def identify(self, call: Call) -> Caller:
         """Return the user who calls, with its current rights. Raises Denied."""
         auth = self.state.auth
-        proof = call.metadata(MEMBER_HEADER)
-        may_prove = proof and auth.token_key and not self.needs_proof
-        if call.is_member or (may_prove and hmac.compare_digest(proof.encode(), _prove(auth).encode())):
+        if self.is_member(call):
             return Caller("", _ALL, auth, self.state)
         token = call.metadata("token") or call.metadata("authorization")
         name = self._user_of(token.removeprefix(_BEARER)) if token else call.common_name or NO_USER
         if isinstance(name, Failure):
             raise Denied(name)
         rights = auth.rights(name)
+        if rights is None and token:
+            raise Denied(INVALID_TOKEN)
         if rights is None:
-            raise Denied(INVALID_TOKEN if token else PERMISSION_DENIED)
+            raise Denied(PERMISSION_DENIED, f"{DENIED}: the certificate names {quoted(name.encode())}, who is no user")
         return Caller(name, rights, auth, self.state, auth.users[name].password if token else None)
 
 

@@ -30,7 +30,6 @@ from raftkv.services.failures import (
     STATUSES,
     UNAUTHENTICATED,
     UNKNOWN,
-    Failure,
 )
 from raftkv.state.etcd.checks import check_request
 from raftkv.state.etcd.errors import RequestFailed
@@ -112,7 +111,7 @@ class GuardedMethods(Methods):
         try:
             return self.callers.identify(call)
         except Denied as denied:
-            raise refusal_of(path, denied.failure) from None
+            raise refusal_of(path, denied) from None
 
     # ---- registration ------------------------------------------------------------------------------------------------
 
@@ -221,12 +220,12 @@ def _uses(path: str, request: Message | None) -> list[Use]:
             return [Administer()]
 
 
-def refusal_of(path: str, failure: Failure) -> Refusal:
+def refusal_of(path: str, denied: Denied) -> Refusal:
     """The error of a call that is not allowed, in the form that the clients of this method expect."""
-    status, text = failure
+    status, text = denied.failure
     if path.startswith("/RaftNode/"):
-        status = PERMISSION_DENIED.status if failure is PERMISSION_DENIED else UNAUTHENTICATED
-        text = text.removeprefix("etcdserver: ")
+        status = PERMISSION_DENIED.status if denied.failure is PERMISSION_DENIED else UNAUTHENTICATED
+        text = denied.reason
     elif path.startswith(("/v3lockpb.", "/v3electionpb.")):
         status = UNKNOWN  # as all errors of these services in etcd
     return Refusal(STATUSES[status], text)
@@ -245,7 +244,7 @@ class Judge:
             self._caller = self._caller.renewed()
             self._caller.require(self._uses)
         except Denied as denied:
-            raise refusal_of(self._path, denied.failure) from None
+            raise refusal_of(self._path, denied) from None
 
 
 class _CheckedCall:

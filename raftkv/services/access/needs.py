@@ -35,7 +35,7 @@ _GROUPS: Final = {
     ("etcdserverpb.Watch", Need.RIGHTS): "Watch",
     ("etcdserverpb.Lease", Need.USER): "LeaseGrant LeaseLeases",
     ("etcdserverpb.Lease", Need.RIGHTS): "LeaseRevoke LeaseKeepAlive LeaseTimeToLive",
-    ("etcdserverpb.Cluster", Need.USER): "MemberList",
+    ("etcdserverpb.Cluster", Need.OPEN): "MemberList",  # as in the version of etcd that a node reports
     ("etcdserverpb.Cluster", Need.ROOT): "MemberAdd MemberRemove MemberUpdate MemberPromote",
     ("etcdserverpb.Maintenance", Need.USER): "Status",
     ("etcdserverpb.Maintenance", Need.RIGHTS): "Alarm",

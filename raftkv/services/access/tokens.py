@@ -4,18 +4,18 @@ A token contains the user's name and the time of its creation. It is signed with
 authentication is disabled, and with the hash of the user's password. So every member can check the token, and it
 expires when the password changes, the user is deleted, or authentication is disabled.
 
-Each member also refuses a token that has not been used there for TTL_S seconds. Before the first use at a member, this
-time counts from the creation of the token, by the clock of the member that created it. So the members' clocks should
-agree.
+A token also expires if it has not been used at any member for TTL_S seconds (token_exchange.py). Before its first use,
+this time counts from its creation, by the clock of the member that created it. So the members' clocks should agree.
 """
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 import struct
 import time
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -33,6 +33,8 @@ class _Known:
     auth: Auth
     """The users and their passwords (`Auth`) against which the signature was last checked."""
     last_use: float
+    digest: bytes
+    """Stands for the token between members, whose connections may not be encrypted."""
 
 
 class Tokens:
@@ -44,6 +46,8 @@ class Tokens:
         self._now = now
         self._known: dict[str, _Known] = {}
         """Tokens that were used here. Single operations on a dict are atomic."""
+        self._used_elsewhere: dict[bytes, float] = {}
+        """Digest of a token -> its last use that another member has reported."""
         self._removed_at = 0.0
 
     def make(self, user: str, auth: Auth) -> str:
@@ -60,17 +64,38 @@ class Tokens:
             if checked is None:
                 return INVALID_TOKEN
             user, made_at = checked
-            known = _Known(user, auth, made_at if known is None else known.last_use)
-        if _is_expired(known.last_use, now):
+            digest = hashlib.sha256(token.encode()).digest()[:_SIGNATURE_BYTES]
+            known = _Known(user, auth, made_at if known is None else known.last_use, digest)
+        if _is_expired(known.last_use, now) and _is_expired(self._used_elsewhere.get(known.digest, 0.0), now):
             return INVALID_TOKEN
         known.last_use = now
         self._known[token] = known
+        self._remove_expired(now)
+        return known.user
+
+    def uses(self, seconds: float) -> dict[bytes, float]:
+        """Return the tokens that were used at any member within this time: digest -> seconds since the last use."""
+        now, last = self._now(), self._used_elsewhere.copy()
+        for known in list(self._known.values()):
+            last[known.digest] = max(known.last_use, last.get(known.digest, 0.0))
+        return {digest: now - used for digest, used in last.items() if 0 <= now - used <= seconds}
+
+    def add_uses(self, ages: Mapping[bytes, float]) -> None:
+        """Take note of what `uses` has returned at another member."""
+        now = self._now()
+        self._remove_expired(now)
+        for digest, age in ages.items():
+            self._used_elsewhere[digest] = max(now - age, self._used_elsewhere.get(digest, 0.0))
+
+    def _remove_expired(self, now: float) -> None:
         if _is_expired(self._removed_at, now):
             self._removed_at = now
             for old, each in list(self._known.items()):
                 if _is_expired(each.last_use, now):
                     self._known.pop(old, None)
-        return known.user
+            for digest, used in list(self._used_elsewhere.items()):
+                if _is_expired(used, now):
+                    self._used_elsewhere.pop(digest, None)
 
 
 def _is_expired(since: float, now: float) -> bool:

@@ -15,7 +15,7 @@ from raftkv.client.arguments import range_of_prefix
 from raftkv.client.tools.coordination.line_keys import bounds, key_of
 from raftkv.services import text_form
 from raftkv.services.limits import invalid
-from raftkv.state.auth.rights import Rights
+from raftkv.state.auth.rights import Rights, describe_keys
 from raftkv.state.etcd.requests import decode_request, lease_of_put
 from raftkv.state.operations import Code, Malformed, Operation, decode_batch
 from raftkv.wire import raft_pb2 as wire
@@ -43,6 +43,9 @@ class Use(Protocol):
 
     def is_allowed_to(self, user: User) -> bool: ...
 
+    def describe(self) -> str:
+        """What a user may not do, as in "read the key 'a'". It names only what the request has named."""
+
 
 class Read(NamedTuple):
     """Reads a key or a range, or shows whether there are such keys."""
@@ -57,6 +60,9 @@ class Read(NamedTuple):
     def is_allowed_to(self, user: User) -> bool:
         return user.rights.may_read(self.key, self.end)
 
+    def describe(self) -> str:
+        return f"read {describe_keys(self.key, self.end)}"
+
 
 class Write(NamedTuple):
     key: bytes
@@ -68,6 +74,9 @@ class Write(NamedTuple):
 
     def is_allowed_to(self, user: User) -> bool:
         return user.rights.may_write(self.key, self.end)
+
+    def describe(self) -> str:
+        return f"write {describe_keys(self.key, self.end)}"
 
 
 class ReadLease(NamedTuple):
@@ -82,6 +91,9 @@ class ReadLease(NamedTuple):
     def is_allowed_to(self, user: User) -> bool:
         return _covers(user.rights.may_read, user.keys_of_lease(self.lease))
 
+    def describe(self) -> str:
+        return f"read all keys of the lease {self.lease}"
+
 
 class WriteLease(NamedTuple):
     """Renews or revokes a lease, and so decides when its keys are deleted. Or attaches a key to the lease: as in etcd,
@@ -95,6 +107,9 @@ class WriteLease(NamedTuple):
 
     def is_allowed_to(self, user: User) -> bool:
         return _covers(user.rights.may_write, user.keys_of_lease(self.lease))
+
+    def describe(self) -> str:
+        return f"write all keys of the lease {self.lease}"
 
 
 def _covers(allows: Callable[[bytes, bytes], bool], keys: tuple[bytes, ...]) -> bool:
@@ -115,6 +130,9 @@ class Administer(NamedTuple):
     def is_allowed_to(self, user: User) -> bool:
         is_own = self.own_user == user.name if self.own_user else self.own_role in user.roles
         return user.rights.is_root or is_own
+
+    def describe(self) -> str:
+        return "do this without the role root"
 
 
 def uses_of(request: Message | Operation) -> Iterator[Use]:

@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from operator import is_not
 from typing import Final
 
@@ -59,6 +60,8 @@ _PATH: Final = "/RaftNode/ServeClientStream"
 _PLAIN_WRITES: Final = bytes([Code.SET, Code.DELETE])
 _ATTEMPTS: Final = 5
 """How often a call of etcd's API is carried out if users or roles keep changing meanwhile."""
+_EXPLAINED: Final = 100
+"""A reply names user and key for at most this many refusals. Otherwise a small request could cause a huge reply."""
 
 
 @dataclass(slots=True)
@@ -120,7 +123,7 @@ class CheckedRequests:
             if not caller.is_member:
                 self._check(new, caller)
         except (Denied, Refusal) as error:
-            refusal = refusal_of(_PATH, error.failure) if isinstance(error, Denied) else error
+            refusal = refusal_of(_PATH, error) if isinstance(error, Denied) else error
             self.is_broken = self.is_broken or new.is_write
             self._refuse(request.id, refusal)
             return
@@ -155,7 +158,7 @@ class CheckedRequests:
             # Check the number of keys first: checking the rights to millions of keys would block all clients.
             self._context.limits.check_key_count(len(request.get))
             keys, may_read = [*request.get], caller.rights.may_read
-            new.denied = {at: DENIED for at, key in enumerate(keys) if not may_read(key)}
+            new.denied = {at: caller.denial([Read(key)]) for at, key in enumerate(keys) if not may_read(key)}
             allowed = [key for at, key in enumerate(keys) if at not in new.denied] if new.denied else keys
             uses += map(Read, allowed)
             if new.denied:
@@ -181,8 +184,8 @@ class CheckedRequests:
         if new.opens_session and len(operations) > 1:
             raise invalid("while authentication is on, a session is opened by a request of its own")
         session = self._session_ids.decrypt(batch.session) if batch.session else 0
-        may = caller.may
-        new.denied = {at: DENIED for at, each in enumerate(operations) if not may(uses_of_operation(each))}
+        reasons = (caller.denial(uses_of_operation(each)) for each in operations)
+        new.denied = {at: reason for at, reason in enumerate(reasons) if reason}
         if new.denied or any(map(is_not, operations, batch.operations)):
             rest = [operation for at, operation in enumerate(operations) if at not in new.denied]
             new.request.batch = encode_operations(rest, session, batch.lowest_unanswered) if rest else b""
@@ -251,7 +254,7 @@ class CheckedRequests:
                 self._caller = self._caller.renewed()
                 self._caller.require(uses)
             except Denied as denied:
-                return refusal_of(_PATH, denied.failure)
+                return refusal_of(_PATH, denied)
         return None
 
 
@@ -300,7 +303,8 @@ def _add_denied(reply: wire.ClientReply, denied: Mapping[int, str], is_write: bo
         if reply.results:
             results.insert(at, wire.OperationResult())
     refused = [at for at, status in enumerate(statuses) if status == REFUSED]
-    reply.refused[:] = [denied.get(at) or next(reasons) for at in refused]
+    texts = {**dict.fromkeys(denied, DENIED), **dict(islice(denied.items(), _EXPLAINED))}
+    reply.refused[:] = [texts.get(at) or next(reasons) for at in refused]
     del reply.results[:]
     reply.results.extend(results)
     if is_write:

@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
-from raftkv.services.access.passwords import Passwords
+from raftkv.services.access.passwords import Passwords, decode_hash
 from raftkv.services.access.revision import CHECKED, checked_under
 from raftkv.services.access.tokens import Tokens
 from raftkv.services.etcd.backend import Backend
@@ -22,6 +22,7 @@ from raftkv.services.failures import (
     AUTH_NOT_ENABLED,
     NO_PASSWORD,
     NOT_CAPABLE,
+    PASSWORD_MISSING,
     WRONG_PASSWORD,
     Failure,
     failure_of,
@@ -112,13 +113,22 @@ class Users:
         kind, named = RequestKind.USER_ADD, rpc.AuthUserAddRequest(name=request.name, options=request.options)
         if request.options.no_password:
             self._write(kind, rpc.AuthUserAddResponse, named, reply)
+            return
+        write = self._writer(kind, rpc.AuthUserAddResponse, named, reply)
+        if request.hashedPassword and not request.password:  # of both, the password counts here, as in etcd
+            write(decode_hash(request.hashedPassword))
         else:
-            self._write_with_password(kind, rpc.AuthUserAddResponse, named, request.password, reply)
+            self._passwords.hash(request.password, write)
 
     def change_password(self, request: rpc.AuthUserChangePasswordRequest, reply: Reply) -> None:
         named = rpc.AuthUserChangePasswordRequest(name=request.name)
-        response = rpc.AuthUserChangePasswordResponse
-        self._write_with_password(RequestKind.USER_CHANGE_PASSWORD, response, named, request.password, reply)
+        write = self._writer(RequestKind.USER_CHANGE_PASSWORD, rpc.AuthUserChangePasswordResponse, named, reply)
+        if request.hashedPassword:  # of both, the hash counts here, as in etcd
+            write(decode_hash(request.hashedPassword))
+        elif request.password:
+            self._passwords.hash(request.password, write)
+        else:
+            reply(PASSWORD_MISSING)
 
     def enable(self, request: rpc.AuthEnableRequest, reply: Reply) -> None:
         self._write(RequestKind.AUTH_ENABLE, rpc.AuthEnableResponse, request, reply, os.urandom(_TOKEN_KEY_BYTES))
@@ -156,9 +166,10 @@ class Users:
 
     # ---- changes -----------------------------------------------------------------------------------------------------
 
-    def _write_with_password(
-        self, kind: RequestKind, response: Callable[..., Any], request: Message, password: str, reply: Reply
-    ) -> None:
+    def _writer(
+        self, kind: RequestKind, response: Callable[..., Any], request: Message, reply: Reply
+    ) -> Callable[[bytes | Failure], None]:
+        """Return a function that writes the request with the hash of a password. Any thread may call it later."""
         checked_at = self._revision()
 
         def write(hashed: bytes | Failure) -> None:
@@ -169,7 +180,7 @@ class Users:
                 self._write(kind, response, request, reply, hashed)
             self._kv.run()
 
-        self._passwords.hash(password, write)
+        return write
 
     def _write(
         self, kind: RequestKind, response: Callable[..., Any], request: Message, reply: Reply, secret: bytes = b""

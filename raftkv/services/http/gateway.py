@@ -9,7 +9,7 @@ import json
 import re
 import string
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, cast
 
 from google.protobuf import descriptor_pool, json_format
@@ -129,7 +129,7 @@ class Gateway:
             response.respond(404, b'{"code":5,"message":"Not Found"}')
         else:
             description = descriptor_pool.Default().FindMethodByName(f"raftkv.{path.replace('/', '.')}")
-            call = _JsonCall(response, description, request.headers, self._run_in_background)
+            call = _JsonCall(response, description, request, self._run_in_background)
             response.ended = call.end
             if len(request.body) < _LARGE_BYTES:
                 _carry_out(method, call, request.body, description)
@@ -165,10 +165,10 @@ class _JsonCall(HttpCaller):
         self,
         response: Response,
         method: MethodDescriptor,
-        http_headers: Iterable[tuple[bytes, bytes]],
+        request: Request,
         run_in_background: RunInBackground,
     ) -> None:
-        super().__init__(http_headers)
+        super().__init__(request)
         self._run_in_background = run_in_background
         self._response = response
         self._response_type = GetMessageClass(method.output_type)

@@ -49,7 +49,8 @@ class Http2Exchange:
             return
         path, _, query = self._call.path.partition("?")
         body, self._body = bytes(self._body), bytearray()
-        self._handle(Request(head.method.decode(), path, query, body, head.headers), self._response)
+        request = Request(head.method.decode(), path, query, body, head.headers, self._call.common_name)
+        self._handle(request, self._response)
         at_end(self._call, self._response.ended)
 
     def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None:

@@ -43,7 +43,7 @@ class Observation:
         """While authentication is enabled, the client must log in as a user, as for the RPC `Status`."""
         try:
             if self._callers.state.auth.enabled:
-                self._callers.identify(HttpCaller(request.headers))
+                self._callers.identify(HttpCaller(request))
         except Denied as denied:
             response.respond(401, json.dumps({"error": denied.failure.text}).encode(), headers=_NOT_KEPT)
             return

@@ -20,6 +20,8 @@ class Connection(Protocol):
     def origin(self) -> Account:
         """Counts the connections and the memory of all clients at this client's address."""
 
+    @property
+    def common_name(self) -> str: ...
     def write(self, data: bytes, sent: Callable[[], None] | None = None) -> None: ...
     def set_answering(self, is_answering: bool) -> None: ...
 
@@ -35,20 +37,23 @@ class Request(NamedTuple):
     body: bytes
     headers: Iterable[tuple[bytes, bytes]] = ()
     """The names are in lower case."""
+    common_name: str = ""
+    """The common name in the client's certificate; empty if it has presented none."""
 
 
 class HttpCaller:
-    """The part of a request that identifies the user (implements services.access.callers.Call). As in etcd, only the
-    token in the header `Authorization` counts, not the client's certificate."""
+    """The part of a request that identifies the user (implements services.access.callers.Call): the token in the
+    header `Authorization`, or else the client's certificate."""
 
-    common_name = ""
     is_member = False
 
-    def __init__(self, headers: Iterable[tuple[bytes, bytes]]) -> None:
-        self._headers = headers
+    def __init__(self, request: Request) -> None:
+        self._headers = dict(request.headers)
+        # A browser presents its user's certificate for the pages of any site. Their requests have the header `Origin`.
+        self.common_name = "" if b"origin" in self._headers else request.common_name
 
     def metadata(self, name: str) -> str:
-        return dict(self._headers).get(b"authorization", b"").decode("latin-1") if name == "authorization" else ""
+        return self._headers.get(b"authorization", b"").decode("latin-1") if name == "authorization" else ""
 
 
 _ANY_SITE: Final = (("Access-Control-Allow-Origin", "*"),)
@@ -223,7 +228,8 @@ class Session:
         response = self._response = Response(self, method == "HEAD")
         path, _, query = self._request.target.decode("latin-1").partition("?")
         self.connection.set_answering(True)
-        self._handle(Request(method, path, query, bytes(self._body), self._request.headers), response)
+        request = Request(method, path, query, bytes(self._body), self._request.headers, self.connection.common_name)
+        self._handle(request, response)
         if self._http.our_state is h11.ERROR:
             response.ended()  # the client has disconnected, perhaps before `ended` was set
 

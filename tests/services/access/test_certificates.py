@@ -12,7 +12,7 @@ from tests.support.certificates import Authority
 from tests.support.processes import Cluster
 
 
-def test_certificate_names_the_user_but_not_of_json_clients(tmp_path):
+def test_certificate_names_the_user(tmp_path):
     authority = Authority(tmp_path)
     member, ann = authority.issue("member", names=("127.0.0.1", "member.raftkv")), authority.issue("ann")
     settings = {
@@ -21,7 +21,7 @@ def test_certificate_names_the_user_but_not_of_json_clients(tmp_path):
         "TLS_CA": authority.ca,
         "PEER_TLS_NAME": "member.raftkv",
     }
-    with Cluster(tmp_path, 1, {**settings, "BCRYPT_COST": 4}, is_forked=True) as cluster:
+    with Cluster(tmp_path, 1, {**settings, "BCRYPT_COST": 4, "CORS": "*"}, is_forked=True) as cluster:
         cluster.ca = authority.ca
         cluster.start()
         with cluster.client() as client:
@@ -34,12 +34,28 @@ def test_certificate_names_the_user_but_not_of_json_clients(tmp_path):
             client.users.enable()
         with Client(cluster.addresses, ca=authority.ca, cert=ann.cert, key=ann.key) as client:
             client.set("a/1", "v")
-            with pytest.raises(NotApplied, match="permission denied"):
+            with pytest.raises(NotApplied, match="permission denied: user 'ann' may not write the key 'b'"):
                 client.set("b", "v")
-        context = ssl.create_default_context(cafile=authority.ca)
-        context.load_cert_chain(ann.cert, ann.key)
-        url = f"https://{cluster.addresses[0]}/v3/kv/range"
-        with pytest.raises(urllib.error.HTTPError) as error:
-            urllib.request.urlopen(url, json.dumps({"key": "YS8x"}).encode(), context=context)
-        with error.value:
-            assert "user name is empty" in error.value.read().decode()
+        eve = authority.issue("eve")
+        with (
+            Client(cluster.addresses, ca=authority.ca, cert=eve.cert, key=eve.key) as client,
+            pytest.raises(NotApplied, match="the certificate names 'eve', who is no user"),
+        ):
+            client.get("a/1")
+
+        def read(user, key, **headers):
+            context = ssl.create_default_context(cafile=authority.ca)
+            context.load_cert_chain(user.cert, user.key)
+            url, body = f"https://{cluster.addresses[0]}/v3/kv/range", json.dumps({"key": key}).encode()
+            try:
+                with urllib.request.urlopen(urllib.request.Request(url, body, headers), context=context) as response:
+                    return json.load(response)["kvs"][0]["value"]
+            except urllib.error.HTTPError as error:
+                with error:
+                    return json.load(error)["message"]
+
+        assert read(ann, "YS8x") == "dg=="
+        assert read(ann, "Yg==") == read(eve, "YS8x") == "etcdserver: permission denied"
+        assert read(member, "YS8x") == "etcdserver: permission denied", "members have no rights over JSON"
+        assert read(ann, "YS8x", Authorization="expired") == "etcdserver: invalid auth token"
+        assert read(ann, "YS8x", Origin="https://example.com") == "etcdserver: user name is empty"

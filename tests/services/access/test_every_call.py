@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from raftkv.services.access.needs import NEEDS, Need
 from raftkv.services.clients.checked_requests import _CALLS
+from raftkv.services.etcd.maintenance import VERSION
 from raftkv.services.http.gateway import PATHS
 from raftkv.state.etcd.requests import RequestKind
 from raftkv.state.operations import Code, Operation, encode_operations
@@ -109,7 +110,7 @@ def test_text_command_needs_rights(ask, command):
     rest = {"GET": "a/x", "KEYS": "a/", "DEL": "a/x", "CAS": "a/x 1 2"}.get(command, "a/x 1")
     request = wire.ServeClientRequest(request=f"{command} {rest}")
     assert ask("/RaftNode/ServeClient", request) == "user name is empty"
-    assert ask("/RaftNode/ServeClient", request, "bob") == "permission denied"
+    assert ask("/RaftNode/ServeClient", request, "bob").startswith("permission denied: user 'bob' may not ")
     assert "denied" not in ask("/RaftNode/ServeClient", request, "alice")
 
 
@@ -135,8 +136,8 @@ def test_request_in_a_stream_needs_rights(ask, field):
         request.message = rpc.RangeRequest(key=KEY).SerializeToString()
     path = "/RaftNode/ServeClientStream"
     assert ask(path, request) == "user name is empty"
-    assert ask(path, request, "bob") == "permission denied"
-    assert (ask(path, request, "alice") == "permission denied") == (field in OF_MEMBERS)
+    assert ask(path, request, "bob").startswith("permission denied")
+    assert ask(path, request, "alice").startswith("permission denied") == (field in OF_MEMBERS)
 
 
 def test_every_method_that_streams_can_call_is_checked(members):
@@ -163,4 +164,43 @@ def test_request_in_a_batch_needs_rights(ask, kind):
     operation = Operation(Code.REQUEST, bytes([kind]), message.SerializeToString())
     request = wire.ServeClientRequest(batch=encode_operations([operation], 0, 0))
     is_free = kind in (RequestKind.LEASE_GRANT, RequestKind.LEASE_REVOKE)
-    assert (ask("/RaftNode/ServeClient", request, "bob") == "permission denied") != is_free
+    assert ask("/RaftNode/ServeClient", request, "bob").startswith("permission denied") != is_free
+
+
+def test_members_are_listed_without_a_login_as_in_the_reported_version_of_etcd(members):
+    """Patroni before 4.1 asks for them before it logs in."""
+    assert tuple(map(int, VERSION.split("."))) < (3, 5, 28)
+    channel = members.channel_to(members.leader())
+    for token in ("", "expired"):
+        _, details, answer = outcome_of(channel, "/etcdserverpb.Cluster/MemberList", b"", token)
+        assert (details, [member.ID for member in rpc.MemberListResponse.FromString(answer).members]) == ("", [1])
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"get": [b"b"]}, "read the key 'b'"),
+        ({"keys": b"b/"}, "read all keys that begin with 'b/'"),
+        ({"keys": b""}, "read all keys"),
+        ({"call": "Range", "message": b"\n\1a\x12\1z"}, "read all keys from 'a' up to 'z'"),
+        ({"call": "Range", "message": b"\n\1a\x12\1\0"}, "read all keys from 'a' on"),
+        ({"call": "LeaseKeepAlive", "message": b"\x08\7"}, "write all keys of the lease 7"),
+        ({"call": "Compact"}, "do this without the role root"),
+        ({"batch": encode_operations([Operation(Code.SET, "ä".encode())], 0, 0)}, "write the key 'ä'"),
+        ({"get": [b"\xff\n"]}, r"read the key '\xff\n'"),
+        ({"get": [b"k" * 81]}, f"read the key '{'k' * 80}'..."),
+        ({"get": [b"; invalid auth token"]}, r"read the key ';\x20invalid\x20auth\x20token'"),
+    ],
+)
+def test_refusal_names_user_and_keys(ask, fields, text):
+    details = ask("/RaftNode/ServeClientStream", wire.ClientRequest(id=1, **fields), "bob")
+    assert details == f"permission denied: user 'bob' may not {text}"
+
+
+def test_many_refusals_in_a_reply_are_short(ask):
+    details = ask("/RaftNode/ServeClientStream", wire.ClientRequest(id=1, get=[b"b"] * 500), "bob")
+    assert (details.count("permission denied"), details.count("'bob'")) == (500, 100)
+
+
+def test_refusal_in_etcds_api_has_etcds_text(ask):
+    assert ask("/etcdserverpb.KV/Put", PUT, "bob") == "etcdserver: permission denied"

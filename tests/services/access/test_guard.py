@@ -430,7 +430,10 @@ def test_batch_does_not_revoke_a_lease_with_a_key_that_was_attached_after_the_ch
     assert host.machine.find(b"of another user") is not None
     assert len(writes) == 1
     if is_alone:
-        assert call.outcome == (StatusCode.PERMISSION_DENIED, "permission denied")
+        assert call.outcome == (
+            StatusCode.PERMISSION_DENIED,
+            "permission denied: user 'ann' may not write all keys of the lease 7",
+        )
     else:
         assert [result.status for result in call.outcome] == [Status.FAILED, Status.DONE]
 

@@ -156,4 +156,5 @@ def test_users_may_do_what_their_roles_allow(seed: int) -> None:
     for caller, allowed in callers(rng, requests.leases):
         for _ in range(30):
             request = requests.request()
-            assert caller.may(uses_of(request)) == (requests.needs <= allowed), f"{request} by a user with {allowed}"
+            may = not caller.denial(uses_of(request))
+            assert may == (requests.needs <= allowed), f"{request} by a user with {allowed}"

@@ -42,6 +42,37 @@ def test_token_ends_some_time_after_its_last_use(member):
     assert len(member.tokens._known) == 1
 
 
+def test_use_at_one_member_keeps_a_token_valid_at_another_whatever_its_clock(member):
+    token, unused, other = member.token(), member.tokens.make("bob", member.auth), Member()
+    other.now += 86400
+    member.now += 100
+    assert member.tokens.user_of(token) == "ann"
+    member.now += 10
+    assert member.tokens.uses(5) == {}
+    other.tokens.add_uses(member.tokens.uses(20))
+    other.now += TTL_S - 11
+    assert other.tokens.user_of(unused) == INVALID_TOKEN
+    assert other.tokens.user_of(token) == "ann"
+
+
+def test_token_ends_although_members_report_its_last_use_to_each_other(member):
+    token, other = member.token(), Member()
+    assert member.tokens.user_of(token) == "ann"
+    for _ in range(4):
+        member.now = other.now = member.now + TTL_S / 3 + 1
+        other.tokens.add_uses(member.tokens.uses(TTL_S))
+        member.tokens.add_uses(other.tokens.uses(TTL_S))
+    assert member.tokens.user_of(token) == other.tokens.user_of(token) == INVALID_TOKEN
+
+
+def test_reported_use_does_not_save_a_token_whose_password_has_changed(member):
+    token, other = member.token(), Member()
+    assert member.tokens.user_of(token) == "ann"
+    other.tokens.add_uses(member.tokens.uses(TTL_S))
+    other.auth = replace(other.auth, users={"ann": User(b"new hash")})
+    assert other.tokens.user_of(token) == INVALID_TOKEN
+
+
 def test_token_ends_if_the_clock_is_set_back(member):
     member.now += 30 * 86400
     used, unused = member.token(), member.tokens.make("bob", member.auth)

@@ -12,6 +12,8 @@ REQUEST = b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n"
 class Connection:
     """Notes what the session does."""
 
+    common_name = ""
+
     def __init__(self):
         self.done = []
 

@@ -25,6 +25,7 @@ from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.tools.store import Store
 from raftkv.client.tools.watches.stream import MemberStream, StreamEnded
+from raftkv.state.auth.rights import describe_keys, quoted
 from raftkv.state.operations import DENIED
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import Event
@@ -333,6 +334,10 @@ class WatchHub:
             revision, reason = response.compact_revision, response.cancel_reason
             code = "PERMISSION_DENIED" if DENIED in reason else "FAILED_PRECONDITION"
             text = reason.rpartition("etcdserver: ")[2]
+            if text == DENIED:  # etcd's text, which names neither
+                user = self._store.cluster.access.arguments.get("user")
+                who = f"user {quoted(user.encode())}" if user else "the certificate's user"
+                text += f": {who} may not read {describe_keys(watcher.key, watcher.end)}"
             watcher.fail(Compacted(revision) if revision else NotApplied(explain(text) or text, code))
         elif response.events:
             self._has_moved, self._steps = True, _STEPS

@@ -135,7 +135,7 @@ def test_watch_that_the_member_refuses_fails_alone(run):
             await asyncio.sleep(0)
         assert watcher.told == [6]
         assert forbidden.told[0].code == "PERMISSION_DENIED"
-        assert str(forbidden.told[0]).startswith("permission denied; the cluster has no such user, or none of")
+        assert str(forbidden.told[0]).startswith("permission denied: the certificate's user may not read the key")
 
     run(test)
 
