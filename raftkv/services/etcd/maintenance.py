@@ -31,7 +31,8 @@ from raftkv.state.store import Alarm
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 VERSION: Final = "3.5.21"
-"""The version of etcd that this server reports. Clients compare the three numbers, and some require at least 3.5.13."""
+"""The version of etcd that this server reports. Clients compare the three numbers, and some require at least 3.5.13.
+From 3.5.28 on, MemberList would have to need a login (access/needs.py), and Patroni before 4.1 could not connect."""
 CLUSTER_VERSION: Final = f"{VERSION.rpartition('.')[0]}.0"
 
 _BLOB_BYTES: Final = 32 << 10
@@ -88,6 +89,9 @@ class Maintenance:
             return
         if not request.targetID:  # etcd refuses this, but for the replica it means any other member
             reply(failures.BAD_TRANSFEREE)
+            return
+        if request.targetID == self._backend.host.member_id:  # the replica refuses this, but etcd does not
+            reply(rpc.MoveLeaderResponse(header=self._backend.header(self._backend.host.revision)))
             return
 
         def answer(outcome: TransferOutcome) -> None:
