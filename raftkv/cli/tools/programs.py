@@ -32,7 +32,7 @@ _PASSED_ON: Final = (*STOP_SIGNALS, *signals("SIGUSR1", "SIGUSR2"))
 CHECK_INTERVAL_S: Final = 0.1
 """The interval between checks of the lease. The client library reports a lease as lost at least this long before
 another client can hold the lock."""
-_STATUS: Final = {"PERMISSION_DENIED": 126, "NOT_FOUND": 127}
+_NOT_STARTED_STATUS: Final = {"PERMISSION_DENIED": 126, "NOT_FOUND": 127}
 _NOT_FREE_STATUS: Final = 124
 _OTHER_STATUS: Final = 125
 _PASSWORDS: Final = {"RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE"}
@@ -72,10 +72,16 @@ class NotFree(NotApplied):
         super().__init__(f"{message}; nothing was done", "DEADLINE_EXCEEDED")
 
 
+class NotStarted(NotApplied):
+    """The system can't start the program."""
+
+
 def status_of(error: Error) -> int:
     """The exit status if the program did not start, or the lease was not renewed in time: the same numbers as `timeout`
     and `env` use."""
-    return _NOT_FREE_STATUS if isinstance(error, NotFree) else _STATUS.get(error.code, _OTHER_STATUS)
+    if isinstance(error, NotStarted):
+        return _NOT_STARTED_STATUS[error.code]
+    return _NOT_FREE_STATUS if isinstance(error, NotFree) else _OTHER_STATUS
 
 
 def environment_of(client: Client) -> dict[str, str | bytes]:
@@ -215,7 +221,7 @@ def _helper() -> Iterator[IO[bytes]]:
         helper.communicate(b"\n\n")
 
 
-def _not_started(program: bytes, error: OSError | ValueError) -> NotApplied:
+def _not_started(program: bytes, error: OSError | ValueError) -> NotStarted:
     name, reason = os.fsdecode(program), getattr(error, "strerror", None) or str(error)
     code = "NOT_FOUND" if isinstance(error, FileNotFoundError) else "PERMISSION_DENIED"
-    return NotApplied(f"cannot start {name}: {reason}", code)
+    return NotStarted(f"cannot start {name}: {reason}", code)

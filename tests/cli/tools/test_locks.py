@@ -12,6 +12,7 @@ import pytest
 from raftkv.cli.client import main
 from raftkv.cli.tools.locks import elect
 from raftkv.cli.words import Mistake
+from tests.services.access.members import members_with_users
 from tests.support.processes import ROOT, free_port, wait_until
 from tests.support.programs import printed, run_main, run_until_ctrl_c
 from tests.support.terminal import CTRL_C, ENTER, Terminal
@@ -103,6 +104,16 @@ def test_program_may_follow_without_a_separator(run, capfd):
     assert run("lock", "nightly", "--json", "echo", "x").out == b'{"ok": true, "value": 0}\n'
     assert run("-c", "LOCK nightly sh -c 'exit 3'").status == 3
     assert capfd.readouterr() == ("--json -- -c\n", "x\n")
+
+
+@pytest.mark.parametrize("command", [["LOCK", "nightly"], ["ELECT", "nightly", "me"]])
+def test_missing_right_is_not_taken_for_a_program_that_can_not_be_started(command, monkeypatch):
+    monkeypatch.setenv("RAFTKV_PASSWORD", "bob")
+    with members_with_users() as members:
+        done = run_main(main, members.addresses[1], "--user", "bob", *command, "--", "true")
+    assert (done.status, done.out) == (125, b"")
+    assert done.errors.startswith(b"ERROR PERMISSION_DENIED")
+    assert b"user 'bob' may not " in done.errors
 
 
 @pytest.mark.parametrize(("program", "status"), [("no-such-program", 127), ("/", 126)])
