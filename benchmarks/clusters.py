@@ -287,6 +287,7 @@ class Echo(System):
 NAMES: Final[dict[str, Callable[[Path, int], System]]] = {
     "ours": Ours,
     "ours, leases off": lambda directory, members: Ours(directory, members, {"LEASES": "off"}),
+    "ours, on grpcio": lambda directory, members: Ours(directory, members, {"TRANSPORT": "grpcio"}),
     "etcd": Etcd,
     "pysyncobj": lambda directory, members: PySyncObj(directory, members, journal=False),
     "pysyncobj-journal": lambda directory, members: PySyncObj(directory, members, journal=True),

@@ -42,6 +42,8 @@ def _client(order: Order) -> AbstractContextManager[Any]:
     match order.system, order.api:
         case "ours", "stream" | "threads":
             return ours.client(order.addresses)
+        case "ours", "grpcio":
+            return ours.client(order.addresses, transport="grpcio")
         case "ours", "asyncio":
             return nullcontext(lambda: ours.asyncio_client(order.addresses))
         case "ours", "unary":
@@ -60,7 +62,7 @@ def _loop(order: Order) -> type[Load]:
         return OpenLoop
     if order.api == "asyncio":
         return Tasks
-    return Futures if order.api == "stream" and order.in_flight > 1 else Threads
+    return Futures if order.api in ("stream", "grpcio") and order.in_flight > 1 else Threads
 
 
 def run(load: Load) -> dict[str, Any]:

@@ -23,9 +23,9 @@ NODE: Final = ["-c", "import sys; from raftkv.cli.node import main; sys.exit(mai
 """Arguments for Python that run a node. raft_node.py would find the package beside it, not that of `--package`."""
 
 
-def client(addresses: list[str]) -> AbstractContextManager[Any]:
+def client(addresses: list[str], **options: Any) -> AbstractContextManager[Any]:
     """The library's client, for futures and blocking calls."""
-    return raftkv.Client(addresses, timeout=TIMEOUT_S)
+    return raftkv.Client(addresses, timeout=TIMEOUT_S, **options)
 
 
 def asyncio_client(addresses: list[str]) -> Any:

@@ -101,6 +101,8 @@ def rounds_of(plan: Plan) -> int:
 
 def cluster_of(case: Case) -> tuple[str, int]:
     """The cluster on which a case is measured."""
+    if case.api == "grpcio":
+        return "ours, on grpcio", case.members
     leaseless = case.system == "ours" and case.read_path == "read_index"
     return ("ours, leases off" if leaseless else case.system), case.members
 
@@ -159,6 +161,7 @@ def full(have: Have, seconds: float = 2.0, fill: int = 1_000_000) -> Plan:
         *_writes(have, 3, 100, LEVELS),
         *_open_loops(have, 3, 100, "set"),
         *_unary(),
+        Measure(tuple(Case("ours", 3, "set", api, 100) for api in ("stream", "grpcio"))),  # nodes and client on grpcio
         *_mix(have, 3, 1024, LEVELS),
         *_open_loops(have, 3, 1024, "mix"),
         *_writes(have, 3, 1024, LEVELS),

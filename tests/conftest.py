@@ -63,6 +63,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=rank)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """With RAFTKV_TRANSPORT=grpcio, nodes and clients use grpcio, except in tests of what only the built-in one has."""
+    with pytest.MonkeyPatch.context() as patch:
+        if item.get_closest_marker("builtin_transport"):
+            patch.delenv("RAFTKV_TRANSPORT", raising=False)
+        return (yield)
+
+
 @pytest.hookimpl(tryfirst=True)  # before that of the process that distributes the tests, which collects none
 def pytest_runtestloop() -> None:
     gc.freeze()

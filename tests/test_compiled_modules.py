@@ -33,6 +33,12 @@ def test_names_of_exceptions_have_one_type_in_a_function() -> None:
     assert {module: names for module, names in found.items() if names} == {}
 
 
+def test_methods_take_the_calls_of_both_transports() -> None:
+    """In C, a parameter of the type `Call` accepts only that class, and so none of grpcio's calls."""
+    methods = [module for module in MODULES if module.startswith(("raftkv/services/", "raftkv/rpc/methods.py"))]
+    assert [module for module in methods if re.search(r"\w: Call\b", (ROOT / module).read_text())] == []
+
+
 def test_a_second_type_is_found() -> None:
     clauses = "try: ...\n except A as e: ...\n except B as {}: ...\n"
     assert renamed_exceptions(f"def f():\n {clauses.format('e')}") == ["f"]

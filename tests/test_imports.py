@@ -24,7 +24,7 @@ LAYERS = {
     "cli": ("top", "tools", "process"),
     "client": ("tools", "pipeline", "access"),
     "client/tools": ("coordination", "watches"),
-    "rpc": ("counting", "tls", "sockets"),
+    "rpc": ("grpcio", "counting", "tls", "sockets"),
     "services": ("http", "standard", "clients", "etcd", "access"),
     "services/etcd": ("watches", "leases", "database"),
     "state": ("etcd", "auth"),
@@ -101,6 +101,12 @@ def violations(source: str, folder: str) -> list[str]:
 def test_modules_import_only_downwards() -> None:
     found = {str(path.relative_to(PACKAGE)): violations(path.read_text("utf-8"), folder_of(path)) for path in MODULES}
     assert {module: imports for module, imports in found.items() if imports} == {}
+
+
+def test_node_opens_its_streams_by_the_chosen_transport() -> None:
+    of_node = [path for path in MODULES if folder_of(path).partition("/")[0] not in ("rpc", "client")]
+    built_in = "raftkv.rpc.stream.Stream"
+    assert [path.name for path in of_node if built_in in imported_names(path.read_text("utf-8"), folder_of(path))] == []
 
 
 def test_every_folder_is_a_layer() -> None:

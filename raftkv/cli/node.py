@@ -84,7 +84,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         member_tls = None if tls is None else tls.members
         if is_auto:
             words = arguments.addresses or arguments.join
-            if has_to_join(arguments.id, known, parse_members(words), member_tls):
+            if has_to_join(arguments.id, known, parse_members(words), member_tls, config.transport):
                 arguments.join, arguments.addresses = words, []
         members = _members_given(arguments, known)
         if members is None or len(members) > 1:
@@ -102,7 +102,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         _raise_file_limit()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         if members is None:
-            place = find_place(arguments.id, known, parse_members(arguments.join).values(), member_tls)
+            asked = parse_members(arguments.join).values()
+            place = find_place(arguments.id, known, asked, member_tls, config.transport)
         else:
             members = _as_known(members, known, directory)
             place = Place(known.address if known and known.address else members[arguments.id])

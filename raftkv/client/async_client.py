@@ -63,11 +63,14 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
         tls: bool = False,
         user: str | None = None,
         password: FilePath | None = None,
+        transport: str | None = None,
     ) -> None:
         """The arguments are those of `Client`."""
         self._timeout = checked_timeout(timeout)
         self._addresses, is_secure = checked_addresses(addresses)
-        access = make_access(ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password)
+        access = make_access(
+            ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password, transport=transport
+        )
         self._open(access, None)
 
     def _open(self, access: Access, before: Cluster | None) -> None:

@@ -77,6 +77,7 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         tls: bool = False,
         user: str | None = None,
         password: FilePath | None = None,
+        transport: str | None = None,
     ) -> None:
         """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
         `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
@@ -90,10 +91,14 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
 
         `user` and `password` are those of a user of the cluster. A `Path` as password is a file whose first line is the
         password; it is read each time the client logs in.
+
+        `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
         """
         self._timeout = checked_timeout(timeout)
         self._addresses, is_secure = checked_addresses(addresses)
-        access = make_access(ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password)
+        access = make_access(
+            ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password, transport=transport
+        )
         self._open(access, None)
 
     def _open(self, access: Access, before: Cluster | None) -> None:

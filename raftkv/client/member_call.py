@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 from raftkv.rpc import StatusCode
 from raftkv.rpc.stream import Ended, Stream
+from raftkv.rpc.transports import OpenedStream as OpenedStream
 
 CONNECT_S: Final = 1.0
 """The timeout for connecting. It is short, because the host name may still resolve to an old address, at which no host
@@ -21,14 +22,6 @@ _TOKEN_REFUSALS: Final = "invalid auth token", "user name is empty"
 
 Done = Callable[[bytes, StatusCode, str], object]
 """Called with the last message of the answer, and the status and details with which the call ended."""
-
-
-class OpenedStream(Protocol):
-    """What a client needs of a `Stream`."""
-
-    def send(self, data: bytes) -> None: ...
-
-    def cancel(self) -> None: ...
 
 
 class OpenStream(Protocol):

@@ -19,6 +19,7 @@ from raftkv.client.errors import NotApplied
 from raftkv.node.joining import AGAIN_S, access_of_newcomer, entry_of
 from raftkv.peers.addresses import RANGE, AddressError, canonical
 from raftkv.rpc.tls.client import Connector
+from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import Identity
 
 
@@ -47,12 +48,18 @@ def _first_label(host: str) -> str:
     return host if re.fullmatch(r"[0-9.]+|\[.*", host) else host.partition(".")[0].lower()
 
 
-def has_to_join(member: int, known: Identity | None, founders: Mapping[int, str], tls: Connector | None = None) -> bool:
+def has_to_join(
+    member: int,
+    known: Identity | None,
+    founders: Mapping[int, str],
+    tls: Connector | None = None,
+    transport: str = BUILTIN,
+) -> bool:
     """Whether the node has to join a running cluster, as with `--join`, instead of starting as a founding member.
     `known` is the identity in its directory, or None if the directory is new. `tls`: how to connect to members."""
     if member not in founders or known is not None:
         return member not in founders or not known or not known.members
-    cluster = Cluster(founders.values(), AGAIN_S, access_of_newcomer(tls))
+    cluster = Cluster(founders.values(), AGAIN_S, access_of_newcomer(tls, transport))
     try:
         status = cluster.leader(time.monotonic() + AGAIN_S).status
     except NotApplied:

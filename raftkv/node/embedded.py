@@ -16,6 +16,7 @@ from typing import Any
 
 from raftkv.client.client import Client
 from raftkv.node import node
+from raftkv.node.config import unusual
 from raftkv.node.config.sources import parse_config
 from raftkv.node.settings import server_limits
 from raftkv.node.tls import check_members_can_connect, server_tls
@@ -63,6 +64,7 @@ class RaftNode:
         self.error: BaseException | None = None
         """What has stopped the node by itself, such as a full disk; None if nothing has."""
         self._addresses = [*members.values()]
+        self._transport = config.transport
         self._clients: list[Client] = []
         self._is_running = False
         self._lock = threading.Lock()  # held while the node starts or stops
@@ -79,7 +81,7 @@ class RaftNode:
                 self._node = node.RaftNode(config, storage, machine, server, self._fail, is_new=is_new)
             except (CannotListen, StorageError) as error:
                 raise OSError(str(error)) from error
-            for note in storage.notes:
+            for note in (*unusual(config), *storage.notes):
                 log.warning(note)
             self._node.start()
             self._is_running = True
@@ -88,7 +90,7 @@ class RaftNode:
     def client(self, timeout: float = 10.0, **options: Any) -> Client:
         """Create a client of the node's cluster. It is closed with the node at the latest. `options` are those of
         `Client`."""
-        self._clients.append(client := Client(self._addresses, timeout, **options))
+        self._clients.append(client := Client(self._addresses, timeout, **{"transport": self._transport, **options}))
         return client
 
     def close(self) -> None:

@@ -28,6 +28,7 @@ from raftkv.client.search import Backoff, listed
 from raftkv.client.search import Member as Asked
 from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER
 from raftkv.rpc.tls.client import Connector
+from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import Identity
 from raftkv.wire import raft_pb2 as wire
 
@@ -58,18 +59,24 @@ class Place:
     """The addresses of members, as far as the operator and the cluster have named them."""
 
 
-def access_of_newcomer(tls: Connector | None) -> Access:
+def access_of_newcomer(tls: Connector | None, transport: str = BUILTIN) -> Access:
     """How a node asks members for its `Place`, without a user's name and password. `tls`: how to connect to members."""
-    return Access(tls, metadata=((MEMBER_HEADER, JOINING),))
+    return Access(tls, metadata=((MEMBER_HEADER, JOINING),), transport=transport)
 
 
-def find_place(member: int, known: Identity | None, addresses: Iterable[str], tls: Connector | None = None) -> Place:
+def find_place(
+    member: int,
+    known: Identity | None,
+    addresses: Iterable[str],
+    tls: Connector | None = None,
+    transport: str = BUILTIN,
+) -> Place:
     """Ask the members at `addresses` about the node with the id `member`. `known` is the identity in its data
     directory, or None if the directory is new. `tls`: how to connect to members. Raises CannotJoin."""
     known_address = known.address or known.members.get(member, "") if known else ""
     timeout = AGAIN_S if known_address else FIRST_TIME_S
     given = tuple(addresses)
-    cluster = Cluster(given, timeout, access_of_newcomer(tls))
+    cluster = Cluster(given, timeout, access_of_newcomer(tls, transport))
     deadline = time.monotonic() + timeout
     try:
         leader = cluster.leader(deadline)

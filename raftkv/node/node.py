@@ -201,6 +201,7 @@ class RaftNode:
             is_placed,
             listens_apart=bool(config.listen),
             tls=server.member_tls,
+            transport=config.transport,
         )
 
     def start(self) -> None:

@@ -98,4 +98,6 @@ def server_limits(config: NodeConfig) -> ServerLimits:
         _max_message_bytes(config),
         config.max_connections_per_address,
         config.max_share_per_address,
+        config.transport,
+        config.http_listen,
     )

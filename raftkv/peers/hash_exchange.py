@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 from raftkv.peers.membership import Membership
 from raftkv.replica.comparison import NO_REPLY, HashReply, HashRequest
 from raftkv.rpc import StatusCode
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import stream_type
 from raftkv.state.state_hash import HASH_VERSION
 from raftkv.wire import raft_pb2 as wire
 
@@ -67,7 +67,7 @@ class HashSender:
             stops=request.stops,
         )
         address, timeout = membership.address_of(peer), self._timeout
-        stream = Stream(
+        stream = stream_type(membership.transport)(
             address, COMPARE_STATE, messages.append, end, timeout, _MAX_REPLY_BYTES, timeout, membership.tls
         )
         stream.send(message.SerializeToString())

@@ -15,6 +15,7 @@ from raftkv.peers.addresses import canonical
 from raftkv.peers.conversion import Malformed, WireRequest
 from raftkv.raft.types import Configuration
 from raftkv.rpc.tls.client import Connector
+from raftkv.rpc.transports import BUILTIN
 from raftkv.wire import raft_pb2 as wire
 
 PROTOCOL: Final = 3
@@ -75,6 +76,7 @@ class Membership:
     member that joined later."""
     tls: Connector | None = None
     """How to connect to the other members; None: without TLS."""
+    transport: str = BUILTIN
     former_addresses: Mapping[int, tuple[str, ...]] = field(default_factory=dict)
     """The earlier addresses of members that have moved, as far as this node knows."""
     new_addresses: Mapping[int, str] = field(default_factory=dict)

@@ -34,6 +34,7 @@ from raftkv.raft.messages import AppendEntries, Envelope, Message, ReplyWithDisk
 from raftkv.raft.types import Configuration
 from raftkv.replica.inputs import Input
 from raftkv.rpc.tls.client import Connector
+from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import LogStorage
 from raftkv.wire import raft_pb2 as wire
 
@@ -50,12 +51,13 @@ class PeerRegistry:
         is_placed: bool,
         listens_apart: bool = False,
         tls: Connector | None = None,
+        transport: str = BUILTIN,
     ) -> None:
         """`connect` creates the sender to a peer. `announce` tells clients about members that are new or have moved.
         `is_placed`: this node has just got its address from the cluster, so the one in its log may be out of date.
         `listens_apart`: this node listens at the address in the setting LISTEN, so it need not be restarted when the
         cluster gives it a new address.
-        `tls`: how to connect to peers."""
+        `tls` and `transport`: how to connect to peers."""
         identity = storage.identity
         me = identity.member_id
         self._storage = storage
@@ -76,6 +78,7 @@ class PeerRegistry:
             peers=identity.peers,
             founders=identity.members,
             tls=tls,
+            transport=transport,
         )
         self.senders: dict[int, PeerSender] = {}
         """Each sender is created when the first message is sent to the peer."""

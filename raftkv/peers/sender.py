@@ -33,7 +33,7 @@ from raftkv.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from raftkv.raft.types import payload_bytes
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.connecting import avoid
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import OpenedStream, stream_type
 from raftkv.storage.durations import FINE_LIMITS_S, Durations
 from raftkv.wire import raft_pb2 as wire
 
@@ -84,7 +84,7 @@ REFUSALS: Final = (
 class _Call:
     interruption: int = 0
     """The value of `_Path.interruptions` when the last request was sent."""
-    stream: Stream | None = None
+    stream: OpenedStream | None = None
 
     def cancel(self) -> None:
         if self.stream is not None:
@@ -140,6 +140,7 @@ class PeerSender:
         self.address = membership.addresses[peer]
         self._name = f"node {peer} at {self.address}"
         self._tls = membership.tls
+        self._open = stream_type(membership.transport)
         self.update_identity(membership)
         self._limits = limits
         self._clock = clock
@@ -213,7 +214,7 @@ class PeerSender:
             call = _Call(self._paths[False].interruptions)
             self._calls.add(call)
         method, reply_type = _SINGLE_CALLS[type(request)]
-        call.stream = Stream(
+        call.stream = self._open(
             self.address,
             method,
             lambda data: self._call_answered(call, reply_type, data),
@@ -262,7 +263,7 @@ class PeerSender:
 
     def _open_stream(self, has_entries: bool) -> _AppendStream:
         appends = self._streams[has_entries] = _AppendStream(has_entries=has_entries)
-        appends.stream = Stream(
+        appends.stream = self._open(
             self.address,
             APPEND_ENTRIES_STREAM,
             partial(self._append_answered, appends),

@@ -25,7 +25,7 @@ from raftkv.peers.snapshot_protocol import OutgoingSnapshot
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.raft.types import SnapshotMeta
 from raftkv.rpc import StatusCode
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import OpenedStream, stream_type
 from raftkv.storage.interface import SnapshotReader, StorageError
 from raftkv.storage.snapshot_file import checksum_of
 from raftkv.wire import raft_pb2 as wire
@@ -178,8 +178,9 @@ class _Transfer:
         self._timeout = timeout
         self._identity = membership.identity_for(self.peer)
         self._tls = membership.tls
+        self._open = stream_type(membership.transport)
         self._reader = reader
-        self._stream: Stream | None = None
+        self._stream: OpenedStream | None = None
         self._events: SimpleQueue[bytes | tuple[StatusCode, str]] = SimpleQueue()
         """The follower's messages, and last the status with which the stream ended."""
 
@@ -191,7 +192,7 @@ class _Transfer:
         StorageError, Malformed, DecodeError."""
         # `checksum_of` raises if this member's own file is damaged, before the follower could be blamed for that.
         outgoing = OutgoingSnapshot(self._message, self._reader, checksum_of(self._reader), self._identity)
-        stream = self._stream = Stream(
+        stream = self._stream = self._open(
             self.address,
             INSTALL_SNAPSHOT,
             self._events.put,

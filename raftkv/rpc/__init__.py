@@ -15,6 +15,8 @@
     stream.py       a call to another server
     sockets/        opens sockets, and counts what the clients at one address use
     tls/            TLS for the server and for streams
+    transports.py   chooses between these streams and grpcio's
+    grpcio/         the server, its calls and the streams on grpcio, for those who prefer it
 
 In grpcio, a message passes through three threads on each side, which takes more time than the node's own work. Here the
 thread that reads a message usually also processes it, and the thread that has an answer sends it.

@@ -48,6 +48,9 @@ these probes as pings. Some systems lack some of these options."""
 _WINDOW: Final = frames.LARGEST_WINDOW
 connect: Callable[[tuple[str, int], float], socket.socket] = connecting.connect
 """Tests replace this function, so that they can cut the connections between nodes."""
+route: Callable[[str, float, Any], str] | None = None
+"""The same for grpcio, which connects by itself. If tests set this, it gets the address, the timeout and the
+`GrpcioStream`. It returns the address to connect to, or raises OSError."""
 _TIMEVAL: Final = struct.Struct("@ll")
 """The system's struct timeval: seconds and microseconds."""
 _NO_STATUS: Final = StatusCode.INTERNAL, "the call was ended without a status"

@@ -15,7 +15,7 @@ from raftkv.rpc.call import DISCARD, Call, Receiver, at_end
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.methods import Run
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import OpenedStream, stream_type
 from raftkv.services import failures
 from raftkv.services.access.callers import Callers, proof_of_membership
 from raftkv.services.access.guard import GuardedMethods
@@ -359,10 +359,10 @@ class EtcdApi:
 
     def _connect(
         self, address: str, received: Callable[[bytes], None], ended: Callable[[StatusCode, str], None]
-    ) -> Stream:
+    ) -> OpenedStream:
         membership = self._host.membership
         headers = (*membership.headers, *proof_of_membership(self._machine.auth))
-        return Stream(address, METHOD, received, ended, tls=membership.tls, metadata=headers)
+        return stream_type(membership.transport)(address, METHOD, received, ended, tls=membership.tls, metadata=headers)
 
     def serve_call(self, method: str, request: bytes, answer: Callable[[bytes, int, str], None]) -> bool:
         """Call a method of etcd's API for a client that uses the project's own protocol (context.ServeCall)."""

@@ -10,7 +10,7 @@ from raftkv.peers.membership import Membership
 from raftkv.replica.comparison import HashRequest
 from raftkv.replica.inputs import Caller, Input, Outcome
 from raftkv.replica.replica import Status
-from raftkv.rpc.call import Call
+from raftkv.rpc.call import AnyCall
 from raftkv.services.access.callers import State
 from raftkv.state.operations import Operation
 from raftkv.state.store import Found
@@ -171,14 +171,14 @@ class BlockingCaller(Slot[Outcome]):
         return True
 
 
-def remaining_time(call: Call) -> float | None:
+def remaining_time(call: AnyCall) -> float | None:
     """Seconds until the call's deadline; None if it has none. A very late deadline counts as none, because some clients
     send one to mean that."""
     remaining = call.time_remaining()
     return None if remaining is None or remaining > _FOREVER else remaining
 
 
-def time_to_wait(call: Call, longest: float) -> float:
+def time_to_wait(call: AnyCall, longest: float) -> float:
     """Seconds that a thread may wait for the answer to a call."""
     remaining = remaining_time(call)
     return longest if remaining is None else min(remaining, longest)

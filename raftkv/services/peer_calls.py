@@ -32,13 +32,23 @@ from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, Reply
 from raftkv.replica.inputs import Input, SeemsStopped, Served
 from raftkv.rpc import StatusCode
-from raftkv.rpc.call import Call, Refusal
+from raftkv.rpc.call import AnyCall, Refusal
 from raftkv.rpc.loop import Loop
 from raftkv.services.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.services.limits import ONLY_MEMBERS, invalid
 from raftkv.wire import raft_pb2 as wire
 
 Decoded = TypeVar("Decoded")
+
+
+class PeerCall(AnyCall, Protocol):
+    """A member's call, by either transport. In compiled code, a parameter of the type `Call` would refuse grpcio's."""
+
+    @property
+    def is_member(self) -> bool: ...
+    def peer(self) -> str: ...
+    def move(self, loop: Loop) -> None: ...
+    def cancel(self) -> None: ...
 
 
 class PeerCalls:
@@ -61,7 +71,7 @@ class PeerCalls:
         if take is not None:
             take(reply)
 
-    def answer(self, request: WireRequest, call: Call) -> WireReply:
+    def answer(self, request: WireRequest, call: PeerCall) -> WireReply:
         """Answer a unary call. Waits for the algorithm's reply."""
         slot = Slot[Reply]()
         number = self._submit(request, call, slot.answer, self._host.submit)
@@ -71,7 +81,7 @@ class PeerCalls:
             raise Refusal(StatusCode.DEADLINE_EXCEEDED, "the node is too busy to answer")
         return self._to_wire(reply)
 
-    def compare_state(self, request: wire.CompareStateRequest, call: Call) -> wire.CompareStateReply:
+    def compare_state(self, request: wire.CompareStateRequest, call: PeerCall) -> wire.CompareStateReply:
         """The reply is empty if this member can't compare its state with the caller's."""
         self._require_member(call)
         admitted = hash_request_from_wire(request, self._host.membership)
@@ -82,7 +92,9 @@ class PeerCalls:
                 return wire.CompareStateReply(index=outcome.value.index, hash=outcome.value.hash)
         return wire.CompareStateReply()
 
-    def admit_append(self, data: bytes, call: Call, leader: KnownLeader | None) -> tuple[AppendEntries, KnownLeader]:
+    def admit_append(
+        self, data: bytes, call: PeerCall, leader: KnownLeader | None
+    ) -> tuple[AppendEntries, KnownLeader]:
         """Decode and check a request of a stream. Returns it with its sender, to be passed as `leader` with the next
         request of the stream."""
         membership = self._host.membership
@@ -122,7 +134,7 @@ class PeerCalls:
             self._host.submit(SeemsStopped(leader))
 
     def install_snapshot(
-        self, first: wire.InstallSnapshotRequest, chunks: Iterator[wire.InstallSnapshotRequest], call: Call
+        self, first: wire.InstallSnapshotRequest, chunks: Iterator[wire.InstallSnapshotRequest], call: PeerCall
     ) -> Iterator[wire.InstallSnapshotReply]:
         """Receive a leader's snapshot, in the calling thread."""
         number, offer = self._admit(first, call, offer_from_wire)
@@ -134,7 +146,7 @@ class PeerCalls:
             self._waiting.pop(number, None)
 
     def _submit(
-        self, request: WireRequest, call: Call, take: Callable[[Reply], None], submit: Callable[[Input], None]
+        self, request: WireRequest, call: PeerCall, take: Callable[[Reply], None], submit: Callable[[Input], None]
     ) -> int:
         """Pass a request to the algorithm with `submit`. `take` gets the reply. Returns the number of the call."""
         number, message = self._admit(request, call, request_from_wire)
@@ -142,7 +154,7 @@ class PeerCalls:
         submit(message)
         return number
 
-    def _admit(self, request: Any, call: Call, decode: Callable[[Any, int, int], Decoded]) -> tuple[int, Decoded]:
+    def _admit(self, request: Any, call: PeerCall, decode: Callable[[Any, int, int], Decoded]) -> tuple[int, Decoded]:
         """Check the sender and the recipient of a request, and decode it with a new number."""
         self._require_member(call)
         number, membership = next(self._numbers), self._host.membership
@@ -155,7 +167,7 @@ class PeerCalls:
             self._host.note_misdirected(sender_of(request), call.peer(), str(misdirected))
             raise Refusal(StatusCode.FAILED_PRECONDITION, str(misdirected)) from None
 
-    def _require_member(self, call: Call) -> None:
+    def _require_member(self, call: PeerCall) -> None:
         if self._needs_proof and not call.is_member:
             raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
 
@@ -168,15 +180,15 @@ class PeerCalls:
 class Streams(Protocol):
     """The interface of the server (server.py) for the streams of peers."""
 
-    def replace_stream(self, purpose: object, call: Call) -> None: ...
-    def appends_ended(self, purpose: tuple[int, bool], call: Call) -> None: ...
-    def settle(self, call: Call, request_type: type[Message], error: BaseException) -> None: ...
+    def replace_stream(self, purpose: object, call: PeerCall) -> None: ...
+    def appends_ended(self, purpose: tuple[int, bool], call: PeerCall) -> None: ...
+    def settle(self, call: PeerCall, request_type: type[Message], error: BaseException) -> None: ...
 
 
 class AppendStream:
     """One of a leader's two streams of AppendEntries: one is for entries, the other for heartbeats."""
 
-    def __init__(self, server: Streams, peers: PeerCalls, call: Call, entries_loop: Loop) -> None:
+    def __init__(self, server: Streams, peers: PeerCalls, call: PeerCall, entries_loop: Loop) -> None:
         """`entries_loop` reads the streams of entries. Its thread may wait for the disk."""
         self._server = server
         self._peers = peers

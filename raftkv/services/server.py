@@ -38,6 +38,7 @@ from raftkv.rpc.connection import Http1Refusal, Method, ServerConnection
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Conversation
 from raftkv.rpc.tls.server import ServerTls
+from raftkv.rpc.transports import BUILTIN
 from raftkv.services.access.guard import GuardedMethods
 from raftkv.services.backup import MAX_BACKUPS, Backups
 from raftkv.services.budgets import AnswerBudget
@@ -48,7 +49,7 @@ from raftkv.services.clients.stream_requests import StreamRequests
 from raftkv.services.cluster_calls import ClusterCalls, check_cluster
 from raftkv.services.etcd_api import EtcdApi
 from raftkv.services.http.metrics import ServerCounts
-from raftkv.services.peer_calls import AppendStream, PeerCalls
+from raftkv.services.peer_calls import AppendStream, PeerCall, PeerCalls
 from raftkv.services.standard.health import register_health
 from raftkv.services.standard.reflection import register_reflection
 from raftkv.storage.interface import StorageError
@@ -90,6 +91,9 @@ class ServerLimits:
     max_connections_per_address: int = 5000
     share_per_address: float = 1.0
     """The part of the connections, streams, waiting calls and incomplete requests that one address may have."""
+    transport: str = BUILTIN
+    http_address: str = ""
+    """Where a server on grpcio serves HTTP; empty: nowhere."""
 
 
 class Server:
@@ -120,7 +124,7 @@ class Server:
         """The limit on the number of calls with snapshots, and also on that of calls with backups. It is higher than
         the number of threads, since a new call may begin before the node notices the end of the old one."""
         self._client_streams: set[ClientStream] = set()
-        self._peer_streams: dict[object, Call] = {}
+        self._peer_streams: dict[object, PeerCall] = {}
         """Purpose -> the latest stream for it. The purposes are (leader, "snapshots"), (leader, True) for entries, and
         (leader, False) for heartbeats."""
         self._methods = GuardedMethods(self._note_bug)
@@ -129,7 +133,7 @@ class Server:
         self._etcd: EtcdApi | None
         descriptors = _raise_descriptor_limit()
         connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
-        self._rpc = rpc.Server(
+        self._rpc = _server_type(limits)(
             self._methods.find,
             fail,
             self._note_bug,
@@ -345,7 +349,7 @@ class Server:
             is_known = True
             yield reply
 
-    def replace_stream(self, purpose: object, call: Call) -> None:
+    def replace_stream(self, purpose: object, call: PeerCall) -> None:
         """End the earlier stream of a peer for the same purpose, which the peer no longer uses. Otherwise a thread
         might wait for its next message for ever. Called when the first request of the new stream has been accepted."""
         older = self._peer_streams.get(purpose)
@@ -353,13 +357,13 @@ class Server:
         if older is not None:
             older.cancel()
 
-    def appends_ended(self, purpose: tuple[int, bool], call: Call) -> None:
+    def appends_ended(self, purpose: tuple[int, bool], call: PeerCall) -> None:
         """A stream of AppendEntries has ended. If the peer has not replaced it, check whether the peer's process has
         ended, too."""
         if self._peer_streams.get(purpose) is call:
             self._submit("peer", partial(self._peers.check_leader, purpose[0]))
 
-    def settle(self, call: Call, request_type: type[Message], error: BaseException) -> None:
+    def settle(self, call: PeerCall, request_type: type[Message], error: BaseException) -> None:
         """End a call whose processing has raised an exception."""
         self._methods.settle(call, request_type, error)
 
@@ -376,6 +380,14 @@ class Server:
         self._client_streams.add(stream)
         at_end(call, lambda: self._client_streams.discard(stream))
         return stream
+
+
+def _server_type(limits: ServerLimits) -> Callable[..., rpc.Server]:
+    if limits.transport == BUILTIN:
+        return rpc.Server
+    from raftkv.rpc.grpcio.server import GrpcioServer  # here, because importing grpcio takes 0.1 s
+
+    return partial(GrpcioServer, http_address=limits.http_address)
 
 
 def _back_up(backups: Backups, requests: Conversation, _: Call) -> Generator[Message, None, None]:

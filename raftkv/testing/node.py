@@ -13,6 +13,7 @@ import sys
 import threading
 import weakref
 from contextlib import suppress
+from typing import Any
 
 from raftkv.cli import node
 from raftkv.rpc import stream
@@ -26,20 +27,33 @@ class Links:
         self._changed = threading.Condition()
         self._cut: frozenset[int] = frozenset()
         """The ports that can't be reached."""
-        self._connections: weakref.WeakKeyDictionary[socket.socket, int] = weakref.WeakKeyDictionary()
+        self._connections: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+        """Socket, or stream on grpcio -> its port."""
 
     def connect(self, place: tuple[str, int], seconds: float) -> socket.socket:
         """Like `connecting.connect`, but first wait until the port is no longer cut. Raises TimeoutError."""
-        port = place[1]
+        self._await_link(place[1], seconds)
+        connection = connecting.connect(place, seconds)
+        self._add(connection, place[1])
+        return connection
+
+    def route(self, address: str, seconds: float, call: Any) -> str:
+        """The same for a stream on grpcio, which connects by itself."""
+        port = int(address.rpartition(":")[2])
+        self._await_link(port, seconds)
+        self._add(call, port)
+        return address
+
+    def _await_link(self, port: int, seconds: float) -> None:
         with self._changed:
             if not self._changed.wait_for(lambda: port not in self._cut, seconds):
                 raise TimeoutError
-        connection = connecting.connect(place, seconds)
+
+    def _add(self, connection: Any, port: int) -> None:
         with self._changed:
             self._connections[connection] = port
             if port in self._cut:
                 _break(connection)
-        return connection
 
     def cut(self, ports: frozenset[int]) -> None:
         """Break the connections to these ports, and allow those to all others."""
@@ -65,15 +79,18 @@ class Links:
         os._exit(1)
 
 
-def _break(connection: socket.socket) -> None:
-    with suppress(OSError):  # it has ended
-        connection.shutdown(socket.SHUT_RDWR)
+def _break(connection: Any) -> None:
+    if isinstance(connection, socket.socket):
+        with suppress(OSError):  # it has ended
+            connection.shutdown(socket.SHUT_RDWR)
+    else:
+        connection.break_off()
 
 
 def run(links: Links) -> int:
     """Run the node. Returns its exit status."""
     links.carry_out(sys.argv.pop(1))
-    stream.connect = links.connect
+    stream.connect, stream.route = links.connect, links.route
     threading.Thread(target=links.read_commands, name="test", daemon=True).start()
     return node.main()
 

@@ -98,8 +98,12 @@ def tell(line: str) -> None:
 class Run:
     """A whole run, from the first node's start to the verdict."""
 
-    def __init__(self, seed: int, seconds: float, size: int, directory: Path, only: Sequence[str] = ()) -> None:
-        """`only`: the run has only faults with one of these words in their names; empty: all faults."""
+    def __init__(
+        self, seed: int, seconds: float, size: int, directory: Path, only: Sequence[str] = (), grpcio: int = 0
+    ) -> None:
+        """`only`: the run has only faults with one of these words in their names; empty: all faults. `grpcio`:
+        so many nodes use this transport."""
+        self._grpcio = grpcio
         self._only = only
         self._seed = seed
         self._seconds = seconds
@@ -165,6 +169,9 @@ class Run:
         tell(f"network: {network.name}")
         cluster = Cluster(self._directory, addresses=network.addresses, settings=SETTINGS)
         network.connect(cluster)
+        launcher = cluster.launcher
+        on_grpcio = ["env", "RAFTKV_TRANSPORT=grpcio"]
+        cluster.launcher = lambda node: [*launcher(node), *(on_grpcio if node.id <= self._grpcio else ())]
         if sandbox.is_inside():
             for node in cluster.nodes:
                 faults.mount_disk(node)
@@ -250,8 +257,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     seed = arguments.seed if arguments.seed is not None else random.SystemRandom().randrange(1 << 32)
     directory = arguments.out or Path(tempfile.mkdtemp(prefix="raftkv-nemesis-"))
     directory.mkdir(parents=True, exist_ok=True)
-    tell(f"seed {seed}: scripts/nemesis.py --seed {seed} --minutes {arguments.minutes:g} --nodes {arguments.nodes}")
-    run = Run(seed, arguments.minutes * 60, arguments.nodes, directory.resolve(), arguments.only)
+    nodes = f"--nodes {arguments.nodes}" + (f" --grpcio {arguments.grpcio}" if arguments.grpcio else "")
+    tell(f"seed {seed}: scripts/nemesis.py --seed {seed} --minutes {arguments.minutes:g} {nodes}")
+    run = Run(seed, arguments.minutes * 60, arguments.nodes, directory.resolve(), arguments.only, arguments.grpcio)
     try:
         return 0 if run.carry_out() else 1
     except KeyboardInterrupt:
@@ -264,6 +272,7 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=5.0, help="how long the faults last (default: 5)")
     parser.add_argument("--seed", type=int, help="of the schedule of faults (default: a random one)")
     parser.add_argument("--nodes", type=int, default=5, choices=range(3, 8), metavar="N", help="3 to 7 (default: 5)")
+    parser.add_argument("--grpcio", type=int, default=0, metavar="N", help="nodes 1 to N use grpcio (default: none)")
     parser.add_argument("--only", nargs="+", default=[], metavar="WORD", help="faults with one of these in their names")
     parser.add_argument("--out", type=Path, help="a new directory for what is kept (default: a temporary one)")
     parser.add_argument(

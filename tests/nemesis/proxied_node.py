@@ -25,4 +25,5 @@ def _through_proxy(place: tuple[str, int], seconds: float) -> socket.socket:
 
 if __name__ == "__main__":
     stream.connect = _through_proxy
+    stream.route = lambda address, seconds, call: _proxies.get(address, address)
     sys.exit(main())

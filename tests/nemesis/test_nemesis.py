@@ -46,6 +46,9 @@ RUNS = {
     "test_a_run_with_kills_pauses_and_partitions_ends_well": [
         *("--network", "proxy", "--minutes", "0.25", "--only", *FAULTS),
     ],
+    "test_a_run_with_nodes_of_both_transports_ends_well": [
+        *("--network", "proxy", "--nodes", "3", "--grpcio", "2", "--minutes", "0.25", "--only", *FAULTS),
+    ],
     "test_a_run_with_all_faults_in_namespaces_ends_well": ["--nodes", "3", "--minutes", "0.25"],
 }
 """By the name of the test: the arguments of its run."""
@@ -118,6 +121,13 @@ def test_a_run_with_kills_pauses_and_partitions_ends_well(
     given_up = {operation.client.partition("-")[0] for operation in history if operation.note == GIVEN_UP}
     assert given_up == {"futures", "tasks"}
     assert (run_of_its_own.kept / "plot.svg").read_text().startswith("<svg")
+
+
+@long_test
+def test_a_run_with_nodes_of_both_transports_ends_well(run_of_its_own: NemesisRun) -> None:
+    assert "ALL IS WELL" in run_of_its_own.said()
+    on_grpcio = ["TRANSPORT = grpcio" in (run_of_its_own.kept / f"node-{id}.log").read_text() for id in (1, 2, 3)]
+    assert on_grpcio == [True, True, False]
 
 
 @long_test

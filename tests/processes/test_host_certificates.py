@@ -7,6 +7,8 @@ from tests.support.long_tests import slow_test
 from tests.support.processes import Node, free_port, wait_until
 from tests.support.rolling import Writers, has_caught_up
 
+pytestmark = pytest.mark.builtin_transport  # TLS between members
+
 
 def address_of(member):
     return f"127.0.0.{10 + member}:{free_port()}"

@@ -10,6 +10,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 
+import pytest
+
 from raftkv import Error
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import LONG, slow_test
@@ -32,6 +34,7 @@ def test_a_node_raises_its_limit_of_file_descriptors(make_cluster: MakeCluster) 
     assert resource.prlimit(cluster[1].pid, resource.RLIMIT_NOFILE) == (hard, hard)
 
 
+@pytest.mark.builtin_transport  # grpcio does not close idle connections
 def test_a_node_without_free_file_descriptors_loses_nothing_and_recovers(
     make_cluster: MakeCluster,
 ) -> None:
@@ -131,6 +134,7 @@ def test_many_values_of_the_largest_size_are_replicated(make_cluster: MakeCluste
 
 
 @slow_test
+@pytest.mark.builtin_transport  # grpcio does not count connections
 def test_one_address_leaves_connections_to_others_if_there_are_few(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, is_forked=False)
     cluster[1].start(open_files=200)  # half of them are for connections

@@ -5,10 +5,13 @@ import re
 import sys
 import urllib.request
 
+import pytest
+
 from raftkv import Client
 from tests.support.processes import ROOT, Cluster, run
 
 
+@pytest.mark.builtin_transport  # asks for the metrics at the node's address
 def test_secrets_are_shown_nowhere(tmp_path):
     password, wrong = "open sesame", "open barley"
     with Cluster(tmp_path, size=1, is_forked=True) as cluster:

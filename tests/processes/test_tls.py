@@ -25,6 +25,8 @@ from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Finished, Node, run, wait_until
 from tests.support.rolling import Writers, restart_each
 
+pytestmark = pytest.mark.builtin_transport  # TLS between members
+
 NAME = "member.raftkv"
 
 

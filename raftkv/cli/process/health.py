@@ -16,6 +16,10 @@ _TIMEOUT_S = 5.0
 def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str:
     """Return why the node with these settings fails the checks of the page; empty if it passes them. `address` is where
     it listens."""
+    if config.transport == "grpcio":
+        if not config.http_listen:
+            return "it can't be asked: with TRANSPORT = grpcio, the check needs HTTP_LISTEN"
+        address = config.http_listen
     if not address:
         return "it has not joined yet"
     host, _, port = address.rpartition(":")

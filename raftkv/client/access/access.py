@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.member_call import MemberCall, OpenStream, is_token_refused
 from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import BUILTIN, TRANSPORTS, stream_type
 
 if TYPE_CHECKING:
     from raftkv.client.access.login import Login
@@ -30,13 +31,16 @@ class Access:
         user: str | None = None,
         password: Callable[[], str] | None = None,
         metadata: Sequence[tuple[str, str]] = (),
+        *,
+        transport: str = BUILTIN,
     ) -> None:
         """`metadata`: further headers of all calls. If there is a user, its token is sent instead."""
-        self.arguments: Mapping[str, Any] = {}
+        self.arguments: dict[str, Any] = {}
         """The arguments of `make_access`. The command-line client hands them on to the program that it runs while it
         holds a lock or a lease. If they contain the password, it is kept up to date."""
         self.login: Login | None = None
-        self.open: OpenStream = partial(Stream, tls=tls, metadata=metadata) if tls or metadata else Stream
+        stream = Stream if transport == BUILTIN else stream_type(transport)  # the simulator replaces `Stream` here
+        self.open: OpenStream = partial(stream, tls=tls, metadata=metadata) if tls or metadata else stream
         if user is not None and password is not None:
             from raftkv.client.access.login import Login  # here, because most programs do not need it
 
@@ -75,14 +79,19 @@ def make_access(
     tls: bool = False,
     user: str | None = None,
     password: FilePath | None = None,
+    transport: str | None = None,
 ) -> Access:
     """Check the arguments of a client, which `Client` explains. Raises WrongValue and WrongType."""
+    chosen = transport or os.environ.get("RAFTKV_TRANSPORT", "").lower() or BUILTIN
+    if chosen not in TRANSPORTS:
+        raise _invalid(f"{'transport' if transport else 'RAFTKV_TRANSPORT'} must be builtin or grpcio, not {chosen!r}")
     if key is not None and cert is None:
         raise _invalid("key is given without cert, the certificate that it belongs to")
     files = [_checked_path(name, path) for name, path in (("ca", ca), ("cert", cert), ("key", key))]
     has_tls = tls or any(files)
-    access = Access(_make_tls(*files) if has_tls else None, *_checked_login(user, password))
+    access = Access(_make_tls(*files) if has_tls else None, *_checked_login(user, password), transport=chosen)
     access.arguments = {"ca": ca, "cert": cert, "key": key, "tls": has_tls, "user": user, "password": password}
+    access.arguments |= {"transport": chosen}
     return access
 
 
@@ -105,10 +114,10 @@ def _make_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ClientTls
         raise _invalid(str(error)) from None
 
 
-def _checked_login(user: str | None, password: FilePath | None) -> tuple[str, Callable[[], str]] | tuple[()]:
-    """Return the user's name and a function that returns the password, or an empty tuple if no user is given."""
+def _checked_login(user: str | None, password: FilePath | None) -> tuple[str | None, Callable[[], str] | None]:
+    """Return the user's name and a function that returns the password, or None twice if no user is given."""
     if user is None and password is None:
-        return ()
+        return None, None
     if user is None or password is None:
         missing = "user" if user is None else "password"
         raise _invalid(f"user and password belong together: {missing} is missing")

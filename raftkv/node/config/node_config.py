@@ -38,6 +38,8 @@ class NodeConfig:
 
     # Addresses
     listen: str = address("where this node listens, if others reach it elsewhere")
+    transport: str = choice(("builtin", "grpcio"), "which implementation of gRPC carries the calls")
+    http_listen: str = address("with grpcio: where this node serves metrics and other HTTP")
 
     # Leader leases and elections
     lease_duration: float = seconds(0.4, 0.001, 3600, "how long a leader may answer reads by itself")
@@ -124,6 +126,22 @@ class NodeConfig:
         for name, field in FIELDS.items():
             check(name.upper(), field, getattr(self, name))
         self._check_contradictions()
+        self._check_transport()
+
+    def _check_transport(self) -> None:
+        if self.transport != "grpcio":
+            if self.http_listen:
+                raise ConfigError("HTTP_LISTEN is for TRANSPORT = grpcio: this node serves HTTP at its own address")
+            return
+        if self.peer_tls_cert or self.peer_tls_key or self.peer_tls_ca or self.peer_tls_name:
+            raise ConfigError(
+                "with TRANSPORT = grpcio, TLS between members (PEER_TLS_*) would need a port of its own, and a member "
+                "has only one: use the transport builtin"
+            )
+        if self.tls_cert and self.plain:
+            raise ConfigError("with TRANSPORT = grpcio, a port either has TLS or not: set PLAIN = off, or no TLS_CERT")
+        if self.tls_cert and self.tls_ca and self.client_certs == "optional":
+            raise ConfigError("with TRANSPORT = grpcio, CLIENT_CERTS can't be optional: set it to required or off")
 
     def _check_contradictions(self) -> None:
         if 2 * self.heartbeat_interval > self.election_timeout:

@@ -133,4 +133,4 @@ def _parse(key: str, written: str) -> Any:
 
 def _similar(key: str, names: Collection[str]) -> str:
     """The known key that is most likely meant; empty if there is none like it."""
-    return next(iter(difflib.get_close_matches(key.upper(), [name.upper() for name in names], n=1)), "")
+    return next(iter(difflib.get_close_matches(key.upper(), [name.upper() for name in names], n=1, cutoff=0.65)), "")

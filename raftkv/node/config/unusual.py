@@ -32,4 +32,9 @@ def unusual(config: NodeConfig) -> list[str]:
             amount = show_seconds(value) if unit == "seconds" else f"{value} bytes"
             hint = other_unit(value, low, high, unit)
             lines.append(f"{name.upper()} = {value:.15g} means {amount}: {meaning}{hint}")
+    if config.transport == "grpcio" and not config.http_listen:
+        lines.append(
+            "TRANSPORT = grpcio means that metrics, health checks over HTTP, JSON and the web page need a port of "
+            "their own: they are off until HTTP_LISTEN is set"
+        )
     return lines

@@ -39,6 +39,11 @@ class ClientTls:
         files = [*(self._pair or ()), *([self._authorities] if self._authorities else ())]
         self._reloading = Reloading(self._create, files)
 
+    @property
+    def files(self) -> tuple[PemFile | None, Pair | None]:
+        """The authorities and the client's certificate, for a transport that does TLS itself."""
+        return self._authorities, self._pair
+
     def _create(self) -> ssl.SSLContext:
         context = client_context()
         if self._authorities is None:

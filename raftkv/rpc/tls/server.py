@@ -39,6 +39,7 @@ class ClientAccess:
                 context.verify_mode = ssl.CERT_REQUIRED if needs_certificates else ssl.CERT_OPTIONAL
             return context
 
+        self.pair, self.authorities = pair, authorities
         self.reloading = Reloading(create, [*pair, *([authorities] if authorities else [])], note)
 
     def is_apart_from(self, members: MemberTls) -> bool:

@@ -13,7 +13,7 @@ from typing import Final
 
 from raftkv.client.member_call import MemberCall
 from raftkv.rpc import StatusCode
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import stream_type
 from raftkv.services.access.callers import proof_of_membership
 from raftkv.services.access.tokens import TTL_S, Tokens
 from raftkv.services.host import Host
@@ -39,7 +39,7 @@ class TokenExchange:
         self._asked_at = now
         self.cancel()
         membership = self._host.membership
-        open_stream = partial(Stream, tls=membership.tls, metadata=proof_of_membership(auth))
+        open_stream = partial(stream_type(membership.transport), tls=membership.tls, metadata=proof_of_membership(auth))
         self._calls = [
             MemberCall(
                 address, "Status", self._question(member, now), self._taker(member, now), open_stream=open_stream

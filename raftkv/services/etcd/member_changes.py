@@ -15,7 +15,7 @@ from raftkv.peers.addresses import canonical
 from raftkv.raft.configuration import Add, Remove
 from raftkv.replica.inputs import Applied, ConfigurationChange, NotLeader, Outcome, Refused, Unknown
 from raftkv.rpc import StatusCode
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import stream_type
 from raftkv.services import failures
 from raftkv.services.access.callers import proof_of_membership
 from raftkv.services.etcd.backend import Backend
@@ -107,7 +107,7 @@ class MemberChanges:
 
         membership = self._host.membership
         headers = (*membership.headers, *proof_of_membership(self._host.state.auth))
-        open_stream = partial(Stream, tls=membership.tls, metadata=headers)
+        open_stream = partial(stream_type(membership.transport), tls=membership.tls, metadata=headers)
         call = MemberCall(address, "ChangeMembership", request.SerializeToString(), done, open_stream=open_stream)
         outcome = answer.wait(seconds)
         if outcome is None:

@@ -14,7 +14,7 @@ from urllib.parse import parse_qs
 
 from raftkv.client.member_call import MemberCall
 from raftkv.rpc import StatusCode
-from raftkv.rpc.stream import Stream
+from raftkv.rpc.transports import stream_type
 from raftkv.services.access.callers import Callers, Denied, proof_of_membership
 from raftkv.services.context import RunInBackground
 from raftkv.services.host import Host
@@ -71,7 +71,7 @@ class Observation:
             answer(wire.StatusReply.FromString(message) if code is StatusCode.OK else details or code.name)
 
         headers = proof_of_membership(self._host.state.auth)
-        open_stream = partial(Stream, tls=membership.tls, metadata=headers)
+        open_stream = partial(stream_type(membership.transport), tls=membership.tls, metadata=headers)
         return MemberCall(address, "Status", request.SerializeToString(), done, open_stream=open_stream).cancel
 
 

@@ -1,0 +1,193 @@
+"""The server's side of a gRPC call on grpcio, with the interface of `raftkv.rpc.call.Call`.
+
+One thread runs grpcio's coroutines for all calls, and must never wait. So everything that a method does runs in the
+method's loop (rpc/loop.py), as with the built-in transport: requests that arrive together share a write to the disk,
+and a heartbeat does not wait for one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, cast
+from urllib.parse import unquote
+
+import grpc
+
+from raftkv.rpc import StatusCode, frames
+from raftkv.rpc.call import DISCARD, Call, Receiver, Refusal
+from raftkv.rpc.connection import Method
+from raftkv.rpc.headers import Request
+from raftkv.rpc.loop import Loop
+from raftkv.rpc.sockets.accounts import MEMBERS
+
+_MAX_DETAILS_BYTES: Final = 2000
+"""As in headers.py: grpcio refuses a status of more than 8 KB, and encoding may triple the size."""
+_Answer = tuple[bytes, Callable[[], None] | None]
+
+
+class GrpcioCall:
+    """`run` and the other coroutines belong to grpcio's thread. For the other methods see `Call`."""
+
+    is_member = False
+    """No connection can prove that: TLS between members is not possible."""
+
+    def __init__(self, path: str, context: Any, loop: Loop, note_bug: Callable[[BaseException], None]) -> None:
+        fields = {
+            name.encode(): value if isinstance(value, bytes) else value.encode()
+            for name, value in context.invocation_metadata() or ()
+        }
+        self.request = Request(path, context.time_remaining(), "identity", fields)
+        self.path = path
+        self.account = MEMBERS
+        self.code = StatusCode.CANCELLED
+        self.receiver: Receiver = DISCARD
+        self.common_name = b"".join(context.auth_context().get("x509_common_name", ())).decode(errors="replace")
+        self.is_ending = self.is_over = False
+        self._peer = unquote(context.peer().partition(":")[2])
+        self._began = time.monotonic()
+        self._context = context
+        self._loop = loop
+        self._note_bug = note_bug
+        self._events = asyncio.get_running_loop()
+        self._task = asyncio.current_task()
+        self._answers = asyncio.Queue[_Answer | None]()
+        """None is the end of the call."""
+        self._may_read = asyncio.Event()
+        self._details = ""
+        self._lock = threading.Lock()  # guards `is_ending`, `is_over` and the rest
+        self._callbacks: list[Callable[[], None]] = []
+        self._unsent = 0
+        self._held = 0
+
+    # ---- in grpcio's thread ------------------------------------------------------------------------------------------
+
+    async def run(self, method: Method) -> None:
+        """Carry the call from its beginning to its end."""
+        self._submit(partial(self._begin, method))
+        reading = asyncio.create_task(self._read())
+        try:
+            while (answer := await self._answers.get()) is not None:
+                data, sent = answer
+                await self._context.write(data)
+                with self._lock:
+                    self._unsent -= len(data)
+                if sent is not None:
+                    self._submit(sent)
+        except (asyncio.CancelledError, grpc.aio.BaseError):  # one side has cancelled it, or the connection has ended
+            self.code = StatusCode.CANCELLED
+        finally:
+            reading.cancel()
+            with self._lock:
+                self.is_ending = self.is_over = True
+            self._submit(self._end)
+        self._context.set_code(grpc.StatusCode[self.code.name])
+        self._context.set_details(self._details.encode(errors="replace")[:_MAX_DETAILS_BYTES].decode(errors="ignore"))
+
+    async def _read(self) -> None:
+        """Read a request only when the receiver has processed the one before. Until then, grpcio's flow control makes
+        the client wait."""
+        with suppress(grpc.aio.BaseError):
+            while isinstance(data := await self._context.read(), bytes):
+                self._may_read.clear()
+                self.hold(1)
+                self._submit(partial(self._take, data))
+                await self._may_read.wait()
+            self._submit(lambda: self.receiver.closed())
+
+    def _submit(self, work: Callable[[], None]) -> None:
+        self._loop.submit(partial(self.attempt, work))
+
+    # ---- in the method's loop ----------------------------------------------------------------------------------------
+
+    def _begin(self, method: Method) -> None:
+        try:
+            self.receiver = method.begin(cast(Call, self))
+        except Refusal as error:
+            self.finish(error.code, error.details)
+
+    def _take(self, data: bytes) -> None:
+        if not self.is_ending:
+            self.receiver.received(data)
+        self.release(1)
+
+    def _end(self) -> None:
+        callbacks, self._callbacks, self.receiver = self._callbacks, [], DISCARD
+        for callback in callbacks:
+            self.attempt(callback)
+
+    def move(self, loop: Loop) -> None:
+        self._loop = loop
+
+    # ---- from any thread ---------------------------------------------------------------------------------------------
+
+    def peer(self) -> str:
+        return self._peer
+
+    def metadata(self, name: str) -> str:
+        return self.request.fields.get(name.encode(), b"").decode("latin-1")
+
+    def time_remaining(self) -> float | None:
+        timeout = self.request.timeout
+        return None if timeout is None else self._began + timeout - time.monotonic()
+
+    def is_active(self) -> bool:
+        return not self.is_over
+
+    def attempt(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except Exception as bug:
+            self._note_bug(bug)
+            self.cancel()
+
+    def add_callback(self, callback: Callable[[], None]) -> bool:
+        with self._lock:
+            if not self.is_over:
+                self._callbacks.append(callback)
+            return not self.is_over
+
+    def hold(self, size: int) -> None:
+        with self._lock:
+            self._held += size
+
+    def release(self, size: int) -> None:
+        with self._lock:
+            self._held -= size
+            if not self._held:
+                self._events.call_soon_threadsafe(self._may_read.set)
+
+    def takes(self, size: int) -> bool:
+        return self._unsent + size <= frames.EARLY_BYTES
+
+    def send(self, data: bytes, sent: Callable[[], None] | None = None) -> None:
+        with self._lock:
+            if not self.is_ending:
+                self._unsent += len(data)
+                self._events.call_soon_threadsafe(self._answers.put_nowait, (data, sent))
+
+    def respond(self, data: bytes) -> None:
+        self._finish(StatusCode.OK, "", data)
+
+    def finish(self, code: StatusCode = StatusCode.OK, details: str = "") -> None:
+        self._finish(code, details, None)
+
+    def _finish(self, code: StatusCode, details: str, last: bytes | None) -> None:
+        with self._lock:
+            if not self.is_ending:
+                self.is_ending, self.code, self._details = True, code, details
+                if last is not None:
+                    self._events.call_soon_threadsafe(self._answers.put_nowait, (last, None))
+                self._events.call_soon_threadsafe(self._answers.put_nowait, None)
+
+    def cancel(self) -> None:
+        self.is_ending = True
+        self._events.call_soon_threadsafe(self._interrupt)
+
+    def _interrupt(self) -> None:
+        if self._task is not None and not self.is_over:
+            self._task.cancel()

@@ -1,0 +1,175 @@
+"""A gRPC server on grpcio, with the interface of `raftkv.rpc.server.Server`.
+
+grpcio has the port to itself, and speaks only gRPC there. The inherited built-in server contributes its loops, and
+listens only if it is given a second port, for HTTP.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, wait
+from typing import Any, Final, TypeVar, cast
+
+import grpc
+
+from raftkv.rpc.connection import ServerConnection
+from raftkv.rpc.grpcio import LARGEST_MESSAGE
+from raftkv.rpc.grpcio.call import GrpcioCall
+from raftkv.rpc.server import SILENCE_S, Server
+from raftkv.rpc.sockets.accounts import Account
+from raftkv.rpc.sockets.listening import CannotListen, bind, show_host
+from raftkv.rpc.tls.server import ClientAccess
+
+T = TypeVar("T")
+
+_UNTIL_CLOSE_S: Final = 3600.0
+"""The grace period of `go_away`, which `close` ends."""
+_LAST_WORDS_S: Final = 0.25
+"""In `close`, answers that are on their way get this much time."""
+_events: asyncio.AbstractEventLoop | None = None
+_events_lock: Final = threading.Lock()
+
+
+def _submit(work: Coroutine[Any, Any, T]) -> Future[T]:
+    """Run a coroutine in grpcio's thread. All servers share it: grpcio logs errors if several event loops use it."""
+    global _events
+    with _events_lock:
+        if _events is None:
+            _events = asyncio.new_event_loop()
+            threading.Thread(target=_events.run_forever, name="grpcio", daemon=True).start()
+    return asyncio.run_coroutine_threadsafe(work, _events)
+
+
+class GrpcioServer(Server):
+    def __init__(self, *arguments: Any, http_address: str = "") -> None:
+        """The arguments are those of `Server`. `http_address` is where the built-in server listens; empty: nowhere."""
+        super().__init__(*arguments)
+        self._http_address = http_address
+        self._server: grpc.aio.Server | None = None
+        self._hosts: tuple[str, ...] = ()
+        self._is_started = False
+        self._calls: set[asyncio.Task[Any] | None] = set()
+
+    def listen(self, address: str) -> int:
+        if self._http_address:
+            super().listen(self._http_address)
+        # grpcio does not tell why it can't listen, and is content with one of a name's addresses. So try them first.
+        places = [_close(opened) for opened in bind(address)]
+        self._hosts = tuple(map(show_host, places))
+        try:
+            _submit(self._listen([f"{show_host(place)}:{place[1]}" for place in places])).result()
+        except RuntimeError:
+            raise CannotListen(f"cannot listen on {address}: another process has just taken it") from None
+        return int(places[0][1])
+
+    async def _listen(self, addresses: list[str]) -> None:
+        options = {
+            "grpc.so_reuseport": 0,
+            "grpc.max_receive_message_length": min(self.limits.max_message_bytes, LARGEST_MESSAGE),
+            "grpc.keepalive_time_ms": int(SILENCE_S * 1000),
+            "grpc.keepalive_timeout_ms": int(SILENCE_S * 1000),
+            "grpc.http2.ping_timeout_ms": int(SILENCE_S * 1000),
+            "grpc.http2.max_pings_without_data": 0,  # no limit
+            "grpc.http2.max_ping_strikes": 0,  # clients may ping as often as they like
+            # The methods refuse too many calls, and say so. grpcio would cancel them, which leaves the outcome unknown.
+            "grpc.server.max_pending_requests": 1 << 20,
+            "grpc.server.max_pending_requests_hard_limit": 1 << 20,
+            "grpc.server_max_unrequested_time_in_server": 3600,  # seconds
+        }
+        self._server = grpc.aio.server(handlers=[_Handlers(self._serve)], options=[*options.items()])
+        if any(address.startswith("[::]:") for address in addresses):  # for grpcio, this includes 0.0.0.0
+            addresses = [address for address in addresses if not address.startswith("0.0.0.0:")]
+        for address in addresses:
+            if self.tls is not None and self.tls.clients is not None:
+                self._server.add_secure_port(address, _credentials(self.tls.clients))
+            else:
+                self._server.add_insecure_port(address)
+
+    @property
+    def hosts(self) -> list[str]:
+        return [*dict.fromkeys([*self._hosts, *super().hosts])]
+
+    def start(self) -> None:
+        assert self._server is not None
+        super().start()
+        _submit(self._server.start()).result()
+        self._is_started = True
+
+    def responds(self, seconds: float) -> bool:
+        answer = _submit(asyncio.sleep(0))
+        return super().responds(seconds / 2) and not wait([answer], seconds / 2).not_done
+
+    def go_away(self) -> None:
+        super().go_away()
+        if self._server is not None and self._is_started:
+            _submit(self._server.stop(_UNTIL_CLOSE_S))
+
+    def close(self) -> None:
+        if self._server is not None:
+            _submit(self._close(self._server)).result()
+            self._server = None
+        super().close()
+
+    async def _close(self, server: grpc.aio.Server) -> None:
+        if not self._is_started:
+            await server.start()  # grpcio releases the port only when it stops a server that runs
+        await server.stop(_LAST_WORDS_S)
+        if calls := [task for task in self._calls if task is not None]:
+            await asyncio.wait(calls, timeout=_LAST_WORDS_S)
+
+    async def _serve(self, path: str, _: object, context: Any) -> None:
+        method = self.find(path)
+        if method is None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"there is no method {path}")
+            return
+        call = GrpcioCall(path, context, method.loop or self._first_loop, self.note_bug)
+        if method.loop is self.default_loop and not self.is_member(cast(ServerConnection, call), call.request):
+            host = call.peer().rpartition(":")[0]
+            call.account = self._accounts.setdefault(host, Account(host))
+        self._calls.add(asyncio.current_task())
+        try:
+            await call.run(method)
+        finally:
+            self._calls.discard(asyncio.current_task())
+
+
+class _Handlers(grpc.GenericRpcHandler):
+    """On the wire all kinds of methods are alike, so each is served as a bidirectional one."""
+
+    def __init__(self, serve: Callable[[str, object, Any], Coroutine[Any, Any, None]]) -> None:
+        self._serve = serve
+
+    def service(self, details: grpc.HandlerCallDetails) -> Any:
+        async def serve(requests: object, context: Any) -> None:
+            await self._serve(details.method, requests, context)
+
+        return grpc.stream_stream_rpc_method_handler(serve)
+
+
+def _close(opened: socket.socket) -> tuple[Any, ...]:
+    """Close the socket, and return its address."""
+    with opened:
+        return tuple(opened.getsockname())
+
+
+def _credentials(access: ClientAccess) -> grpc.ServerCredentials:
+    """Give grpcio the files, and again whenever `access` has found new ones and has checked them."""
+    used: ssl.SSLContext = access.reloading.current
+
+    def read() -> grpc.ServerCertificateConfiguration:
+        pair = access.pair.key.path.read_bytes(), access.pair.certificate.path.read_bytes()
+        authorities = access.authorities and access.authorities.path.read_bytes()
+        return grpc.ssl_server_certificate_configuration([pair], authorities)
+
+    def read_if_changed() -> Any:
+        nonlocal used
+        if (current := access.reloading.current) is used:
+            return None
+        configuration, used = read(), current
+        return configuration
+
+    return grpc.dynamic_ssl_server_credentials(read(), read_if_changed, access.authorities is not None)

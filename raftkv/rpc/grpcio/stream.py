@@ -1,0 +1,168 @@
+"""The client side of a long bidirectional gRPC call on grpcio, with the interface of `raftkv.rpc.stream.Stream`."""
+
+from __future__ import annotations
+
+import re
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from queue import Empty, SimpleQueue
+from typing import Any, Final
+
+import grpc
+
+from raftkv.rpc import StatusCode, stream
+from raftkv.rpc.grpcio import LARGEST_MESSAGE
+from raftkv.rpc.stream import Ended
+from raftkv.rpc.tls.client import ClientTls
+
+_PING_AFTER_MS: Final = 2000
+_PING_TIMEOUT_MS: Final = 10_000
+_LATE_PING_TIMEOUT_MS: Final = 120_000
+"""For a server that may be too busy to answer a ping (`answers_late`)."""
+_NO_CONNECTION: Final = "failed to connect to all addresses"
+_FAILURES: Final = (
+    ("(?i)connection refused", StatusCode.UNAVAILABLE, "Connection refused"),
+    ("(?i)resolving|resolution|DNS", StatusCode.UNAVAILABLE, "cannot resolve the host"),
+    (
+        "CERTIFICATE_VERIFY_FAILED|[Pp]eer name|Hostname Verification",
+        StatusCode.PERMISSION_DENIED,
+        "the server's certificate is not accepted",
+    ),
+)
+"""How grpcio reports that it has no connection -> the status and the details that `Stream` has for this."""
+
+
+class GrpcioStream:
+    """A call on a channel of its own. One thread receives; grpcio starts another that takes the messages to send."""
+
+    def __init__(
+        self,
+        address: str,
+        method: str,
+        received: Callable[[bytes], None],
+        ended: Ended,
+        connect_s: float = 2.0,
+        max_message_bytes: int = LARGEST_MESSAGE,
+        silence_s: float | None = None,
+        tls: ClientTls | None = None,
+        metadata: Sequence[tuple[str, str]] = (),
+        answers_late: bool = False,
+    ) -> None:
+        """The arguments are those of `Stream`. TLS between members is not possible."""
+        self._connect_s = connect_s
+        self._address = address
+        self._received = received
+        self._ended = ended
+        self._silence_s = silence_s
+        self._tls = tls
+        ping_timeout = _LATE_PING_TIMEOUT_MS if answers_late else _PING_TIMEOUT_MS
+        self._options: dict[str, int | str] = {
+            "grpc.use_local_subchannel_pool": 1,  # else channels share a connection, and the pause after its failure
+            "grpc.enable_http_proxy": 0,
+            "grpc.enable_retries": 0,
+            "grpc.min_reconnect_backoff_ms": max(int(connect_s * 1000), 100),  # the timeout for connecting
+            "grpc.max_receive_message_length": min(max_message_bytes, LARGEST_MESSAGE),
+            "grpc.keepalive_time_ms": _PING_AFTER_MS,
+            "grpc.keepalive_timeout_ms": ping_timeout,
+            "grpc.http2.ping_timeout_ms": ping_timeout,
+        }
+        self._unsent: SimpleQueue[bytes | None] = SimpleQueue()
+        self._call: Any = None
+        self._status: tuple[StatusCode, str] | None = None
+        """Set if this side has ended the call."""
+        self._answers = 0
+        self._heard_at = 0.0
+        try:
+            threading.Thread(target=self._run, args=(method, tuple(metadata)), name="stream", daemon=True).start()
+        except RuntimeError as error:  # the system cannot start another thread
+            ended(StatusCode.UNAVAILABLE, str(error))
+
+    def send(self, data: bytes) -> None:
+        """Send a message, after those that wait. If the call has ended, the message is dropped."""
+        if self._status is None:
+            self._unsent.put(data)
+
+    def cancel(self) -> None:
+        """End the call. `ended` will be called."""
+        self._end(StatusCode.CANCELLED, "cancelled")
+
+    def break_off(self) -> None:
+        """End the call as if its connection had failed."""
+        self._end(StatusCode.UNAVAILABLE, "the connection carries nothing any more")
+
+    def _end(self, code: StatusCode, details: str) -> None:
+        self._status = self._status or (code, details)
+        if self._call is not None:  # else `_carry_out` finds the status
+            self._call.cancel()
+
+    def _run(self, method: str, metadata: tuple[tuple[str, str], ...]) -> None:
+        status = StatusCode.UNKNOWN, ""
+        try:
+            with self._channel() as channel:
+                self._carry_out(channel, method, metadata)
+            status = StatusCode.OK, ""
+        except grpc.RpcError:
+            status = _status_of(self._call)
+        except (OSError, RuntimeError) as error:  # RuntimeError: the system cannot start grpcio's threads
+            status = StatusCode.UNAVAILABLE, str(error)
+        finally:
+            self._status = status = self._status or status
+            self._unsent.put(None)
+            self._ended(*status)
+
+    def _channel(self) -> grpc.Channel:
+        address = stream.route(self._address, self._connect_s, self) if stream.route else self._address
+        target = f"dns:///{address}"  # without the scheme, the host `unix` would name a file
+        if self._tls is None:
+            return grpc.insecure_channel(target, [*self._options.items()])
+        authorities, pair = self._tls.files
+        trusted = authorities.path if authorities else ssl.get_default_verify_paths().cafile
+        files = trusted, pair and pair.key.path, pair and pair.certificate.path
+        credentials = grpc.ssl_channel_credentials(*(_read(file) if file else None for file in files))
+        return grpc.secure_channel(target, credentials, [*self._options.items()])
+
+    def _carry_out(self, channel: grpc.Channel, method: str, metadata: tuple[tuple[str, str], ...]) -> None:
+        begin: Any = channel.stream_stream(method)
+        self._call = begin(self._requests(), metadata=metadata)
+        if self._status is not None:
+            self._call.cancel()
+        for message in self._call:
+            self._answers += 1
+            self._heard_at = time.monotonic()
+            self._received(message)
+
+    def _requests(self) -> Iterator[bytes]:
+        """Yield the messages to send. Between them, this thread has the time to notice that an answer is late."""
+        sent, asked_at = 0, 0.0
+        while self._status is None:
+            seconds = None
+            if self._silence_s is not None and self._answers < sent:
+                seconds = max(asked_at, self._heard_at) + self._silence_s - time.monotonic()
+                if seconds <= 0:
+                    self.break_off()
+                    return
+            try:
+                data = self._unsent.get(timeout=seconds)
+            except Empty:
+                continue
+            if data is not None:
+                if self._answers >= sent:
+                    sent, asked_at = self._answers, time.monotonic()
+                sent += 1
+                yield data
+
+
+def _read(file: Any) -> bytes:
+    with open(file, "rb") as opened:
+        return opened.read()
+
+
+def _status_of(call: grpc.Call) -> tuple[StatusCode, str]:
+    code, details = StatusCode[call.code().name], call.details() or ""
+    if code is StatusCode.UNAVAILABLE and details.startswith((_NO_CONNECTION, "errors resolving", "DNS resolution")):
+        for pattern, known, text in _FAILURES:
+            if re.search(pattern, details):
+                return known, text
+    return code, details

@@ -1,0 +1,29 @@
+"""Chooses the transport of outgoing calls: the built-in one (stream.py), or grpcio (grpcio/stream.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from raftkv.rpc.stream import Stream
+
+BUILTIN: Final = "builtin"
+GRPCIO: Final = "grpcio"
+TRANSPORTS: Final = BUILTIN, GRPCIO
+
+
+class OpenedStream(Protocol):
+    """A call to a server, by either transport."""
+
+    def send(self, data: bytes) -> None: ...
+
+    def cancel(self) -> None: ...
+
+
+def stream_type(transport: str) -> Callable[..., OpenedStream]:
+    """Return the class of a transport's streams. Both take the arguments of `Stream`."""
+    if transport == BUILTIN:
+        return Stream
+    from raftkv.rpc.grpcio.stream import GrpcioStream  # here, because importing grpcio takes 0.1 s
+
+    return GrpcioStream
