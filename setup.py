@@ -41,7 +41,7 @@ GROUPS = {
         *("raftkv/state/copy_on_write_dict.py", "raftkv/state/history.py", "raftkv/state/key_index.py"),
         *("raftkv/state/machine.py", "raftkv/state/operations.py", "raftkv/state/record.py", "raftkv/state/store.py"),
         *("raftkv/state/etcd/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
-        *("raftkv/state/etcd/writes.py", "raftkv/state/term_settings.py"),
+        *("raftkv/state/etcd/writes.py", "raftkv/state/increments.py", "raftkv/state/term_settings.py"),
     ],
     "raftkv._client": [
         *("raftkv/client/pipeline/answers.py", "raftkv/client/pipeline/calls.py"),

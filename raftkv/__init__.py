@@ -27,10 +27,12 @@ if TYPE_CHECKING:
     from raftkv.client.tools.coordination.elections import AsyncElection, Election
     from raftkv.client.tools.coordination.leases import AsyncLease, Lease
     from raftkv.client.tools.coordination.locks import AsyncLock, Lock
+    from raftkv.client.tools.coordination.queues import AsyncJob, AsyncQueue, Job, Queue
     from raftkv.client.tools.coordination.semaphores import AsyncSemaphore, Semaphore
     from raftkv.client.tools.keys import Entries, Entry
     from raftkv.client.tools.transactions import Absent, Delete, Equals, Exists, Get, Outcome, Put, Unchanged
     from raftkv.client.tools.users import AsyncUsers, Permission, Users
+    from raftkv.client.tools.views import AsyncView, AsyncViewMirror, View, ViewMirror
     from raftkv.client.tools.watches.feed import Event
     from raftkv.client.tools.watches.mirror import AsyncMirror, Mirror
     from raftkv.client.tools.watches.watch import AsyncWatch, Watch
@@ -40,11 +42,15 @@ __all__ = [
     "Absent",
     "AsyncClient",
     "AsyncElection",
+    "AsyncJob",
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
+    "AsyncQueue",
     "AsyncSemaphore",
     "AsyncUsers",
+    "AsyncView",
+    "AsyncViewMirror",
     "AsyncWatch",
     "BackupInfo",
     "Client",
@@ -59,6 +65,7 @@ __all__ = [
     "Event",
     "Exists",
     "Get",
+    "Job",
     "Lease",
     "Lock",
     "Mirror",
@@ -69,9 +76,12 @@ __all__ = [
     "OutcomeUnknown",
     "Permission",
     "Put",
+    "Queue",
     "Semaphore",
     "Unchanged",
     "Users",
+    "View",
+    "ViewMirror",
     "Watch",
     "WrongType",
     "WrongValue",
@@ -86,10 +96,12 @@ _NAMES = {
     "tools.coordination.elections": "AsyncElection Election",
     "tools.coordination.leases": "AsyncLease Lease",
     "tools.coordination.locks": "AsyncLock Lock",
+    "tools.coordination.queues": "AsyncJob AsyncQueue Job Queue",
     "tools.coordination.semaphores": "AsyncSemaphore Semaphore",
     "tools.keys": "Entries Entry",
     "tools.transactions": "Absent Delete Equals Exists Get Outcome Put Unchanged",
     "tools.users": "AsyncUsers Permission Users",
+    "tools.views": "AsyncView AsyncViewMirror View ViewMirror",
     "tools.watches.feed": "Event",
     "tools.watches.mirror": "AsyncMirror Mirror",
     "tools.watches.watch": "AsyncWatch Watch",

@@ -23,7 +23,10 @@ from tests.support.processes import ROOT, Cluster, free_addresses, run
 LIBRARY = ROOT / "docs/client-library.md"
 PAGES_WITH_EXAMPLES = (
     LIBRARY,
-    *(ROOT / f"docs/{page}.md" for page in ("transactions", "watches", "locks", "elections", "recipes", "formats")),
+    *(
+        ROOT / f"docs/{page}.md"
+        for page in ("transactions", "watches", "locks", "elections", "queues", "recipes", "formats")
+    ),
 )
 USERS = ("client.users", "root.users")
 """What the examples call the users of a cluster."""

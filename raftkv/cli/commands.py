@@ -21,7 +21,7 @@ from raftkv.cli.replies import TransientLine, Value, shown_keys
 from raftkv.cli.tools.keys import get, read_range, watch
 from raftkv.cli.tools.leases import ACTIONS as LEASE_ACTIONS
 from raftkv.cli.tools.leases import lease, put
-from raftkv.cli.tools.locks import elect, lock
+from raftkv.cli.tools.locks import elect, lock, locks
 from raftkv.cli.tools.options import Options, lease_id, number, seconds, split_program, take_options
 from raftkv.cli.tools.programs import Held
 from raftkv.cli.tools.transactions import CONDITIONS, OPERATIONS, transact
@@ -83,6 +83,12 @@ class Request:
 def _set(client: Client, key: bytes, value: bytes) -> str:
     client.set(key, value)
     return "OK"
+
+
+def _incr(client: Client, key: bytes, amount: bytes = b"1") -> int:
+    if not re.fullmatch(rb"[-+]?[0-9]{1,20}", amount):
+        raise Mistake(f"expected INCR key [amount] with a whole number, not {shown(to_text(amount))}")
+    return client.incr(key, int(amount))
 
 
 def _transfer(client: Client, target: bytes = b"") -> str:
@@ -152,6 +158,8 @@ COMMANDS: Final = {
             words=(3, 3),
             changes=True,
         ),
+        Command("INCR key [amount]", "add 1, or the amount, to the key's number", _incr, (1, 2), changes=True),
+        Command("TTL key", "the seconds until the key is deleted, or (nil)", Client.ttl, (1, 1)),
         Command("KEYS [prefix]", "the keys that begin with the prefix", Client.keys, (0, 1)),
         Command(
             "RANGE [start [end]] [--prefix] [--limit N] [--revision N] [--descending]",
@@ -193,6 +201,7 @@ COMMANDS: Final = {
             runs_program=True,
             waits_for="another client holds the lock",
         ),
+        Command("LOCKS [prefix]", "the locks and elections that are held, and how many wait", locks, (0, 1)),
         Command(
             "ELECT name [value] [--ttl SECONDS] [--timeout SECONDS] [-- program ...]",
             "win an election among clients; without a value: show who has won",
@@ -303,25 +312,19 @@ _ELSEWHERE: Final = {
     **dict.fromkeys(("MEMBER", "NODES"), "MEMBERS"),
     **dict.fromkeys(("SUBSCRIBE", "PSUBSCRIBE"), "WATCH"),
     **dict.fromkeys(("ACL", "USERS", "PASSWD"), "USER"),
+    "INCRBY": "INCR",
+    "PTTL": "TTL",
     **dict.fromkeys(("MULTI", "EXEC"), "TXN"),
     **dict.fromkeys(("SAVE", "BGSAVE"), "BACKUP"),
     **dict.fromkeys(("MOVE-LEADER", "FAILOVER"), "TRANSFER"),
 }
 """Command of another program -> similar command here. Their arguments differ, so the client suggests the similar
 command, but does not run it."""
-_COUNTER: Final = (
-    "read the number with GET, then write the next one with CAS key expected new; if CAS replies 0, begin again"
-)
 _EXPIRY: Final = "PUT key value --ttl SECONDS sets a key that expires"
-_TIME_LEFT: Final = (
-    "raftkv ADDRESS RANGE key --limit 1 --json shows the key's lease id (the next key's, if the key does not exist); "
-    "LEASE TTL id shows the seconds left; convert an id of fewer than 17 digits to hexadecimal first"
-)
 _DELETE_ALL: Final = 'in Python, client.transaction(then=Delete(prefix="")) deletes all keys'
 _WITHOUT_COMMAND: Final = {
-    **dict.fromkeys(("INCR", "INCRBY", "DECR", "DECRBY"), _COUNTER),
+    **dict.fromkeys(("DECR", "DECRBY"), "INCR key -1 subtracts 1"),
     **dict.fromkeys(("SETEX", "PSETEX", "EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT"), _EXPIRY),
-    **dict.fromkeys(("TTL", "PTTL"), _TIME_LEFT),
     **dict.fromkeys(("FLUSHALL", "FLUSHDB"), _DELETE_ALL),
     "SELECT": "there is one database; begin the keys of each program with a prefix of its own",
     "SNAPSHOT": f"do you mean BACKUP path? {_RESTORE}",

@@ -168,6 +168,8 @@ def _line(operation: Operation, full: bool) -> str:
     is_quoted = _is_odd_word if operation.code in (Code.COMPARE_AND_SET, Code.PUT) else _has_odd_ends
     value, expected = (_value(data, is_quoted, full).encode() for data in (operation.value, operation.expected))
     key = _quoted(printable(operation.key), _is_odd_word).encode()
+    if operation.code is Code.INCREMENT:
+        return f"INCR {key.decode()} {value.decode()}"
     if operation.code is Code.PUT:
         lease = lease_of_put(operation)
         options = [f"--lease={lease:x}"] if lease else []

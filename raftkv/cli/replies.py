@@ -30,6 +30,16 @@ class Place(NamedTuple):
     token: int
 
 
+class HeldLock(NamedTuple):
+    """A row of LOCKS."""
+
+    name: bytes
+    lease: str
+    """The id of the holder's lease, as LEASE takes it."""
+    token: int
+    waiting: int
+
+
 class ExitStatus(int):
     """The exit status of a program that a command has run."""
 
@@ -43,7 +53,7 @@ class Results(NamedTuple):
     revision: int
 
 
-Row = bytes | Entry | NodeStatus | ClusterMember
+Row = bytes | Entry | HeldLock | NodeStatus | ClusterMember
 Value = str | bytes | None | int | Event | Place | Results | Report | Moment | Sequence[Row]
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
@@ -59,6 +69,10 @@ class TextReplier:
             case list():
                 self._write(b"".join(key + b"\n" for key in value if isinstance(key, bytes)))
                 self._write(b"".join(_words(row.key, row.value) for row in value if isinstance(row, Entry)))
+                for row in value:
+                    if isinstance(row, HeldLock):
+                        held = f" lease {row.lease} token {row.token} waiting {row.waiting}\n"
+                        self._write(_words(row.name).removesuffix(b"\n") + held.encode())
                 self._status([row for row in value if isinstance(row, NodeStatus)])
                 self._members([row for row in value if isinstance(row, ClusterMember)])
             case Event(key=key, value=None):
@@ -176,7 +190,7 @@ def _words(*given: bytes) -> bytes:
 
 def _as_json(value: Value | Row) -> Any:
     match value:
-        case Entry() | Event() | Place() | Results():
+        case Entry() | Event() | HeldLock() | Place() | Results():
             return {name: _as_json(item) for name, item in value._asdict().items()}
         case list():
             return [_as_json(item) for item in value]

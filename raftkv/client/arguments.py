@@ -15,6 +15,7 @@ from raftkv.peers.addresses import AddressError, parse_members
 DEFAULT_ADDRESS = "127.0.0.1:50051"
 """Where `raftkv serve` listens. Not Final: tests replace it."""
 _SCHEMES: Final = ("http", "https")
+_HINTS: Final = {"value": ": client.view(prefix) stores numbers, lists and dicts as JSON"}
 NO_END: Final = b"\0"
 """This `range_end` in a request of etcd's API means that the range has no end."""
 
@@ -23,7 +24,9 @@ def as_bytes(name: str, argument: str | bytes) -> bytes:
     if isinstance(argument, bytes):
         return argument
     if not isinstance(argument, str):
-        raise WrongType(f"{name} must be str or bytes, not {type(argument).__name__}", "INVALID_ARGUMENT")
+        raise WrongType(
+            f"{name} must be str or bytes, not {type(argument).__name__}{_HINTS.get(name, '')}", "INVALID_ARGUMENT"
+        )
     try:
         return argument.encode()
     except UnicodeEncodeError as error:
@@ -36,6 +39,15 @@ def checked_key(key: str | bytes) -> bytes:
     if not checked:
         raise WrongValue("a key must not be empty; nothing was done", "INVALID_ARGUMENT")
     return checked
+
+
+def encoded_amount(amount: int) -> bytes:
+    """Check the amount of an increment, and encode it."""
+    if not isinstance(amount, int) or isinstance(amount, bool):
+        raise WrongType(f"amount must be int, not {type(amount).__name__}", "INVALID_ARGUMENT")
+    if not -(1 << 63) <= amount < 1 << 63:
+        raise WrongValue("amount must fit into 64 bits; nothing was done", "INVALID_ARGUMENT")
+    return b"%d" % amount
 
 
 def range_of_prefix(prefix: str | bytes) -> tuple[bytes, bytes]:

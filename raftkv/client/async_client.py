@@ -14,11 +14,11 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.administration import Administration, ClusterMember, NodeStatus
-from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout
+from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout, encoded_amount
 from raftkv.client.client import forget
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied
@@ -27,12 +27,15 @@ from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.client.threads import in_thread
 from raftkv.client.tools.coordination_methods import AsyncCoordinationMethods
 from raftkv.client.tools.key_methods import AsyncKeyMethods
+from raftkv.client.tools.transactions import Absent, Put
 from raftkv.client.tools.watch_methods import AsyncWatchMethods
 from raftkv.state.operations import Code
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
     from raftkv.client.tools.users import AsyncUsers
+
+T = TypeVar("T")
 
 __all__ = ["AsyncClient"]
 
@@ -105,21 +108,37 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
         finally:
             await self.close()
 
-    async def set(self, key: str | bytes, value: str | bytes) -> None:
-        """Set the key to this value."""
-        await self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
+    async def set(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> None:
+        """Set the key to this value. With `ttl`, the key is deleted after so many seconds."""
+        if ttl is None:
+            await self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
+        else:
+            await self.put(key, value, ttl=ttl)
 
-    async def get(self, key: str | bytes) -> bytes | None:
-        """Return the key's value, or None if there is no such key. Linearizable."""
-        value: bytes | None = await self._call(GET, checked_key(key))
-        return value
+    @overload
+    async def get(self, key: str | bytes) -> bytes | None: ...
+
+    @overload
+    async def get(self, key: str | bytes, default: T) -> bytes | T: ...
+
+    async def get(self, key: str | bytes, default: object = None) -> object:
+        """Return the key's value, or `default` if there is no such key. Linearizable."""
+        value = await self._call(GET, checked_key(key))
+        return default if value is None else value
+
+    async def incr(self, key: str | bytes, amount: int = 1) -> int:
+        """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
+        that fits into 64 bits; a missing key counts as 0. The key keeps its time to live."""
+        return int(await self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
 
     async def delete(self, key: str | bytes) -> bool:
         """Delete the key. Returns whether it existed. `Delete(prefix=...)` in a `transaction` deletes several keys."""
         return bool(await self._call(Code.DELETE, as_bytes("key", key)))
 
-    async def set_if_absent(self, key: str | bytes, value: str | bytes) -> bool:
-        """Set the key to this value if it does not exist. Returns whether it was set."""
+    async def set_if_absent(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> bool:
+        """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
+        if ttl is not None:
+            return bool(await self.transaction(Absent(key), Put(key, value, ttl=ttl)))
         return bool(await self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
     async def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:

@@ -12,11 +12,11 @@ import warnings
 from collections.abc import Iterable
 from concurrent.futures import Future, wait
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.administration import Administration, ClusterMember, NodeStatus
-from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout
+from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout, encoded_amount
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.pipeline.calls import GET, KEYS, SET, BlockingCall
@@ -25,12 +25,15 @@ from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.client.threads import why_own_thread
 from raftkv.client.tools.coordination_methods import CoordinationMethods
 from raftkv.client.tools.key_methods import KeyMethods
+from raftkv.client.tools.transactions import Absent, Put
 from raftkv.client.tools.watch_methods import WatchMethods
 from raftkv.state.operations import Code
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
     from raftkv.client.tools.users import Users
+
+T = TypeVar("T")
 
 __all__ = ["Client", "ClusterMember", "Error", "NodeStatus", "NotApplied", "OutcomeUnknown", "WrongType", "WrongValue"]
 
@@ -138,21 +141,37 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         finally:
             self.close()
 
-    def set(self, key: str | bytes, value: str | bytes) -> None:
-        """Set the key to this value."""
-        self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
+    def set(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> None:
+        """Set the key to this value. With `ttl`, the key is deleted after so many seconds."""
+        if ttl is None:
+            self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
+        else:
+            self.put(key, value, ttl=ttl)
 
-    def get(self, key: str | bytes) -> bytes | None:
-        """Return the key's value, or None if there is no such key. Linearizable."""
-        value: bytes | None = self._call(GET, checked_key(key))
-        return value
+    @overload
+    def get(self, key: str | bytes) -> bytes | None: ...
+
+    @overload
+    def get(self, key: str | bytes, default: T) -> bytes | T: ...
+
+    def get(self, key: str | bytes, default: object = None) -> object:
+        """Return the key's value, or `default` if there is no such key. Linearizable."""
+        value = self._call(GET, checked_key(key))
+        return default if value is None else value
+
+    def incr(self, key: str | bytes, amount: int = 1) -> int:
+        """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
+        that fits into 64 bits; a missing key counts as 0. The key keeps its time to live."""
+        return int(self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
 
     def delete(self, key: str | bytes) -> bool:
         """Delete the key. Returns whether it existed. `Delete(prefix=...)` in a `transaction` deletes several keys."""
         return bool(self._call(Code.DELETE, as_bytes("key", key)))
 
-    def set_if_absent(self, key: str | bytes, value: str | bytes) -> bool:
-        """Set the key to this value if it does not exist. Returns whether it was set."""
+    def set_if_absent(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> bool:
+        """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
+        if ttl is not None:
+            return bool(self.transaction(Absent(key), Put(key, value, ttl=ttl)))
         return bool(self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
     def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
@@ -172,6 +191,10 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
     def get_async(self, key: str | bytes) -> Future[bytes | None]:
         """`get`, as a future."""
         return self._begin(GET, checked_key(key))
+
+    def incr_async(self, key: str | bytes, amount: int = 1) -> Future[int]:
+        """`incr`, as a future."""
+        return self._begin(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount))
 
     def delete_async(self, key: str | bytes) -> Future[bool]:
         """`delete`, as a future."""

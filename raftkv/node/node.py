@@ -54,7 +54,7 @@ from raftkv.node.measurements import certificate_files, examine, measure
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.settings import core_config, full_settings, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
-from raftkv.peers.conversion import AUTH_VERSION, REQUESTS_VERSION
+from raftkv.peers.conversion import AUTH_VERSION, REQUESTS_VERSION, STATE_VERSION
 from raftkv.peers.membership import Membership
 from raftkv.peers.registry import PeerRegistry
 from raftkv.peers.sender import PeerSender
@@ -91,7 +91,7 @@ from raftkv.services.peer_calls import PeerCalls
 from raftkv.services.server import Server
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.machine import StateMachine
-from raftkv.state.term_settings import encode_settings
+from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.storage.interface import LogStorage, SnapshotReader
 from raftkv.view.member_view import encode_view
 from raftkv.view.recorder import Recorder
@@ -300,9 +300,11 @@ class RaftNode:
         settings = self._full_settings
         limits = settings.max_history_changes, settings.max_history_bytes
         replica = self._replica
-        if not replica.raft.is_serving or replica.machine.history_limits == limits:
+        if not replica.raft.is_serving:
             return
-        if self._peers.all_apply(REQUESTS_VERSION):
+        if replica.machine.cluster_version < STATE_VERSION and self._peers.all_apply(STATE_VERSION):
+            self.submit(Write(Proposal(EntryKind.SETTINGS, encode_version(STATE_VERSION)), BlockingCaller()))
+        if replica.machine.history_limits != limits and self._peers.all_apply(REQUESTS_VERSION):
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_settings(settings)), BlockingCaller()))
 
     # ---- more for etcd's API (services.etcd.backend.Host) ------------------------------------------------------------
@@ -330,6 +332,16 @@ class RaftNode:
     @property
     def applies_checked(self) -> bool:
         return self._replica.machine.auth is not NO_AUTH or self._peers.all_apply(AUTH_VERSION)
+
+    @property
+    def cluster_version(self) -> int:
+        recorded = self._replica.machine.cluster_version
+        if not self.is_leader:  # what the peers once told this member may be out of date
+            return recorded
+        lowest = self._peers.lowest_version()
+        if lowest < STATE_VERSION or self._peers.all_apply(STATE_VERSION):
+            return lowest
+        return recorded
 
     @property
     def is_leader(self) -> bool:

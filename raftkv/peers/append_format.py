@@ -19,6 +19,7 @@ OPERATIONS: Final = {
     EntryKind.CONFIGURATION: "CONFIGURATION",
     EntryKind.SETTINGS: "SETTINGS",
     EntryKind.CHECKED: "CHECKED",
+    EntryKind.INCREMENTS: "INCREMENTS",
     EntryKind.BATCH: "",
 }
 """Kind of an entry -> the value of `LogEntry.operation`. In a TEXT entry, this field has the command, which is never
@@ -26,7 +27,8 @@ one of these names."""
 _TEXT: Final = EntryKind.TEXT  # constants, because reading a member of an Enum calls a function
 _BATCH: Final = EntryKind.BATCH
 _CHECKED: Final = EntryKind.CHECKED
-_CHECKED_OPERATION: Final = OPERATIONS[_CHECKED].encode()
+_INCREMENTS: Final = EntryKind.INCREMENTS
+_BATCH_KINDS: Final = {OPERATIONS[kind].encode(): kind for kind in (EntryKind.CHECKED, EntryKind.INCREMENTS)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,8 @@ class Identities:
     usual: bytes
     strict: bytes
     """Claims at least protocol version CHECKED_PROTOCOL, so that followers with an earlier one refuse the request."""
+    with_increments: bytes
+    """Claims at least INCREMENTS_PROTOCOL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +57,8 @@ class KnownLeader:
 
 def encode_request(request: AppendEntries, identities: Identities, is_strict: bool = False) -> bytes:
     """`is_strict`: followers of an earlier version have to refuse the request. This always holds for entries of the
-    kind CHECKED, which they would take for invalid text commands."""
+    kinds CHECKED and INCREMENTS, which they would take for invalid text commands."""
+    has_increments = False
     fields: list[int] = []
     parts: list[bytes] = []
     _add(fields, 0x08, request.term)
@@ -65,6 +70,7 @@ def encode_request(request: AppendEntries, identities: Identities, is_strict: bo
         _add(begin, 0x08, entry.term)
         if entry.kind is not _BATCH:
             is_strict = is_strict or entry.kind is _CHECKED
+            has_increments = has_increments or entry.kind is _INCREMENTS
             operation = OPERATIONS[entry.kind].encode() if entry.kind is not _TEXT else payload
             _add(begin, 0x12, len(operation))
             begin.extend(operation)
@@ -82,13 +88,13 @@ def encode_request(request: AppendEntries, identities: Identities, is_strict: bo
     _add(fields, 0x38, request.lease_duration_ms)
     _add(fields, 0x40, request.round)
     parts.append(bytes(fields))
-    parts.append(identities.strict if is_strict else identities.usual)
+    parts.append(identities.with_increments if has_increments else identities.strict if is_strict else identities.usual)
     return b"".join(parts)
 
 
 def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> AppendEntries | None:
-    """Decode a request of this leader whose entries are all of the kinds BATCH or CHECKED. Returns None for all others,
-    and for malformed data. The caller still has to call `check_append_entries`."""
+    """Decode a request of this leader whose entries are all batches, of any kind. Returns None for all others, and
+    for malformed data. The caller still has to call `check_append_entries`."""
     end = len(data) - len(leader.identity)
     if end < 0 or data[end:] != leader.identity:
         return None
@@ -148,8 +154,8 @@ def _decode_entry(data: bytes, position: int, end: int, index: int) -> Entry | N
         number, position = _number(data, position + 1)
         if tag == 0x08:
             term = number
-        elif tag == 0x12 and data[position : position + number] == _CHECKED_OPERATION:
-            kind = _CHECKED
+        elif tag == 0x12 and data[position : position + number] in _BATCH_KINDS:
+            kind = _BATCH_KINDS[data[position : position + number]]
             position += number
         elif tag == 0x1A:
             payload = data[position : position + number]

@@ -22,14 +22,15 @@ from raftkv.raft.messages import (
 from raftkv.raft.types import Entry, EntryKind, Leadership, LogPosition
 from raftkv.wire import raft_pb2 as wire
 
-REQUESTS_VERSION, AUTH_VERSION = 3, 4
-STATE_VERSION: Final = AUTH_VERSION
+REQUESTS_VERSION, AUTH_VERSION, INCREMENTS_VERSION = 3, 4, 5
+STATE_VERSION: Final = INCREMENTS_VERSION
 """The latest version of the state machine that this program can apply. A leader uses the features of a version only
 when all members have reported it, so that members can be upgraded one by one.
 
     2   and earlier: the replies of such members name no version
     3   the requests of etcd's API, the history of keys, leases
     4   users and roles, and the entries of the kind CHECKED
+    5   the operation INCREMENT, and the entries of the kind INCREMENTS
 """
 
 _KINDS: Final = {operation: kind for kind, operation in OPERATIONS.items()}
@@ -55,6 +56,8 @@ CHECKED_PROTOCOL: Final = 3
 """The first version of the messages between members (`PROTOCOL` in membership.py) that has entries of the kind CHECKED.
 Members with an earlier version would take such an entry for an invalid text command, and would not apply its
 operations."""
+INCREMENTS_PROTOCOL: Final = 4
+"""The same for entries of the kind INCREMENTS."""
 _MAX_COUNT: Final = 1 << 62
 MAX_LEASE_MS: Final = 3_600_000
 """The longest lease that a leader asks for: the largest allowed value of the setting LEASE_DURATION."""
@@ -66,12 +69,14 @@ largest CLOCK_DRIFT (one half) and rounded up."""
 
 
 def encoded_identities(identity: wire.Identity) -> Identities:
-    """Encode the field `identity` of AppendEntries in two forms. Members that do not know entries of the kind CHECKED
-    refuse requests with the `strict` one."""
-    usual = wire.AppendEntriesRequest(identity=identity)
-    strict = wire.AppendEntriesRequest(identity=identity)
-    strict.identity.protocol = max(identity.protocol, CHECKED_PROTOCOL)
-    return Identities(usual.SerializeToString(), strict.SerializeToString())
+    """Encode the field `identity` of AppendEntries in the forms that name different versions of the protocol."""
+
+    def claiming(protocol: int) -> bytes:
+        request = wire.AppendEntriesRequest(identity=identity)
+        request.identity.protocol = max(identity.protocol, protocol)
+        return request.SerializeToString()
+
+    return Identities(claiming(0), claiming(CHECKED_PROTOCOL), claiming(INCREMENTS_PROTOCOL))
 
 
 def request_to_wire(request: Request, identity: wire.Identity) -> WireRequest:

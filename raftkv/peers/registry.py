@@ -13,8 +13,9 @@ its old id. Each directory has a random id, the *incarnation*, and each message 
   replies if the incarnation differs (`Raft.step`). This class only logs that the member has lost its disk, and marks it
   as wiped in Status.
 
-Only the thread that holds the replica's lock may call the methods, except `all_apply` and `senders_in_use`, which any
-thread may call. Any thread may read `membership`, a frozen object that is replaced as a whole.
+Only the thread that holds the replica's lock may call the methods, except `all_apply`, `lowest_version` and
+`senders_in_use`, which any thread may call. Any thread may read `membership`, a frozen object that is replaced as a
+whole.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from dataclasses import replace
 from itertools import chain, pairwise
 
 from raftkv.peers.addresses import canonical
+from raftkv.peers.conversion import STATE_VERSION
 from raftkv.peers.membership import Membership, members_to_wire
 from raftkv.peers.sender import PeerSender
 from raftkv.raft.configuration import ChangeRefused, Relocate, changed
@@ -272,6 +274,12 @@ class PeerRegistry:
         peers = self.membership.addresses.keys() - {self.membership.me}
         known = [sender.state_version for peer, sender in self.senders_in_use.items() if peer in peers]
         return len(known) == len(peers) and all(version >= state_version for version in known)
+
+    def lowest_version(self) -> int:
+        """The lowest version of the state machine that a member has reported; STATE_VERSION if none has answered."""
+        peers = self.membership.addresses
+        known = [sender.state_version for peer, sender in self.senders_in_use.items() if peer in peers]
+        return min((version or 2 for version in known if version >= 0), default=STATE_VERSION)
 
     def sender(self, peer: int) -> PeerSender | None:
         """The sender to a peer; None if its address is not known. Until a peer that moves has answered at its new

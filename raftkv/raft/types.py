@@ -32,6 +32,8 @@ class EntryKind(IntEnum):
     """A batch that begins with the revision of the users and roles under which its operations were allowed
     (`raftkv.state.auth.checked_batch`). It may change users and roles. While authentication is enabled, a BATCH can
     only open and close sessions."""
+    INCREMENTS = 6
+    """Like CHECKED, for a batch that has the operation INCREMENT. With the revision 0, it counts as a BATCH."""
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -104,6 +104,10 @@ class Host(Protocol):
         batch of writes, with the revision of the users and roles under which they were allowed
         (state/auth/checked_batch.py)."""
 
+    @property
+    def cluster_version(self) -> int:
+        """The version of the state machine that all members can apply; 0: not known yet."""
+
     def submit(self, item: Input) -> None:
         """Pass an input to the replica, and process it now, or let the thread that holds the replica's lock do it."""
 

@@ -25,10 +25,11 @@ from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.errors import RequestError
 from raftkv.state.etcd.leases import Lease, Leases
 from raftkv.state.history import History
+from raftkv.state.increments import increment
 from raftkv.state.operations import DONE, Code, Fields, Malformed, Result, Status, decode_fields
 from raftkv.state.sessions import Session, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
-from raftkv.state.term_settings import TermSettings, decode_settings
+from raftkv.state.term_settings import TermSettings, decode_settings, decode_version
 from raftkv.state.text_commands import parse_text
 
 BEFORE_SETTINGS: Final = TermSettings(cluster_id=b"", max_sessions=0, session_timeout_ms=0, max_unanswered=0)
@@ -49,6 +50,7 @@ _OPEN_SESSION: Final = int(Code.OPEN_SESSION)
 _CLOSE_SESSION: Final = int(Code.CLOSE_SESSION)
 _PUT: Final = int(Code.PUT)
 _REQUEST: Final = int(Code.REQUEST)
+_INCREMENT: Final = int(Code.INCREMENT)
 
 Execute = Callable[[bytes, list[Fields]], list[Result]]
 """Takes the codes of a batch's operations, and the operations. Applies them, or refuses all of them."""
@@ -73,6 +75,7 @@ class FrozenState:
     leases: Mapping[int, Lease]
     alarms: frozenset[Alarm]
     auth: Auth
+    cluster_version: int = 0
 
 
 class Observer(Protocol):
@@ -97,6 +100,9 @@ class StateMachine(Store):
         self.applied_term = 0
         self.cluster_id = b""
         """The cluster's id, from the first settings in the log; b"" until then."""
+        self.cluster_version = 0
+        """The highest version of the state machine that all members have supported; 0: none is recorded. A new leader
+        needs it while a member is down. No result depends on it, since earlier programs do not record it."""
         self.auth_changed: Callable[[], None] = lambda: None
         """Called after each change of `auth`, before the answer to the request that has caused it. Not part of the
         replicated state."""
@@ -151,6 +157,7 @@ class StateMachine(Store):
             self.leases.frozen(),
             frozenset(self.alarms),
             self.auth,
+            self.cluster_version,
         )
 
     def thaw(self) -> None:
@@ -166,6 +173,7 @@ class StateMachine(Store):
         """Replace the whole state by one from a snapshot. The caller must not use `state` afterwards."""
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
         self.alarms, self.auth = set(state.alarms), state.auth
+        self.cluster_version = state.cluster_version
         self._sessions = OrderedDict(state.sessions)
         self._time_ms, self.cluster_id = state.time_ms, state.cluster_id
         self._use_settings(state.settings)
@@ -176,6 +184,7 @@ class StateMachine(Store):
         self.auth_changed()
 
     def _adopt_settings(self, payload: bytes) -> None:
+        self.cluster_version = max(self.cluster_version, decode_version(payload))
         try:
             settings = decode_settings(payload)
         except Malformed:
@@ -241,10 +250,11 @@ class StateMachine(Store):
                     session, lowest_unanswered, codes, operations = decode_fields(entry.payload)
                     if self.auth.enabled:
                         execute = self._refuse_unchecked
-                case EntryKind.CHECKED:
+                case EntryKind.CHECKED | EntryKind.INCREMENTS:
                     revision, batch = split_checked(entry.payload)
                     session, lowest_unanswered, codes, operations = decode_fields(batch)
-                    execute = self._execute_checked
+                    if revision != UNCHECKED or entry.kind is EntryKind.CHECKED:
+                        execute = self._execute_checked
                     if self.auth.enabled and revision < self.auth.restricted_at:
                         execute = self._refuse_unchecked if revision == UNCHECKED else self._refuse_outdated
                 case EntryKind.TEXT:
@@ -256,6 +266,8 @@ class StateMachine(Store):
             return [MALFORMED]
         if (_PUT in codes or _REQUEST in codes) and not self.serves_requests:
             return [MALFORMED]  # the same result as on members of an earlier version, which do not know these codes
+        if _INCREMENT in codes and entry.kind is not EntryKind.INCREMENTS:
+            return [MALFORMED]  # for the same reason
         if session:
             observer = self.observers.get(session)
             self.needs_responses = self.needs_responses or observer is not None
@@ -274,6 +286,13 @@ class StateMachine(Store):
         ]
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
+        if _INCREMENT in codes:
+            return [
+                increment(self, each[1], each[2])
+                if each[0] == _INCREMENT
+                else self._execute(bytes([each[0]]), [each], is_checked)[0]
+                for each in operations
+            ]
         if _PUT in codes or _REQUEST in codes:
             from raftkv.state.etcd.requests import execute_request  # so that importing machine.py needs no protobuf
 

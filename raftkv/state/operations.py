@@ -40,6 +40,9 @@ class Code(IntEnum):
     """Like SET, for a client of etcd's API. `expected` has the lease (etcd/requests.py)."""
     REQUEST = 8
     """Any other request of etcd's API (etcd/requests.py)."""
+    INCREMENT = 9
+    """Adds the decimal number in `value` to the key's value (increments.py). Valid only in entries of the kind
+    INCREMENTS."""
 
 
 class Status(IntEnum):
@@ -47,7 +50,8 @@ class Status(IntEnum):
     exception is NOT_DONE for a transaction of etcd's API."""
 
     DONE = 0
-    """Applied. `Result.value` is a new session's id after OPEN_SESSION, a revision after PUT and REQUEST, else 0."""
+    """Applied. `Result.value` is a new session's id after OPEN_SESSION, a revision after PUT and REQUEST, the new
+    number after INCREMENT, else 0."""
     NOT_DONE = 1
     """The condition did not hold: DELETE found no such key, SET_IF_ABSENT found one, or COMPARE_AND_SET did not find
     the expected value. A transaction of etcd's API has then carried out the operations in `failure`."""
@@ -62,8 +66,9 @@ class Status(IntEnum):
     NO_SPACE = 6
     """The state would exceed its limit, TermSettings.max_state_bytes."""
     FAILED = 7
-    """A request of etcd's API has failed. Or an operation of any kind was refused, because authentication was enabled,
-    or a user lost a right, just before it was applied. `Result.value` is the number of the RequestError."""
+    """An INCREMENT or a request of etcd's API has failed. Or an operation of any kind was refused, because
+    authentication was enabled, or a user lost a right, just before it was applied. `Result.value` is the number of the
+    RequestError."""
 
 
 CHANGED: Final = 1 << 63
@@ -84,6 +89,9 @@ _REQUEST_BYTES: Final = 1 << 16
 
 DENIED: Final = "permission denied"
 """The beginning of the reason if an operation is REFUSED because the user has no right to it."""
+
+OUTDATED: Final = "a member of the cluster is of an earlier version, which has no INCR: upgrade all members"
+"""The reason if an INCREMENT is REFUSED."""
 
 REFUSED: Final = 255
 """In a reply, instead of a Status or of FOUND: the leader has refused to propose the operation or to return the key's
@@ -169,6 +177,11 @@ def with_session(batch: bytes, session: int) -> bytes:
 def count_operations(batch: bytes) -> int:
     """Return the number of operations that the head of an encoded batch states, without decoding them."""
     return int.from_bytes(batch[17:21], "little")
+
+
+def codes_of(batch: bytes) -> bytes:
+    """Return the codes of the operations in a valid encoded batch."""
+    return batch[_BATCH_BYTES : _BATCH_BYTES + count_operations(batch) * _HEADER_BYTES : _HEADER_BYTES]
 
 
 def decode_batch(data: bytes) -> Batch:

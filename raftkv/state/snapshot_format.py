@@ -130,6 +130,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
             "revision": state.revision,
             "cluster_id": state.cluster_id.hex(),
             "settings": settings.hex(),
+            **({"cluster_version": state.cluster_version} if state.cluster_version else {}),
             **(
                 {"compacted": state.history.compacted, "alarms": sorted(state.alarms)}
                 if state.settings.max_history_changes
@@ -287,6 +288,7 @@ def _decode_header(body: bytes) -> dict[str, Any]:
         "revision": number(fields["revision"]),
         "cluster_id": bytes.fromhex(fields["cluster_id"]),
         "settings": decode_settings(settings) if settings else BEFORE_SETTINGS,
+        "cluster_version": int(fields.get("cluster_version", 0)),
         "alarms": frozenset((number(member), _signed(kind)) for member, kind in fields.get("alarms", ())),
     }
     # Format 1 has no history, so only the last revision can be read.

@@ -59,6 +59,17 @@ def encode_settings(settings: TermSettings) -> bytes:
     )
 
 
+def encode_version(state_version: int) -> bytes:
+    """The payload of a SETTINGS entry which records that all members have supported this version of the state machine.
+    Earlier programs can't decode it as settings, and ignore it. So it does not prevent a downgrade."""
+    return bytes([0, state_version])
+
+
+def decode_version(data: bytes) -> int:
+    """Return the version from `encode_version`; 0 for any other payload."""
+    return data[1] if len(data) == 2 and data[0] == 0 else 0
+
+
 def decode_settings(data: bytes) -> TermSettings:
     """Decode the payload of a NO-OP or SETTINGS entry. Raises Malformed for anything else, such as no payload."""
     form = _SETTINGS.get(data[0]) if data else None

@@ -24,11 +24,12 @@ from raftkv.compiling import dataclass
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.storage.interface import RESTORE, OtherVersion, StorageError
 
-FORMAT_VERSION: Final = 4
+FORMAT_VERSION: Final = 5
 """Each new kind of entry needs a new version: 2 added EntryKind.CONFIGURATION, 3 EntryKind.SETTINGS,
-4 EntryKind.CHECKED."""
-READABLE_VERSIONS: Final = (1, 2, 3, 4)
+4 EntryKind.CHECKED, 5 EntryKind.INCREMENTS."""
+READABLE_VERSIONS: Final = (1, 2, 3, 4, 5)
 _USUAL_VERSION: Final = 2
+_VERSION_OF_KIND: Final = {EntryKind.SETTINGS: 3, EntryKind.CHECKED: 4, EntryKind.INCREMENTS: 5}
 _SEGMENT_MAGIC: Final = b"RAFTLOG\n"
 _SEGMENT: Final = struct.Struct("<8sIQ16sQQQ")
 _CHECKSUM: Final = struct.Struct("<I")
@@ -81,10 +82,8 @@ def version_for(entries: Sequence[Entry]) -> int:
     older program can read the log, so a member's upgrade can be reverted."""
     version = _USUAL_VERSION
     for entry in entries:
-        if entry.kind is EntryKind.CHECKED:
-            return 4
-        if entry.kind is EntryKind.SETTINGS:
-            version = 3
+        if entry.kind in _VERSION_OF_KIND:
+            version = max(version, _VERSION_OF_KIND[entry.kind])
     return version
 
 

@@ -138,11 +138,11 @@ def test_help_after_a_command_describes_it(cluster):
 
 
 def test_command_of_another_program_gets_the_same_hint_as_an_argument(cluster, monkeypatch):
-    hint = run(*cluster.addresses, "-c", "INCR n").out
-    assert b"unknown command 'INCR': read the number with GET, then write" in hint
-    assert run(*cluster.addresses, "INCR", "n").out == hint
+    hint = run(*cluster.addresses, "-c", "DECR n").out
+    assert b"unknown command 'DECR': INCR key -1 subtracts 1" in hint
+    assert run(*cluster.addresses, "DECR", "n").out == hint
     monkeypatch.setenv("RAFTKV_ADDRESSES", cluster.addresses[0])
-    assert run("INCR", "n").out == hint
+    assert run("DECR", "n").out == hint
     assert b"unknown command 'FROBNICATE': HELP lists the commands" in run("FROBNICATE", "n").errors
 
 

@@ -69,7 +69,7 @@ def test_blank_line_is_no_command(line):
         ("get k --prefix", "expected GET key; KEYS prefix lists the keys that begin with the prefix"),
         ("DEL a t", "expected DEL key, and quotes around a key with blanks in it; TXN DEL a AND DEL b deletes several"),
         ("DEL k --prefix", r"expected DEL key; TXN .*; in Python, Delete\(prefix=...\) in a transaction"),
-        ("INCR hits", "read the number with GET, then write the next one with CAS key expected new"),
+        ("DECR hits", "INCR key -1 subtracts 1"),
         ("expire k 10", "PUT key value --ttl SECONDS sets a key that expires"),
         ("FLUSHALL", "in Python, .* deletes all keys"),
         ("SELECT 1", "there is one database"),

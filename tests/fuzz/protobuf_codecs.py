@@ -56,7 +56,7 @@ def _check_request(data: bytes) -> None:
         (index, entry.term, kinds[entry.operation], entry.payload, entry.time_ms)
         for index, entry in enumerate(expected.entries, expected.prev_log_index + 1)
     ]
-    encoded = append_format.encode_request(request, append_format.Identities(_IDENTITY, _IDENTITY))
+    encoded = append_format.encode_request(request, append_format.Identities(*[_IDENTITY] * 3))
     assert encoded == expected.SerializeToString()
 
 

@@ -15,6 +15,7 @@ from tests.mutants.clients import CLIENTS
 from tests.mutants.deployment import DEPLOYMENT
 from tests.mutants.durability import DURABILITY
 from tests.mutants.etcd import ETCD
+from tests.mutants.everyday_data import EVERYDAY_DATA
 from tests.mutants.installing import INSTALLING
 from tests.mutants.locks import LOCKS
 from tests.mutants.membership import MEMBERSHIP
@@ -55,6 +56,7 @@ MUTANTS: Final = (
     *TASKS,
     *LOCKS,
     *PROGRAMS,
+    *EVERYDAY_DATA,
     *PLAYGROUND,
     *WATCHING,
     *TRANSACTIONS,

@@ -15,7 +15,7 @@ TASKS = [
     ),
     Mutant(
         "a task gets None for a key that exists",
-        (Patch(_ASYNC, "AsyncClient.get", "return value", "return None"),),
+        (Patch(_ASYNC, "AsyncClient", "value = await self._call(GET, checked_key(key))", "value = None"),),
         _ASYNCIO,
     ),
     Mutant(

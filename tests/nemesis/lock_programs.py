@@ -25,11 +25,11 @@ _END_S: Final = 15.0
 
 
 class Program:
-    def __init__(self, name: str, addresses: Sequence[str], directory: Path) -> None:
+    def __init__(self, name: str, addresses: Sequence[str], directory: Path, module: str = "lock_program") -> None:
         self.name = name
         self.log = directory / f"{name}.log"
         self.errors = directory / f"{name}.errors"
-        self._command = [sys.executable, "-m", "tests.nemesis.lock_program", name, str(self.log), *addresses]
+        self._command = [sys.executable, "-m", f"tests.nemesis.{module}", name, str(self.log), *addresses]
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:

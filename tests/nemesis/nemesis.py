@@ -27,6 +27,7 @@ from tests.nemesis import faults, report, sandbox
 from tests.nemesis.etcd_clients import EtcdClients
 from tests.nemesis.fault_context import Fault, FaultContext, Script
 from tests.nemesis.final_checks import FinalChecks
+from tests.nemesis.job_programs import JobPrograms
 from tests.nemesis.lock_programs import LockPrograms
 from tests.nemesis.network import WHOLE, all_pairs
 from tests.nemesis.proxy import ProxiedNetwork
@@ -123,16 +124,19 @@ class Run:
             workload = Workload(cluster.addresses, random.Random(self._seed), OPERATIONS_PER_SECOND)
             etcd_clients = EtcdClients(cluster.addresses, random.Random(f"{self._seed}/etcd"), workload.recorder)
             programs = LockPrograms(cluster.addresses, random.Random(f"{self._seed}/locks"), self._directory)
-            context.programs = programs.programs
+            workers = JobPrograms(cluster.addresses, self._directory)
+            context.programs = programs.programs + workers.programs
             schedule = FaultSchedule(context, lanes, self._seconds)
             workload.start()
             etcd_clients.start()
             programs.start()
+            workers.start()
             try:
                 schedule.run(workload)
                 self._undo_faults(context)
             finally:
                 programs.stop()
+                workers.stop()
                 etcd_clients.stop()
                 workload.stop()
                 dump(workload.recorder.history(), self._directory / "history.jsonl")  # whatever comes
@@ -144,7 +148,7 @@ class Run:
                 cluster,
                 workload.recorder,
                 tell,
-                lambda: itertools.chain(etcd_clients.examine(), programs.examine()),
+                lambda: itertools.chain(etcd_clients.examine(), programs.examine(), workers.examine()),
             )
             final_checks.examine()
             self._keep(final_checks, workload.recorder.history())

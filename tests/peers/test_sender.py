@@ -15,7 +15,8 @@ import grpc
 import pytest
 
 from raftkv.node import clock
-from raftkv.peers.membership import PROTOCOL, Membership
+from raftkv.peers.conversion import CHECKED_PROTOCOL
+from raftkv.peers.membership import Membership
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Reply, RequestVote, RequestVoteReply
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.rpc import stream
@@ -57,7 +58,7 @@ def test_every_request_names_its_sender_and_recipient(bench: Bench) -> None:
         assert (later.sender, later.recipient, later.cluster_id, later.incarnation) == (1, 2, b"c" * 16, b"i" * 16)
 
 
-@pytest.mark.parametrize(("known", "protocol"), [(0, PROTOCOL), (3, 2)])
+@pytest.mark.parametrize(("known", "protocol"), [(0, CHECKED_PROTOCOL), (3, 2)])
 def test_peer_of_an_early_version_is_told_to_refuse_what_it_cannot_apply(
     bench: Bench, known: int, protocol: int
 ) -> None:

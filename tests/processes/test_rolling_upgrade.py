@@ -6,6 +6,7 @@ import threading
 import grpc
 import pytest
 
+from raftkv import NotApplied
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, Node, free_addresses, wait_until
@@ -14,6 +15,7 @@ from tests.support.rolling import has_caught_up
 RELEASE = "1323f259ac87"
 WITHOUT_USERS = "582bafb8c76d"
 """The last commit that does not know users and roles."""
+WITHOUT_INCREMENTS = "bc0742b1ed42"
 
 
 def program_of(commit, directory):
@@ -160,3 +162,53 @@ def test_upgrade_can_be_reverted_while_there_are_no_users(tmp_path):
         cluster.start()
         with cluster.client() as client:
             assert client.get("k") == b"v"
+
+
+@slow_test
+def test_incr_works_once_all_members_know_it_and_the_earlier_program_then_refuses_the_data(tmp_path):
+    with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, cluster.client(timeout=30) as client:
+        now, old = cluster.program, [str(program_of(WITHOUT_INCREMENTS, tmp_path / "old"))]
+
+        def restart(node, program):
+            cluster.program = program
+            node.stop()
+            node.start()
+
+        def increment():
+            before, number, after = client.set_async("k", "1"), client.incr_async("n"), client.set_async("k", "2")
+            assert (before.result(), after.result(), client.get("k")) == (None, None, b"2")
+            if error := number.exception():
+                assert (type(error), error.code) == (NotApplied, "FAILED_PRECONDITION")
+                assert "of an earlier version, which has no INCR: upgrade all members" in str(error)
+                return None
+            return number.result()
+
+        cluster.start()
+        client.put("k", "")
+        for node in cluster.nodes:  # until the first increment, the upgrade can be reverted
+            restart(node, old)
+        client.put("k", "")
+        assert increment() is None
+        first, *others = cluster.nodes
+        restart(first, now)
+        wait_until(lambda: has_caught_up(cluster, first), "it has caught up", 30.0)
+        client.transfer_leadership(first.id)
+        wait_until(lambda: len({row.applied_index for row in client.status()}) == 1, "all follow it", 30.0)
+        assert increment() is None
+        for node in others:
+            restart(node, now)
+        assert wait_until(increment, "all members have the new version", 30.0) == 1
+
+        newcomer = Node(cluster, 4, *free_addresses(1))
+        newcomer.joins, cluster.program = True, old
+        client.add_member(newcomer.id, newcomer.address)
+        newcomer.start()
+        try:
+            wait_until(lambda: "is of an earlier version" in newcomer.log, "it refuses the entries", 30.0)
+        finally:
+            newcomer.kill()
+        first.stop()
+        first.start(wait=False)
+        finished = first.wait()
+        [line] = finished.stderr.strip().splitlines()
+        assert (finished.status, "written by another version" in line) == (1, True)

@@ -82,10 +82,12 @@ def write(client, backup):
         client.set(f"key/{n:02}", f"value {n}")
     for n in range(0, 60, 3):
         client.delete(f"key/{n:02}")
+    client.incr("counter", 7)
     client.backup(backup)
     client.set_if_absent("key/00", "again")
     client.compare_and_set("key/01", "value 1", "changed")
     client.delete("large")
+    client.incr("counter", -2)
 
 
 def start(number, addresses, data, config):

@@ -2,7 +2,7 @@
 
 `samples/<commit>` has what three nodes of that version left when they were stopped: their directories and a backup
 (data.tar.xz), their settings (config.ini), and the keys that a client read before (expected.json). A checkout may have
-more of them in ../shared/released. make_sample.py makes one of the present formats.
+more of them in ../shared/released. make_sample.py makes one of the present formats, such as `log-5`.
 
 The other samples are single directories of versions before the first release:
 

@@ -79,6 +79,7 @@ class FakeHost:
         self._replica_lock = threading.Lock()
         """Several threads may write."""
         self.applies_checked = True
+        self.cluster_version = 5
 
     @property
     def state(self) -> StateMachine:

@@ -1,19 +1,25 @@
-"""The commands LOCK and ELECT. With ELECT, clients elect a leader among themselves."""
+"""The commands LOCK, LOCKS and ELECT. With ELECT, clients elect a leader among themselves."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftkv.cli.replies import Place, Value
+from raftkv.cli.replies import HeldLock, Place, Value
 from raftkv.cli.tools.programs import CHECK_INTERVAL_S, Held, Holding, NotFree, environment_of
 from raftkv.cli.words import Mistake
+from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import NotHeld
 from raftkv.client.tools.coordination.elections import Election
+from raftkv.client.tools.coordination.line_keys import key_of
 from raftkv.client.tools.coordination.locks import Lock
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _TTL_S: Final = 10
+_PAGE: Final = 5000
+"""How many keys LOCKS reads at once."""
 
 
 def lock(
@@ -25,6 +31,27 @@ def lock(
     if not lock.acquire(timeout=timeout):
         raise NotFree("the lock was not free in time")
     return _held(client, lock, "RAFTKV_LOCK", name, program, ttl)
+
+
+def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
+    """Nothing but its keys marks a lock, so this reads all keys with the prefix."""
+    start, end = range_of_prefix(prefix)
+    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE)
+    lines: dict[bytes, list[KeyValue]] = {}
+    while True:
+        found = client._read(request)
+        for item in found.kvs:
+            name = item.key.rpartition(b"/")[0]
+            if item.lease and item.key == key_of(name, item.lease):
+                lines.setdefault(name, []).append(item)
+        if not found.more:
+            break
+        request.key = found.kvs[-1].key + b"\0"
+    holders = {name: min(places, key=lambda place: place.create_revision) for name, places in sorted(lines.items())}
+    return [
+        HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)
+        for name, holder in holders.items()
+    ]
 
 
 def elect(

@@ -10,13 +10,13 @@ from collections.abc import Mapping, Sequence, Set
 from typing import Any, Final
 
 from raftkv.client.errors import Error, NotApplied
-from raftkv.client.pipeline.calls import ENDED, IN_FLIGHT, KEYS, PUT, Call, RequestOutcome
+from raftkv.client.pipeline.calls import ENDED, IN_FLIGHT, INCREMENT, KEYS, PUT, Call, RequestOutcome
 from raftkv.client.pipeline.connection import Connection, Message
 from raftkv.client.pipeline.outbox import Outbox
 from raftkv.client.search import Backoff, Search
 from raftkv.rpc import StatusCode
 from raftkv.state.etcd.errors import ERRORS, RequestError
-from raftkv.state.operations import ASK_AGAIN, CHANGED, DENIED, FOUND, NO_SPACE_TEXT, REFUSED, Status
+from raftkv.state.operations import ASK_AGAIN, CHANGED, DENIED, FOUND, NO_SPACE_TEXT, OUTDATED, REFUSED, Status
 from raftkv.wire.raft_pb2 import ClientReply, OperationResult
 
 Finished = list[tuple[Call, Any]]
@@ -37,6 +37,8 @@ _NOTHING_DONE: Final = (_INVALID, _EXHAUSTED, _ELSEWHERE, _DENIED, _TOKEN_ENDED)
 """With these statuses, the message had no effect."""
 _TOO_MANY_BYTES: Final = "bytes; at most"
 """This part of the error text distinguishes a batch with too many bytes from one with too many operations."""
+_UNKNOWN_CODE: Final = "of the batch is unknown"
+"""Part of the text with which a leader of an earlier version refuses a batch that has an increment."""
 # Plain ints, because a comparison with a member of an Enum takes three times as long.
 _DONE: Final = int(Status.DONE)
 _NOT_DONE: Final = int(Status.NOT_DONE)
@@ -63,11 +65,14 @@ def plain(text: str) -> str:
 def _refused(call: Call, connection: Connection, reason: str) -> Error:
     """Return the error of an operation that the leader has refused."""
     code = "PERMISSION_DENIED" if reason.startswith(DENIED) else "INVALID_ARGUMENT"
+    if reason == OUTDATED:
+        code = "FAILED_PRECONDITION"
     return call.error(code, f"{connection.leader.address}: {reason}")
 
 
 def _with_outcomes(finished: Finished, results: Mapping[Call, OperationResult]) -> Finished:
-    """Replace the answers to requests of etcd's API by a RequestOutcome or an Error."""
+    """Replace the answers to requests of etcd's API by a RequestOutcome, and those to increments by the number; or
+    by an Error."""
 
     def answer_of(call: Call, answer: Any) -> Any:
         if call.code < PUT or isinstance(answer, Error):
@@ -80,6 +85,8 @@ def _with_outcomes(finished: Finished, results: Mapping[Call, OperationResult]) 
             if error is None:  # clients may be upgraded after the nodes
                 return call.error("UNKNOWN", f"error {result.value}, which this client is too old to know")
             return call.error(_CODE_NAMES[error.status], plain(error.text))
+        if call.code == INCREMENT:
+            return result.value - (1 << 64) if result.value >> 63 else result.value
         revision = (result.value & ~CHANGED) + 1
         return RequestOutcome(answer, revision, result.value >= CHANGED, result.response)
 
@@ -99,6 +106,10 @@ def _calls_with_old_rights(calls: Sequence[Call], reply: ClientReply) -> set[Cal
     """The calls that the state machine has refused with an error in `_RIGHTS_CHANGED`."""
     outcomes = zip(calls, reply.statuses, reply.results, strict=False)
     return {call for call, status, result in outcomes if status == Status.FAILED and result.value in _RIGHTS_CHANGED}
+
+
+def _has_increment(message: Message) -> bool:
+    return any(call.code == INCREMENT for call in message.calls)
 
 
 class Attempts:
@@ -268,6 +279,8 @@ class Answers:
         """Process an error: the leader has refused the message, or does not know whether it was applied."""
         live = [call for call in message.calls if call.state is not ENDED]
         failure = (_CODE_NAMES.get(reply.code, "UNKNOWN"), f"{connection.leader.address}: {reply.details}")
+        if reply.code == _INVALID and _UNKNOWN_CODE in reply.details and _has_increment(message):
+            return self._fail_increments(connection, live)
         if reply.code in (_INVALID, _DENIED) and len(message.calls) == 1:
             connection.is_draining = connection.is_draining or message.is_write
             return self._fail_all(message, *failure)
@@ -293,6 +306,13 @@ class Answers:
         connection.is_draining = True
         self._outbox.send_again(live)
         return []
+
+    def _fail_increments(self, connection: Connection, calls: list[Call]) -> Finished:
+        """A leader of an earlier version has refused these writes. Send them again without the increments."""
+        connection.is_draining = True
+        self._outbox.send_again([call for call in calls if call.code != INCREMENT])
+        increments = Message([call for call in calls if call.code == INCREMENT], is_write=True)
+        return self._fail_all(increments, "FAILED_PRECONDITION", f"{connection.leader.address}: {OUTDATED}")
 
     def _handle_malformed(self, connection: Connection, message: Message) -> Finished:
         """Fail the calls of a message whose answer does not match it."""

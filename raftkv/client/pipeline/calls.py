@@ -29,8 +29,10 @@ message with others."""
 
 SET: Final = Code.SET
 PUT: Final = int(Code.PUT)
-"""Calls with this code or a higher one are writes of etcd's API. Like SET, and unlike a CALL, they are sent in the
-client's session. Their answer is a RequestOutcome."""
+"""Calls with this code or REQUEST are writes of etcd's API. Like SET, and unlike a CALL, they are sent in the client's
+session. Their answer is a RequestOutcome."""
+INCREMENT: Final = int(Code.INCREMENT)
+"""Its answer is the new number."""
 
 
 class RequestOutcome(NamedTuple):

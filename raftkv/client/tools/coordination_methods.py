@@ -1,20 +1,24 @@
-"""The methods of `Client` and `AsyncClient` for leases, locks, semaphores and elections."""
+"""The methods of `Client` and `AsyncClient` for leases, locks, semaphores, elections and queues."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import inspect
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from raftkv.client.arguments import as_bytes
 from raftkv.client.cluster import Cluster
-from raftkv.client.errors import Error, WrongValue
+from raftkv.client.errors import Error, WrongType, WrongValue
 from raftkv.client.inheritance import keep
+from raftkv.client.tools.codecs import Choice, Codec
 from raftkv.client.tools.coordination.elections import AsyncElection, Election
 from raftkv.client.tools.coordination.holding import NewPlace
 from raftkv.client.tools.coordination.leases import AsyncLease, Lease, OnLost
 from raftkv.client.tools.coordination.line import Lines, Place
 from raftkv.client.tools.coordination.locks import AsyncLock, Lock
+from raftkv.client.tools.coordination.once import Once
+from raftkv.client.tools.coordination.queues import AsyncQueue, Queue
 from raftkv.client.tools.coordination.semaphores import AsyncSemaphore, HasRoom, Semaphore, SharedPlace
 from raftkv.client.tools.keys import checked_number
 from raftkv.client.tools.portal import Toolbox
@@ -62,6 +66,24 @@ class AsyncCoordinationMethods(AsyncToolbox):
         """The election of this name, in which one of several programs becomes the leader. If the leader dies, the next
         candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads."""
         return AsyncElection(self._lines, _name(name), checked_number("ttl", ttl), on_lost)
+
+    def queue(self, name: str | bytes, codec: Choice = "json", ttl: int = _TTL_S) -> AsyncQueue[Any]:
+        """The work queue of this name, as `Client.queue`."""
+        return AsyncQueue(self._lines, _name(name), Codec(codec), checked_number("ttl", ttl))
+
+    async def run_once(
+        self, name: str | bytes, function: Callable[[], object], ttl: int = _TTL_S, on_lost: OnLost | None = None
+    ) -> bool:
+        """As `Client.run_once`. `function` may be a coroutine function."""
+        once = Once(self._store, self.lock(name, ttl, on_lost), _name(name), function)
+        try:
+            if is_due := await once.begin():
+                if inspect.isawaitable(result := function()):
+                    await result
+                await once.complete()
+            return is_due
+        finally:
+            await once.end()
 
     @property
     def _lines(self) -> Lines:
@@ -115,6 +137,31 @@ class CoordinationMethods(Toolbox):
         """The election of this name, in which one of several programs becomes the leader. If the leader dies, the next
         candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads."""
         return Election(self._portal, self._lines, _name(name), checked_number("ttl", ttl), on_lost)
+
+    def queue(self, name: str | bytes, codec: Choice = "json", ttl: int = _TTL_S) -> Queue[Any]:
+        """The work queue of this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is free
+        again after `ttl` seconds."""
+        return Queue(self._portal, self._lines, _name(name), Codec(codec), checked_number("ttl", ttl))
+
+    def run_once(
+        self, name: str | bytes, function: Callable[[], object], ttl: int = _TTL_S, on_lost: OnLost | None = None
+    ) -> bool:
+        """Call `function` in one of all processes that make this call with this name, while the others wait. If it
+        raises, or its process dies, the next process calls it. Once it has returned, no process calls it any more.
+        Returns whether this process has called it. `ttl` and `on_lost` are as for a lock. Raises NotHeld if the lock
+        was lost before the function returned: then another process calls it too."""
+        portal = self._portal
+        once = Once(portal.store, self.lock(name, ttl, on_lost)._holding, _name(name), function)
+        try:
+            if is_due := portal.run(once.begin()):
+                if inspect.iscoroutine(result := function()):
+                    result.close()
+                    raise WrongType("function is a coroutine function: use an AsyncClient", "INVALID_ARGUMENT")
+                portal.run(once.complete())
+            return is_due
+        finally:
+            with suppress(Error):  # the client is closed
+                portal.run(once.end())
 
     @property
     def _lines(self) -> Lines:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any, Literal, overload
 
 from raftkv.client.arguments import checked_key
 from raftkv.client.pipeline.calls import CALL
+from raftkv.client.tools.codecs import Choice, Functions, V
 from raftkv.client.tools.keys import Entries, Entry, entries_of, items_of, range_request
 from raftkv.client.tools.portal import Toolbox
 from raftkv.client.tools.store import AsyncToolbox
@@ -18,6 +20,7 @@ from raftkv.client.tools.transactions import (
     transaction_request,
 )
 from raftkv.client.tools.updates import Change, Update
+from raftkv.client.tools.views import AsyncView, View
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 
@@ -29,6 +32,23 @@ class AsyncKeyMethods(AsyncToolbox):
     ) -> int:
         """Set the key to this value, as `Client.put`."""
         return await self._store.put(put_request(key, value, lease), ttl)
+
+    async def ttl(self, key: str | bytes) -> int | None:
+        """The seconds until the key is deleted, as `Client.ttl`."""
+        return await self._store.ttl_of(checked_key(key))
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["json"] = "json") -> AsyncView[Any]: ...
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["text"]) -> AsyncView[str]: ...
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Functions[V]) -> AsyncView[V]: ...
+
+    def view(self, prefix: str | bytes, codec: Choice = "json") -> AsyncView[Any]:
+        """The keys with a prefix and their decoded values, as `Client.view`."""
+        return AsyncView(self, prefix, codec)
 
     async def entry(self, key: str | bytes) -> Entry | None:
         """The key with its value and revisions, None if there is no such key. Linearizable."""
@@ -59,8 +79,8 @@ class AsyncKeyMethods(AsyncToolbox):
         otherwise: Operation | Iterable[Operation] = (),
     ) -> Outcome:
         """Check conditions and carry out operations in one step, as `Client.transaction`."""
-        request = transaction_request(when, then, otherwise)
-        return Outcome(request, await self._store.transact(request))
+        request, timed = transaction_request(when, then, otherwise)
+        return Outcome(request, await self._store.transact_with_ttls(request, timed))
 
     async def update(self, key: str | bytes, change: Change) -> bytes | None:
         """Replace the key's value by the result of `change`, as `Client.update`."""
@@ -90,6 +110,28 @@ class KeyMethods(Toolbox):
         """
         portal = self._portal
         return portal.run(portal.store.put(put_request(key, value, lease), ttl))
+
+    def ttl(self, key: str | bytes) -> int | None:
+        """Return the whole seconds until the key is deleted; None if there is no such key, or it does not expire."""
+        portal = self._portal
+        return portal.run(portal.store.ttl_of(checked_key(key)))
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["json"] = "json") -> View[Any]: ...
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["text"]) -> View[str]: ...
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Functions[V]) -> View[V]: ...
+
+    def view(self, prefix: str | bytes, codec: Choice = "json") -> View[Any]:
+        """Return a mutable mapping of the keys with a prefix. Its keys are `str`, without the prefix. `codec` converts
+        its values: "json", "text" (UTF-8), or a pair of functions (encode, decode).
+
+            client.view("users/")["anna"] = {"age": 31}
+        """
+        return View(self, prefix, codec)
 
     def entry(self, key: str | bytes) -> Entry | None:
         """The key with its value and revisions, None if there is no such key. Linearizable."""
@@ -145,8 +187,8 @@ class KeyMethods(Toolbox):
         from `raftkv`. `when`, `then` and `otherwise` may have at most 128 items each. Neither `then` nor `otherwise`
         may write a key twice.
         """
-        request, portal = transaction_request(when, then, otherwise), self._portal
-        return Outcome(request, portal.run(portal.store.transact(request)))
+        (request, timed), portal = transaction_request(when, then, otherwise), self._portal
+        return Outcome(request, portal.run(portal.store.transact_with_ttls(request, timed)))
 
     def update(self, key: str | bytes, change: Change) -> bytes | None:
         """Call `change` with the key's value, replace the value by the result, and return it. If another client writes

@@ -11,7 +11,7 @@ import asyncio
 import random
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -135,22 +135,58 @@ class Store:
         """Write a key. With `ttl`, it gets a lease of its own, which ends after so many seconds. Returns the
         revision."""
         deadline = time.monotonic() + self.timeout
-        if ttl is not None:
-            if request.lease:
-                raise WrongType("give either ttl or lease", "INVALID_ARGUMENT")
-            try:
-                request.lease = (await self.grant(checked_number("ttl", ttl))).ID
-            except OutcomeUnknown as error:
-                raise NotApplied(
-                    "it is not known whether a lease was granted; the write was not applied", error.code
-                ) from error
+        leases = await self._attach_leases([] if ttl is None else [(request, ttl)])
         try:
             return (await self._write(put_operation(request), deadline)).revision
         except NotApplied:
-            if ttl is not None:
-                with suppress(Error):  # if this fails, the lease expires by itself
-                    await self.revoke(request.lease, deadline)
+            await self._revoke_unused(leases, deadline)
             raise
+
+    async def transact_with_ttls(
+        self, request: rpc.TxnRequest, puts: Sequence[tuple[rpc.PutRequest, int]]
+    ) -> rpc.TxnResponse:
+        """Like `transact`. The `puts` of the request first get leases of so many seconds."""
+        deadline = time.monotonic() + self.timeout
+        leases = await self._attach_leases(puts)
+        try:
+            response = await self.transact(request, deadline)
+        except NotApplied:
+            await self._revoke_unused(leases, deadline)
+            raise
+        if leases:
+            carried_out = request.success if response.succeeded else request.failure
+            await self._revoke_unused(leases - {op.request_put.lease for op in carried_out}, deadline)
+        return response
+
+    async def _attach_leases(self, puts: Sequence[tuple[rpc.PutRequest, int]]) -> set[int]:
+        """Grant a lease for each time to live, and enter it into the puts. Returns the ids."""
+        if not puts:
+            return set()
+        if any(put.lease for put, _ in puts):
+            raise WrongType("give either ttl or lease", "INVALID_ARGUMENT")
+        ttls = [*{checked_number("ttl", ttl) for _, ttl in puts}]
+        try:
+            granted = [await self.grant(*ttls)] if len(ttls) == 1 else await asyncio.gather(*map(self.grant, ttls))
+        except OutcomeUnknown as error:
+            raise NotApplied(
+                "it is not known whether a lease was granted; the write was not applied", error.code
+            ) from error
+        for put, ttl in puts:
+            put.lease = granted[ttls.index(ttl)].ID
+        return {lease.ID for lease in granted}
+
+    async def _revoke_unused(self, leases: Iterable[int], deadline: float) -> None:
+        for lease in leases:
+            with suppress(Error):  # if this fails, the lease expires by itself
+                await self.revoke(lease, deadline)
+
+    async def ttl_of(self, key: bytes) -> int | None:
+        """Return the remaining seconds of a key's lease; None if there is no such key, or it has no lease."""
+        deadline = time.monotonic() + self.timeout
+        found = (await self.range(rpc.RangeRequest(key=key, keys_only=True))).kvs
+        if not (found and found[0].lease):
+            return None
+        return await self.time_to_live(found[0].lease, deadline - time.monotonic())
 
     async def transact(self, request: rpc.TxnRequest, deadline: float | None = None) -> rpc.TxnResponse:
         """Carry out a transaction at most once, even if it is sent again. `deadline` is in seconds of time.monotonic;
@@ -209,9 +245,9 @@ class Store:
             data = await self.ask_leader("/etcdserverpb.Lease/LeaseKeepAlive", request, deadline)
         return rpc.LeaseKeepAliveResponse.FromString(data).TTL
 
-    async def time_to_live(self, lease: int) -> int | None:
+    async def time_to_live(self, lease: int, timeout: float | None = None) -> int | None:
         """Return the remaining seconds of a lease, or None if there is no such lease."""
-        data = await self._call("LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(ID=lease), NOT_READ)
+        data = await self._call("LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(ID=lease), NOT_READ, timeout)
         seconds = rpc.LeaseTimeToLiveResponse.FromString(data).TTL
         return None if seconds < 0 else seconds
 

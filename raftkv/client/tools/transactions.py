@@ -98,11 +98,13 @@ class Unchanged:
 
 @dataclass(frozen=True)
 class Put:
-    """Set the key to this value. With a lease, the key is deleted when the lease ends."""
+    """Set the key to this value. With a lease, the key is deleted when the lease ends; with `ttl`, after so many
+    seconds."""
 
     key: Text
     value: Text
     lease: HasId | int | None = None
+    ttl: int | None = None
 
     def operation(self) -> RequestOp:
         return RequestOp(request_put=put_request(self.key, self.value, self.lease))
@@ -167,27 +169,30 @@ def transaction_request(
     when: Condition | Iterable[Condition],
     then: Operation | Iterable[Operation],
     otherwise: Operation | Iterable[Operation],
-) -> TxnRequest:
-    return TxnRequest(
-        compare=_each("when", when, "compare"),
-        success=_each("then", then, "operation"),
-        failure=_each("otherwise", otherwise, "operation"),
+) -> tuple[TxnRequest, list[tuple[PutRequest, int]]]:
+    """Return the request, and those of its puts that still need a lease, each with its time to live."""
+    success, failure = _each("then", then, "operation"), _each("otherwise", otherwise, "operation")
+    request = TxnRequest(
+        compare=[part.compare() for part in _each("when", when, "compare")],
+        success=[part.operation() for part in success],
+        failure=[part.operation() for part in failure],
     )
+    parts = zip([*request.success, *request.failure], success + failure, strict=True)
+    return request, [(op.request_put, part.ttl) for op, part in parts if isinstance(part, Put) and part.ttl is not None]
 
 
 def _each(name: str, parts: Any, method: str) -> list[Any]:
-    """Convert one condition or operation, or a list of them, to messages."""
+    """Check one condition or operation, or several, and return them as a list."""
     if hasattr(parts, method):
         parts = [parts]
     if not isinstance(parts, Iterable):
         raise WrongType(f"{name} must be a list, not {type(parts).__name__}", "INVALID_ARGUMENT")
-    messages = []
+    parts = [*parts]
     for part in parts:
         if not hasattr(part, method):
             kinds = "Equals, Exists, Absent or Unchanged" if method == "compare" else "Put, Delete or Get"
             raise WrongType(f"{name} has a part of type {type(part).__name__}: use {kinds}", "INVALID_ARGUMENT")
-        messages.append(getattr(part, method)())
-    return messages
+    return [*parts]
 
 
 class Outcome:

@@ -216,7 +216,7 @@ def uses_of_operation(operation: Operation) -> Iterator[Use]:
             case Code.REQUEST:
                 yield from uses_of(decode_request(operation))
                 return
-            case Code.SET_IF_ABSENT | Code.COMPARE_AND_SET:
+            case Code.SET_IF_ABSENT | Code.COMPARE_AND_SET | Code.INCREMENT:
                 yield Read(operation.key)
             case Code.PUT if lease := lease_of_put(operation):
                 yield WriteLease(lease)

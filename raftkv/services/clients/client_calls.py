@@ -22,13 +22,14 @@ from raftkv.rpc.sockets.accounts import Account
 from raftkv.services import text_form
 from raftkv.services.access.revision import CHECKED
 from raftkv.services.budgets import size_of_list
+from raftkv.services.clients.increments import refused_increments
 from raftkv.services.context import ClientContext
 from raftkv.services.host import remaining_time
 from raftkv.services.limits import invalid
-from raftkv.state.auth.checked_batch import checked_batch
+from raftkv.state.auth.checked_batch import batch_with_increments, checked_batch
 from raftkv.state.etcd.errors import ERRORS, RequestError
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Operation, Result, Status, encode_operations
+from raftkv.state.operations import OUTDATED, Code, Operation, Result, Status, codes_of, encode_operations
 from raftkv.state.store import Found, keys_with_prefix
 from raftkv.wire import raft_pb2 as wire
 
@@ -87,7 +88,12 @@ class ClientCalls:
         for reason in self._limits.check_batch(data).values():
             raise invalid(reason)
         revision = CHECKED.revision
-        proposal = checked_batch(data, revision) if revision else Proposal(EntryKind.BATCH, data)
+        if Code.INCREMENT not in codes_of(data):
+            proposal = checked_batch(data, revision) if revision else Proposal(EntryKind.BATCH, data)
+        elif refused_increments(data, self._host):
+            raise Refusal(StatusCode.FAILED_PRECONDITION, OUTDATED)
+        else:
+            proposal = batch_with_increments(data, revision)
         self._write(proposal, call, self._show_results)
 
     def _show_results(self, results: Sequence[Result]) -> wire.ServeClientReply:

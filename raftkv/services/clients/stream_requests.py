@@ -25,9 +25,10 @@ from raftkv.rpc.call import Refusal
 from raftkv.rpc.sockets.accounts import Account
 from raftkv.services.access.revision import CHECKED
 from raftkv.services.budgets import size_of_list
+from raftkv.services.clients.increments import refused_increments
 from raftkv.services.context import ClientContext, RunInBackground
 from raftkv.services.limits import ONLY_MEMBERS, invalid
-from raftkv.state.auth.checked_batch import checked_batch
+from raftkv.state.auth.checked_batch import batch_with_increments, checked_batch
 from raftkv.state.etcd.errors import RequestError
 from raftkv.state.machine import StateMachine
 from raftkv.state.operations import (
@@ -36,8 +37,10 @@ from raftkv.state.operations import (
     FOUND,
     MISSING,
     REFUSED,
+    Code,
     Result,
     Status,
+    codes_of,
     decode_batch,
     encode_operations,
 )
@@ -50,6 +53,7 @@ _NOT_APPLIED: Final = Result(Status.SESSION_UNKNOWN)
 """The client gets this result in place of `_UNCHECKED`, so that it sends the write again in a new session. Clients of
 earlier versions take FAILED for a success, except in answers to requests of etcd's API."""
 
+_INCREMENT: Final = int(Code.INCREMENT)
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
@@ -162,6 +166,9 @@ class StreamRequests:
         if self.is_broken:
             raise Refusal(StatusCode.FAILED_PRECONDITION, "an earlier write of this stream was not carried out")
         refused = self._context.limits.check_batch(batch, statuses_only)
+        has_increments = _INCREMENT in codes_of(batch)
+        if has_increments and (outdated := refused_increments(batch, self._context.host)):
+            refused, has_increments = dict(sorted({**outdated, **refused}.items())), False
         if refused:
             batch = _without(batch, refused)
 
@@ -171,13 +178,16 @@ class StreamRequests:
             if not revision and _UNCHECKED in results:
                 self.is_broken = True  # authentication may be disabled again, and then later writes would be applied
                 results = [_NOT_APPLIED if result == _UNCHECKED else result for result in results]
-            self._stream.answer(_results(id, results, refused, statuses_only))
+            self._stream.answer(_results(id, results, refused, statuses_only, has_increments))
 
         if batch:
             caller = _Caller(self, id, self._context.requests.reserve(len(batch), self.account), finish, is_write=True)
             host = self._context.host
             is_checked = revision and host.applies_checked
-            proposal = checked_batch(batch, revision) if is_checked else Proposal(EntryKind.BATCH, batch)
+            if has_increments:
+                proposal = batch_with_increments(batch, revision)
+            else:
+                proposal = checked_batch(batch, revision) if is_checked else Proposal(EntryKind.BATCH, batch)
             host.enqueue(Write(proposal, caller))
         else:
             finish([])
@@ -288,9 +298,13 @@ def _without(batch: bytes, refused: Mapping[int, str]) -> bytes:
 
 
 def _results(
-    id: int, results: Sequence[Result], refused: Mapping[int, str], statuses_only: bool = False
+    id: int,
+    results: Sequence[Result],
+    refused: Mapping[int, str],
+    statuses_only: bool = False,
+    has_increments: bool = False,
 ) -> wire.ClientReply:
-    if not refused and results.count(DONE) == len(results):
+    if not (refused or has_increments) and results.count(DONE) == len(results):
         return wire.ClientReply(id=id, statuses=bytes(len(results)))  # the usual case; Status.DONE is 0
     statuses = bytearray([result.status for result in results])
     reply = wire.ClientReply(id=id)
@@ -301,7 +315,7 @@ def _results(
     reply.statuses = bytes(statuses)
     if session := max([result.value for result in results], default=0):
         reply.session = session
-    if session and not statuses_only:
+    if (session or has_increments) and not statuses_only:
         # The values may be revisions or error numbers instead of a session's id, so send each of them.
         outcomes = [wire.OperationResult(value=each.value, response=_encoded(each.response)) for each in results]
         for position in refused:

@@ -25,6 +25,12 @@ def checked_batch(batch: bytes, revision: int) -> Proposal:
     return Proposal(EntryKind.CHECKED, _REVISION.pack(revision) + batch)
 
 
+def batch_with_increments(batch: bytes, revision: int) -> Proposal:
+    """Like `checked_batch`, for a batch with an INCREMENT; `revision` may be UNCHECKED. It may be proposed only if all
+    members know state version 5."""
+    return Proposal(EntryKind.INCREMENTS, _REVISION.pack(revision) + batch)
+
+
 def split_checked(payload: bytes) -> tuple[int, bytes]:
     """Return the revision and the batch. Raises Malformed."""
     if len(payload) < _REVISION.size:

@@ -1,5 +1,5 @@
 """The errors of requests in etcd's API. Status and text are the same as etcd's, since clients check both. Only
-MALFORMED does not exist in etcd."""
+MALFORMED and the errors of an INCREMENT do not exist in etcd."""
 
 from __future__ import annotations
 
@@ -43,6 +43,8 @@ class RequestError(Enum):
     PERMISSION_NOT_GRANTED = (26, _FAILED_PRECONDITION, "etcdserver: permission is not granted to the role")
     INVALID_AUTH_MANAGEMENT = (27, _INVALID_ARGUMENT, "etcdserver: invalid auth management")
     OLD_AUTH_REVISION = (28, _INVALID_ARGUMENT, "etcdserver: revision of auth store is old")
+    NOT_A_NUMBER = (29, _FAILED_PRECONDITION, "the key's value is not a whole number")
+    OVERFLOW = (30, _OUT_OF_RANGE, "the result would not fit into 64 bits")
 
     def __init__(self, number: int, status: int, text: str) -> None:
         self.number = number

@@ -1,0 +1,45 @@
+"""Converts between a program's values and the bytes in the store."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, Final, Generic, Literal, TypeVar
+
+from raftkv.client.arguments import as_bytes
+from raftkv.client.errors import WrongType, WrongValue
+
+V = TypeVar("V")
+Functions = tuple[Callable[[V], str | bytes], Callable[[bytes], V]]
+"""A function that encodes a value, and one that decodes it."""
+Choice = Literal["json", "text"] | Functions[Any]
+
+_NAMED: Final[dict[str, Functions[Any]]] = {
+    "text": (str.encode, bytes.decode),
+    "json": (lambda value: json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")), json.loads),
+}
+"""There is no codec for pickle: with it, every client that may write a key could run code in all readers."""
+
+
+class Codec(Generic[V]):
+    def __init__(self, choice: Choice) -> None:
+        functions: Any = _NAMED.get(choice) if isinstance(choice, str) else choice
+        if not (isinstance(functions, tuple | list) and len(functions) == 2 and all(map(callable, functions))):
+            text = f'codec must be "json", "text" or a pair of functions (encode, decode), not {choice!r}'
+            raise WrongValue(text, "INVALID_ARGUMENT")
+        self._encode: Callable[[V], str | bytes] = functions[0]
+        self._decode: Callable[[bytes], V] = functions[1]
+
+    def encode(self, value: V) -> bytes:
+        try:
+            data = self._encode(value)
+        except Exception as error:
+            kind = WrongType if isinstance(error, TypeError) else WrongValue
+            raise kind(f"the value can't be encoded: {error}; nothing was done", "INVALID_ARGUMENT") from error
+        return as_bytes("the result of encode", data)
+
+    def decode(self, key: bytes, data: bytes) -> V:
+        try:
+            return self._decode(data)
+        except Exception as error:  # also KeyError, which a mapping's caller would take for a missing key
+            raise WrongValue(f"the value of {key!r} can't be decoded: {error!r}", "FAILED_PRECONDITION") from error

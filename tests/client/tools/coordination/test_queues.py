@@ -1,0 +1,149 @@
+"""Work queues, and functions that one of several processes runs."""
+
+import asyncio
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from uuid import uuid4
+
+import pytest
+
+from raftkv import AsyncClient, Client, NotHeld, WrongType, WrongValue
+from tests.support.processes import ROOT
+
+
+@pytest.fixture
+def name():
+    return uuid4().hex
+
+
+@contextmanager
+def killed_afterwards(addresses, statement):
+    """Run a process in which the statement calls `hang`."""
+    program = (
+        "import sys; from raftkv import Client; client = Client(sys.argv[1:], timeout=30)\n"
+        f"def hang(*_): print(flush=True); input()\n{statement}"
+    )
+    command = [sys.executable, "-c", program, *addresses]
+    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline()
+            yield
+        finally:
+            process.kill()
+
+
+def test_jobs_come_in_order_and_stay_until_they_are_acknowledged(client, name):
+    queue = client.queue(name)
+    for number in range(12):
+        queue.put({"number": number})
+    jobs = [queue.take(0) for _ in range(12)]
+    assert [job.value["number"] for job in jobs] == [*range(12)]
+    assert (queue.take(0), queue.take(0.1), queue.count()) == (None, None, 12)
+    for job in jobs:
+        job.ack()
+    assert client.keys(name) == []
+    with pytest.raises(NotHeld):
+        jobs[0].ack()
+
+
+def test_exception_returns_the_job_to_its_place(client, name):
+    queue = client.queue(name, "text")
+    queue.put("first")
+    queue.put("second")
+    with pytest.raises(ZeroDivisionError), queue.take():
+        raise ZeroDivisionError
+    with queue.take() as job:
+        job.release()
+    with queue.take() as job:
+        assert (job.value, job.attempts) == ("first", 3)
+    assert queue.count() == 1
+
+
+def test_job_that_cannot_be_decoded_can_be_removed(client, name):
+    client.queue(name, "text").put("{")
+    job = client.queue(name).take()
+    with pytest.raises(WrongValue, match="can't be decoded"):
+        print(job.value)
+    job.ack()
+    assert client.keys(name) == []
+
+
+def test_waiting_workers_do_each_job_once(addresses, client, name):
+    def work():
+        with Client(addresses, timeout=30) as own:
+            done = []
+            while True:
+                with own.queue(name).take(60) as job:
+                    if job.value is None:
+                        return done
+                    done.append(job.value)
+
+    with ThreadPoolExecutor(3) as threads:
+        workers = [threads.submit(work) for _ in range(3)]
+        for value in [*range(30), None, None, None]:
+            client.queue(name).put(value)
+        assert sorted(value for worker in workers for value in worker.result()) == [*range(30)]
+
+
+def test_job_of_a_dead_worker_returns(addresses, client, name):
+    queue = client.queue(name)
+    queue.put("job")
+    with killed_afterwards(addresses, f"hang(client.queue({name!r}, ttl=2).take())"):
+        assert queue.count() == 1
+    job = queue.take(60)
+    assert (job.value, job.attempts) == ("job", 2)
+
+
+def test_worker_that_has_lost_its_job_cannot_acknowledge_it(client, name):
+    queue = client.queue(name)
+    queue.put("job")
+    former = queue.take()
+    client.delete(former.compare().key)
+    present = queue.take(30)
+    assert former.lost.wait(30)
+    with pytest.raises(NotHeld):
+        former.ack()
+    assert queue.count() == 1
+    present.ack()
+
+
+def test_function_runs_in_one_of_several_clients(addresses, name):
+    calls = []
+
+    def run(_):
+        with Client(addresses, timeout=30) as client:
+            return client.run_once(name, lambda: calls.append(None)), len(calls)
+
+    with ThreadPoolExecutor(4) as threads:
+        assert sorted(threads.map(run, range(4))) == [(False, 1)] * 3 + [(True, 1)]
+
+
+def test_function_runs_elsewhere_after_a_death_or_an_exception(addresses, client, name):
+    with killed_afterwards(addresses, f"client.run_once({name!r}, hang, ttl=2)"):
+        pass
+    with pytest.raises(ZeroDivisionError):
+        client.run_once(name, lambda: 1 / 0)
+    with pytest.raises(WrongType, match="use an AsyncClient"):
+        client.run_once(name, lambda: asyncio.sleep(0))
+    with pytest.raises(NotHeld):
+        client.run_once(name, lambda: client.delete(*client.keys(name)))
+    assert [client.run_once(name, print), client.run_once(name, print)] == [True, False]
+
+
+def test_asyncio_has_the_same(addresses, name):
+    async def main():
+        async with AsyncClient(addresses, timeout=30) as client:
+            queue = client.queue(name)
+            waiting = asyncio.create_task(queue.take())
+            assert await asyncio.gather(*(client.run_once(name, lambda: queue.put(7)) for _ in "ab")) in (
+                [True, False],
+                [False, True],
+            )
+            await (await waiting).release()
+            async with await queue.take() as job:
+                assert (job.value, job.attempts) == (7, 2)
+            assert (await queue.take(0), await queue.count()) == (None, 0)
+
+    asyncio.run(main())

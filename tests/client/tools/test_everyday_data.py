@@ -1,0 +1,157 @@
+"""Counters, keys that expire, and views."""
+
+import asyncio
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+from queue import SimpleQueue
+
+import pytest
+
+from raftkv import Absent, AsyncClient, Client, NotApplied, Put, WrongType, WrongValue
+from tests.support.processes import Cluster, wait_until
+
+
+def leases(client):
+    return {*client._portal.run(client._portal.store.leases())}
+
+
+# ---- incr ------------------------------------------------------------------------------------------------------------
+
+
+def test_each_increment_of_several_clients_has_a_result_of_its_own(addresses):
+    def count(_):
+        with Client(addresses, timeout=30) as client:
+            return [future.result() for future in [client.incr_async("contended") for _ in range(500)]]
+
+    with ThreadPoolExecutor(3) as threads:
+        assert sorted(number for some in threads.map(count, range(3)) for number in some) == [*range(1, 1501)]
+
+
+def test_increment_is_a_change_like_a_put_and_keeps_the_time_to_live(client):
+    client.set("hits", "5", ttl=600)
+    with client.watch("hits", previous=True) as watch:
+        assert [client.incr("hits", amount) for amount in (-5, -1)] == [0, -1]
+        event = watch.next(30)
+    assert (event.kind, event.value, event.previous) == ("put", b"0", b"5")
+    assert client.range(prefix="hits", revision=event.revision)[0].value == b"0"
+    assert 500 < client.ttl("hits") <= 600
+
+
+def test_increment_that_fails_says_why_and_spares_its_neighbours(client):
+    client.set("word", "one")
+    client.set("huge", str(2**63 - 1))
+    word, huge, good = [client.incr_async(key) for key in ("word", "huge", "neighbour")]
+    assert str(word.exception()) == "the key's value is not a whole number; the write was not applied"
+    assert (type(huge.exception()), huge.exception().code, good.result()) == (NotApplied, "OUT_OF_RANGE", 1)
+    for amount, error in [(1.5, WrongType), (True, WrongType), (2**63, WrongValue)]:
+        with pytest.raises(error, match="amount must"):
+            client.incr("neighbour", amount)
+
+
+def test_increment_needs_the_rights_to_read_and_to_write(tmp_path):
+    with Cluster(tmp_path, 1, {"BCRYPT_COST": 4}, is_forked=True) as nodes:
+        nodes.start()
+        with nodes.client(timeout=30) as client:
+            users = client.users
+            assert client.incr("readwrite") == 1
+            users.add("root", "r"), users.add("ann", "a"), users.add_role("role"), users.grant("ann", "role")
+            for rights in ("read", "write", "readwrite"):
+                users.allow("role", rights, rights)
+            users.enable()
+        with Client(nodes.addresses, 30, user="ann", password="a") as ann:
+            *refused, allowed = [ann.incr_async(key, -1) for key in ("read", "write", "readwrite")]
+            assert [each.exception().code for each in refused] == ["PERMISSION_DENIED"] * 2
+            assert allowed.result() == 0
+
+
+def test_first_increment_succeeds_after_the_leader_has_died(tmp_path):
+    with Cluster(tmp_path, 3, is_forked=True) as nodes:
+        nodes.start()
+        with nodes.client(timeout=30) as client:
+            client.put("k", "")  # waits until all members have answered
+            nodes.leader().kill()
+            assert client.incr("n") == 1
+
+
+# ---- time to live ----------------------------------------------------------------------------------------------------
+
+
+def test_keys_with_a_time_to_live_go_away(client):
+    client.set("ttl/set", "", ttl=2)
+    assert client.set_if_absent("ttl/absent", "", ttl=2)
+    client.transaction(then=(Put(f"ttl/{ttl}", "", ttl=ttl) for ttl in (2, 600, None)))
+    assert (client.ttl("ttl/600") > 500, client.ttl("ttl/None"), client.ttl("ttl/missing")) == (True, None, None)
+    wait_until(lambda: client.keys("ttl/") == [b"ttl/600", b"ttl/None"], "the keys have expired", 30)
+    assert (client.get("ttl/set", "gone"), client.get("ttl/600", "gone")) == ("gone", b"")
+
+
+def test_put_that_is_not_carried_out_leaves_no_lease(client):
+    client.set("taken", "")
+    before = leases(client)
+    assert not client.set_if_absent("taken", "new", ttl=600)
+    with pytest.raises(WrongValue, match="duplicate key"):
+        client.transaction(then=[Put("twice", "", ttl=600)] * 2)
+    client.transaction(Absent("taken"), Put("a", "", ttl=600), Put("b", "", ttl=700))
+    assert leases(client) - before == {client.entry("b").lease}
+
+
+# ---- views -----------------------------------------------------------------------------------------------------------
+
+
+def test_view_is_a_mapping_of_decoded_values(client):
+    view = client.view("view/")
+    view.update({"anna": {"age": 31}, "ä": 1.5, "none": None})
+    assert client.get("view/anna") == b'{"age":31}'
+    assert (dict(view), len(view)) == ({"anna": {"age": 31}, "none": None, "ä": 1.5}, 3)
+    assert ("none" in view, "ben" in view, view.get("ben", 0), view.get("none", 0)) == (True, False, 0, None)
+    assert (view.setdefault("ä", 2), view.setdefault("ben", 2), view.pop("ben"), view.pop("ben", 7)) == (1.5, 2, 2, 7)
+    for use in (view.__getitem__, view.__delitem__, view.pop):
+        with pytest.raises(KeyError):
+            use("ben")
+    view.set("anna", [], ttl=600)
+    assert client.ttl("view/anna")
+    client.set("view0", "beside")
+    view.clear()
+    assert client.keys("view") == [b"view0"]
+
+
+def test_codecs_are_text_json_or_two_functions(client):
+    client.view("codec/", "text")["a"] = "1.10"
+    assert client.view("codec/", (str, lambda data: Decimal(data.decode())))["a"] == Decimal("1.10")
+    for codec in ("pickle", pickle, (str,)):
+        with pytest.raises(WrongValue, match="codec must be"):
+            client.view("codec/", codec)
+    for codec, value, error in [("text", 1, WrongType), ("json", {1}, WrongType), ("json", float("nan"), WrongValue)]:
+        with pytest.raises(error, match="can't be encoded"):
+            client.view("codec/", codec)["a"] = value
+    with pytest.raises(WrongType, match=r"client\.view"):
+        client.set("codec/a", {})
+
+
+def test_mirror_of_a_view_decodes_and_a_bad_value_fails_only_its_key(client):
+    view, changes = client.view("mirrored/"), SimpleQueue()
+    client.set("mirrored/bad", "{")
+    with view.mirror(lambda *change: changes.put(change)) as mirror:
+        view["list"] = [1]
+        assert changes.get(timeout=30) == ("list", [1])
+        mirror["list"].append(2)
+        assert (mirror["list"], sorted(mirror)) == ([1], ["bad", "list"])
+        with pytest.raises(WrongValue, match="b'mirrored/bad' can't be decoded"):
+            mirror.get("bad")
+
+
+def test_asyncio_has_the_same(addresses):
+    async def main():
+        async with AsyncClient(addresses, timeout=30) as client:
+            assert await asyncio.gather(*(client.incr("async/n", 2) for _ in range(3))) == [2, 4, 6]
+            assert await client.set_if_absent("async/t", "1", ttl=600)
+            assert (await client.ttl("async/t") > 500, await client.get("async/none", 0)) == (True, 0)
+            view = client.view("async/")
+            async with view.mirror() as mirror:
+                await view.set("d", {"a": 1}, ttl=600)
+                assert (await view.delete("t"), await view.get("t", 0), await view.get("n")) == (True, 0, 6)
+                await mirror.refresh()
+                assert dict(mirror) == dict(await view.items()) == {"d": {"a": 1}, "n": 6}
+
+    asyncio.run(main())

@@ -1,0 +1,67 @@
+"""A program that puts jobs into a queue, does jobs, and increments two counters: a shared one, and one of its own.
+
+    python -m tests.nemesis.job_program NAME LOG ADDRESS...
+
+It appends a line to LOG before each write (`put? JOB`, `incr? KEY`), and one after it, unless the outcome is unknown:
+`put JOB` or `incr KEY RESULT`, or `put- JOB` or `incr- KEY` if the write was not applied. For a job that it has taken,
+it appends `did JOB` before the acknowledgement, and `acked JOB` after it. A dot ends each line.
+SIGTERM ends it.
+"""
+
+from __future__ import annotations
+
+import random
+import signal
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, TextIO
+from uuid import uuid4
+
+from raftkv import Client, Error, NotApplied, OutcomeUnknown
+
+QUEUE: Final = "work"
+COUNTERS: Final = "counters/"
+SHARED: Final = COUNTERS + "shared"
+_TTL: Final = 2
+_PATIENCE: Final = 3.0
+"""Of the client's calls, seconds."""
+
+
+def main(name: str, log: str, *addresses: str) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    rng = random.Random()
+    with open(log, "a", buffering=1) as told, Client(addresses, timeout=_PATIENCE) as client:
+        told.write("\n")  # a killed program may have left half a line
+        queue = client.queue(QUEUE, "text", _TTL)
+        while True:
+            for key in (SHARED, COUNTERS + name) * 3:
+                _write(told, "incr", key, partial(client.incr, key))
+            if rng.random() < 0.8:
+                id = uuid4().hex
+                _write(told, "put", id, partial(queue.put, id))
+            with suppress(Error):
+                if job := queue.take(timeout=0.05):
+                    time.sleep(rng.choice([0.0, 0.05, 0.3]))  # so that faults meet jobs that are held
+                    if rng.random() < 0.1:
+                        job.release()
+                    else:
+                        told.write(f"did {job.value} .\n")
+                        job.ack()
+                        told.write(f"acked {job.value} .\n")
+
+
+def _write(told: TextIO, kind: str, what: str, call: Callable[[], int | None]) -> None:
+    told.write(f"{kind}? {what} .\n")
+    try:
+        told.write(f"{kind} {what} {call() or ''} .\n")
+    except NotApplied:
+        told.write(f"{kind}- {what} .\n")
+    except OutcomeUnknown:
+        pass
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,42 @@
+"""The checks for the queue and the counters notice a lost job, and an increment that counts twice."""
+
+import pytest
+
+from tests.nemesis.job_programs import read_lines, wrong_counts, wrong_jobs
+
+
+def lines(text):
+    return [line.replace("S", "counters/shared").split() for line in text.split(",")]
+
+
+@pytest.mark.parametrize(
+    ("log", "left", "wrong"),
+    [
+        ("put? a, put a, did a, did a, acked a, put? b, put b, put? c", ["b"], ""),
+        ("put? a, put a", [], "job a is lost"),
+        ("put? a, put a, did a, acked a", ["a"], "job a was acknowledged 2 times"),
+        ("put? a, put- a", ["a"], "job a was taken, but its put was not applied"),
+    ],
+)
+def test_jobs(log, left, wrong):
+    assert "".join(wrong_jobs(lines(log), left)) == wrong
+
+
+@pytest.mark.parametrize(
+    ("log", "final", "wrong"),
+    [
+        ("incr? k, incr k 1, incr? k, incr? k, incr k 3, incr? k, incr- k", 3, ""),
+        ("incr? k, incr k 2, incr? k", 2, "k went from 0 to 2"),
+        ("incr? k, incr k 1, incr? k, incr- k", 2, "k is 2"),
+        ("incr? k, incr k 1", 0, "k is 0"),
+        ("incr? S, incr S 1, incr? S, incr S 1", 1, "the same result"),
+    ],
+)
+def test_counters(log, final, wrong):
+    found = wrong_counts(lines(log), {"k": final, "counters/shared": final})
+    assert [wrong in each for each in found] == [True] * bool(wrong)
+
+
+def test_unfinished_line_of_a_killed_program_is_left_out(tmp_path):
+    (tmp_path / "log").write_text("\nincr k 12 .\nincr k 1\nput a  .\n")
+    assert read_lines(tmp_path / "log") == [["incr", "k", "12"], ["put", "a"]]
