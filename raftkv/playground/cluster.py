@@ -23,6 +23,7 @@ SETTINGS: Final = {
     "ELECTION_TIMEOUT": 4.0,
     "HEARTBEAT_INTERVAL": 1.0,
     "LEASE_DURATION": 3.0,
+    "PATIENCE": 0,
     "PEER_BACKOFF": 0.2,
     "CALL_TIMEOUT": 60,
 }

@@ -103,10 +103,10 @@ def has_browser(environment: Mapping[str, str]) -> bool:
 
 def page(secret: str, nodes: int) -> str:
     assets = resources.files("raftkv.playground") / "page"
-    lessons = [(lesson.title, lesson.question) for lesson in LESSONS] if nodes == _SIZE else []
+    lessons = [(lesson.title, lesson.question, lesson.terms) for lesson in LESSONS] if nodes == _SIZE else []
     return document(
         "playground",
-        scripts=[(assets / name).read_text("utf-8") for name in ("controls.js", "lessons.js")],
+        scripts=[(assets / name).read_text("utf-8") for name in ("history.js", "controls.js", "lessons.js")],
         styles=[(assets / "playground.css").read_text("utf-8")],
         data={"secret": secret, "lessons": lessons},
     )

@@ -1,21 +1,47 @@
 """Runs a node of the playground. The reader of the playground's web page controls its election timer and its faults
-(faults.py). `raftkv-node` does not use this module."""
+(faults.py). Entries travel slowly enough to be watched, and the node says what its latest entries hold. `raftkv-node`
+does not use this module."""
 
 from __future__ import annotations
 
 import json
 import sys
+import threading
+from collections import deque
 from dataclasses import dataclass, replace
+from typing import Final
 
 from raftkv.cli import node as program
 from raftkv.node.node import RaftNode
 from raftkv.playground.faults import NEVER_SECONDS, Faults
 from raftkv.raft.elections import start_election
 from raftkv.raft.member import Candidate, Follower, Leader, Role
-from raftkv.raft.messages import AppendEntries, Message
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Message
+from raftkv.raft.types import ORIGIN, Entry, EntryKind
 from raftkv.replica.inputs import Input, LocalQuery
 from raftkv.services.host import BlockingCaller
+from raftkv.state.text_commands import parse_text
 from raftkv.testing.node import Links, run
+from raftkv.wire.raft_pb2 import ViewRequest
+
+_TRAVEL: Final = 0.5
+"""How long entries and their acknowledgements travel, in heartbeat intervals. Without this delay, a write would be on
+all nodes, and committed, between two updates of the page."""
+_DESCRIBED: Final = 12
+"""So many of the latest entries are described."""
+_MAX_LETTERS: Final = 60
+_LABELS: Final = {EntryKind.NO_OP: "no-op", EntryKind.SETTINGS: "settings", EntryKind.CONFIGURATION: "members"}
+
+
+def label_of(entry: Entry) -> str:
+    """What an entry holds, for a cell of the page."""
+    if entry.kind is not EntryKind.TEXT:
+        return _LABELS.get(entry.kind, "writes")
+    text = entry.payload.decode()
+    if text.startswith("SET "):
+        operation = parse_text(text)
+        text = f"{operation.key.decode()}={operation.value.decode()}"
+    return text[:_MAX_LETTERS]
 
 
 @dataclass
@@ -44,6 +70,11 @@ class ObedientNode(RaftNode):
     """How many of `faults.expiries` have been carried out."""
     _has_led = False
     """Whether it has led, and has not heard of another leader since."""
+    _travelling: deque[tuple[float, AppendEntries | AppendEntriesReply]] = deque()  # noqa: RUF012 (one node per process)
+    """This leader's requests with entries, and the acknowledgements, each with the time at which it arrives."""
+    _labels: dict[str, str] = {}  # noqa: RUF012 (replaced, never changed)
+    """`index/term` -> what the entry holds."""
+    _last_labelled = ORIGIN
 
     def start(self) -> None:
         self._expiries = self.faults.expiries
@@ -52,8 +83,55 @@ class ObedientNode(RaftNode):
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
         self.step(inputs, now)
+        while self._travelling and self._travelling[0][0] <= now:
+            message = self._travelling.popleft()[1]
+            if isinstance(message, AppendEntries):
+                super()._send(message)
+            else:
+                super().step([message], now)
         self._set_timer(now)
+        self._label_entries()
         return super().run_round([], now)
+
+    def step(self, inputs: list[Input], now: float) -> None:
+        role = self._replica.raft.role
+        for item in inputs:
+            progress = role.progress if isinstance(role, Leader) else {}
+            known = progress.get(item.sender) if isinstance(item, AppendEntriesReply) else None
+            if isinstance(item, AppendEntriesReply) and known and item.match_index > known.match_index:
+                self._delay(item)
+            else:
+                super().step([item], now)
+
+    def _delay(self, message: AppendEntries | AppendEntriesReply) -> None:
+        seconds = _TRAVEL * self._replica.raft.config.heartbeat_interval
+        self._travelling.append((self.now() + seconds, message))
+        timer = threading.Timer(seconds, self.wake)
+        timer.daemon = True
+        timer.start()
+
+    def wake(self) -> None:
+        """Have `run_round` called."""
+        self.submit(LocalQuery(lambda _: None, BlockingCaller()))
+
+    def propose_settings(self) -> None:
+        """The node proposes them at each call until they are applied. With slow entries, copies would fill the log."""
+        if self._replica.machine.applied_index == self._replica.raft.log.last_index:
+            super().propose_settings()
+
+    def _label_entries(self) -> None:
+        log = self._replica.raft.log
+        if log.last != self._last_labelled:
+            indexes = range(max(log.previous.index, log.last_index - _DESCRIBED) + 1, log.last_index + 1)
+            entries = [log.entries(index, index, 0)[0] for index in indexes]
+            self._labels = {f"{entry.index}/{entry.term}": label_of(entry) for entry in entries}
+            self._last_labelled = log.last
+
+    def view(self, request: ViewRequest) -> bytes:
+        """Other nodes leave out what entries hold, because a user without the right to read keys may see views."""
+        view = json.loads(super().view(request))
+        view["member"]["entries"] = self._labels
+        return json.dumps(view).encode()
 
     def _set_timer(self, now: float) -> None:
         raft, faults = self._replica.raft, self.faults
@@ -97,7 +175,10 @@ class ObedientNode(RaftNode):
     def _send(self, message: Message) -> None:
         if isinstance(message, AppendEntries) and message.recipient in self.faults.starved:
             message = replace(message, entries=tuple(e for e in message.entries if e.term < message.term))
-        super()._send(message)
+        if isinstance(message, AppendEntries) and message.entries:
+            self._delay(message)
+        else:
+            super()._send(message)
 
 
 class Controls(Links):
@@ -109,7 +190,7 @@ class Controls(Links):
         if node := ObedientNode.running:
             for peer in {*before.starved} - {*ObedientNode.faults.starved}:
                 node.unreachable(peer)  # so a leader sends again what was lost, without waiting for a timeout
-            node.submit(LocalQuery(lambda _: None, BlockingCaller()))  # triggers `run_round`, which sets the timer
+            node.wake()  # to set the timer
 
 
 if __name__ == "__main__":

@@ -33,9 +33,12 @@ SCRIPTS: Final = (
     "live.js",
 )
 """In the order in which they run. Each is an immediately invoked function, and shares only the object `raft`."""
-REPLAY_STYLES: Final = ("replay.css",)
-REPLAY_SCRIPTS: Final = ("replay.js", "memory.js")
-"""These come after the others in a document with a recording."""
+_FURTHER: Final = {
+    "node": (),
+    "playground": ("player.css", "player.js"),
+    "recording": ("player.css", "replay.css", "player.js", "replay.js", "memory.js"),
+}
+"""The styles and scripts that only one kind of document has. They come after the others."""
 
 _TITLES: Final = {"node": "raftkv", "playground": "raftkv playground", "recording": "raftkv recording"}
 
@@ -54,14 +57,9 @@ def document(
     JSON; the scripts find them as `raft.recording` and `raft.data`.
     """
     assets = resources.files("raftkv.view") / "page"
-    all_styles = [
-        *((assets / name).read_text("utf-8") for name in (*STYLES, *(REPLAY_STYLES if recording else ()))),
-        *styles,
-    ]
-    all_scripts = [
-        *((assets / name).read_text("utf-8") for name in (*SCRIPTS, *(REPLAY_SCRIPTS if recording else ()))),
-        *scripts,
-    ]
+    names = (*STYLES, *SCRIPTS, *(_FURTHER[kind] if recording or kind != "recording" else ()))
+    all_styles = [*((assets / name).read_text("utf-8") for name in names if name.endswith(".css")), *styles]
+    all_scripts = [*((assets / name).read_text("utf-8") for name in names if name.endswith(".js")), *scripts]
     values = {"recording": recording, "data": data or {}, "kinds": EVENT_KINDS, "explanations": explanations()}
     places = {
         "kind": kind,

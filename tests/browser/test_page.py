@@ -1,7 +1,7 @@
 """The page in a real browser, with made-up states of a cluster."""
 
 import json
-from itertools import combinations
+from itertools import combinations, pairwise
 
 import pytest
 
@@ -72,7 +72,48 @@ def test_page_names_all_candidates_of_the_latest_term_and_their_votes(show):
 def test_timeline_explains_the_marks_that_it_has(show):
     page = show(moment(3, three(), [event(1, "candidate", 1, 1), event(2, "crash", 2, 2)]))
     legend = page.run("[...document.querySelectorAll('#timeline .legend li')].map((line) => line.textContent)")
-    assert legend == ["?asks for votes", "✕stops"]
+    assert legend == ["?asks for a vote", "▼stops"]
+
+
+def test_labels_and_marks_of_the_timeline_do_not_overlap(show):
+    kinds = ["start", "candidate", "leader", "cut", "heal", "pause", "resume", "crash"]
+    times = [1, 1.1, 1.2, 1.3, 1.6, 3, 3.05, 8]
+    events = [event(n, kind, 1, time) for n, (kind, time) in enumerate(zip(kinds, times, strict=True), 1)]
+    page = show(moment(9, three(), events))
+    texts = "[...document.querySelectorAll('#timeline .row:first-child :is(.mark, .span-label)')]"
+    boxes = sorted(page.run(f"{texts}.map((text) => text.getBoundingClientRect()).map((box) => [box.left, box.right])"))
+    assert len(boxes) == 8, "seven marks and the term"
+    assert all(one[1] <= other[0] + 0.1 for one, other in pairwise(boxes))
+
+
+def test_each_sign_has_one_meaning(show):
+    events = [event(n, kind, 1, 2 + n / 2, 7, peer=2) for n, kind in enumerate(EVENT_KINDS, 1)]
+    page = show(moment(20, three(cut_from=[1]), [*events, event(99, "no vote", 2, 19, 7, 3)]))
+    signs = page.run("[...document.querySelectorAll('.links text, .mark')].map((sign) => sign.textContent)")
+    assert signs.count("✕") == 1, "the refusal"
+    assert set(page.run("[...document.querySelectorAll('.links text.cut')].map((sign) => sign.textContent)")) == {"✂"}
+    assert "✂is cut off" in page.run("document.querySelector('#timeline .legend').textContent")
+
+
+def test_cells_show_index_term_and_content_and_the_legend_has_their_colours(show):
+    entries = {"1/4": "no-op", "2/7": "pet=<b>cat</b>"}
+    page = show(moment(1, three(log=log(2, [(4, 1), (7, 2)], 1), entries=entries)))
+    cells = "[...document.querySelectorAll('tbody tr:first-child .cell')]"
+    assert page.run(f"{cells}.map((cell) => [...cell.children].map((part) => part.textContent))") == [
+        ["1", "term 4", "no-op"],
+        ["2", "term 7", "pet=<b>cat</b>"],
+    ]
+    legend = page.run("[...document.querySelectorAll('#logs .legend li')].map((line) => line.textContent)")
+    assert legend == ["term 4", "term 7", "committed", "not known to be committed"]
+    swatches = "[...document.querySelectorAll('.swatch')].map((swatch) => getComputedStyle(swatch).backgroundColor)"
+    assert page.run(swatches) == page.run(f"{cells}.map((cell) => getComputedStyle(cell).borderBottomColor)")
+
+
+def test_member_that_lags_far_turns_the_cells_into_strips(show):
+    page = show(moment(1, [member(1, log=log(5000, [(1, 1)])), member(2, log=log(4000, [(1, 1)]))]))
+    assert page.run("document.querySelectorAll('.cell').length") == 0
+    ends = page.run("[...document.querySelectorAll('.strip .piece')].map((piece) => piece.offsetWidth)")
+    assert ends[0] > 2 * ends[1] > 0
 
 
 @slow_test

@@ -10,6 +10,7 @@ from raftkv.playground.lessons import cut_off, election, figure_8, lease, split_
 from raftkv.playground.lessons.lesson import Scene, Step
 from raftkv.playground.requests import Request
 from raftkv.view.moment import Moment
+from raftkv.view.observer import read_clock
 from raftkv.view.paper import all_rules
 
 LESSONS: Final = (election.LESSON, split_vote.LESSON, cut_off.LESSON, figure_8.LESSON, lease.LESSON)
@@ -18,10 +19,15 @@ LESSONS: Final = (election.LESSON, split_vote.LESSON, cut_off.LESSON, figure_8.L
 class ShownStep(TypedDict):
     task: str
     button: str
-    reason: str
+    result: str
     """Empty until the step is done."""
+    why: str
+    index: int
+    began: float
+    """When the step was first shown, or its button was pressed last, on the clock of a `Moment`."""
+    ended: float
     rules: list[tuple[str, str, str]]
-    """The rules of Raft that explain the step: (name, section, text). Empty until the step is done."""
+    """The rules of Raft that explain the step: (name, section, text)."""
 
 
 class Progress(TypedDict):
@@ -54,22 +60,34 @@ class Course:
             if not scene.leader():
                 return
             self._steps = LESSONS[self._number].steps(scene)
-            self._begin_step()
+            self._begin_step(moment["time"])
         while self._step and self._step.is_done():
-            self._shown[-1]["reason"] = self._step.reason()
-            rules = {rule.name: (rule.name, rule.section, rule.text) for rule in all_rules()}
-            self._shown[-1]["rules"] = [rules[name] for name in self._step.rules]
-            self._begin_step()
+            self._shown[-1]["result"], self._shown[-1]["ended"] = self._step.result(), moment["time"]
+            self._begin_step(moment["time"])
 
-    def _begin_step(self) -> None:
+    def _begin_step(self, now: float) -> None:
         assert self._steps is not None
-        self._step = next(self._steps, None)
-        if self._step:
-            self._shown.append(ShownStep(task=self._step.task, button=self._step.button, reason="", rules=[]))
+        step = self._step = next(self._steps, None)
+        if step:
+            rules = {rule.name: (rule.name, rule.section, rule.text) for rule in all_rules()}
+            shown = ShownStep(
+                task=step.task,
+                button=step.button,
+                result="",
+                why=step.why,
+                index=step.index,
+                began=now,
+                ended=0.0,
+                rules=[rules[name] for name in step.rules],
+            )
+            self._shown.append(shown)
 
     def actions(self) -> Sequence[Action]:
-        """What the button of the present step does."""
-        return self._step.actions() if self._step else ()
+        """What the button of the present step does. Called when it is pressed."""
+        if not self._step:
+            return ()
+        self._shown[-1]["began"] = read_clock()
+        return self._step.actions()
 
     def progress(self) -> Progress:
         return Progress(lesson=self._number, steps=self._shown, is_over=self._steps is not None and self._step is None)

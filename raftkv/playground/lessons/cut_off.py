@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftkv.playground.lessons.lesson import Lesson, Scene, Step
+from raftkv.playground.lessons.lesson import COMMITTED, LEADER, LOG, MAJORITY, Lesson, Scene, Step
 
 
 def _steps(scene: Scene) -> Iterator[Step]:
@@ -18,82 +18,84 @@ def _steps(scene: Scene) -> Iterator[Step]:
             "Heal the network, and wait for a leader.",
             lambda: scene.leader() and not any(member["cut_from"] for member in scene.members.values()),
             lambda: f"Node {scene.leader()} leads. Try again.",
+            "",
             (),
             "Heal the network",
             lambda: [{"do": "heal"}],
         )
     lost = end + 1
     yield Step(
-        f"Now watch both sides. What do the three others do, and what does node {old} do?",
+        f"Watch both sides. What do the three others do, and what does node {old} do?",
         lambda: scene.leader() not in (0, old, follower) and scene[old]["role"] != "leader",
         lambda: (
-            f"The three heard no leader, and elected node {scene.leader()}: three of five are a majority. Node {old} "
-            "had no answer from a majority for some seconds, and stopped leading. In the basic algorithm it would go "
-            "on for as long as it is cut off. That does no harm, but its clients would wait in vain."
+            f"Node {old} could not commit pet=cat with two of five nodes, and has given up. The other three are a "
+            f"majority, and have elected node {scene.leader()}."
         ),
+        f"Node {old} had no answer from a majority for some seconds, and stopped leading. In the basic algorithm it "
+        "would go on for as long as it is cut off. That does no harm, but its clients would wait in vain.",
         ("Majorities overlap", "CheckQuorum"),
+        index=lost,
     )
     new = scene.leader()
     yield Step(
-        f"Write the key color with the value blue at node {new}, the new leader.",
-        lambda: scene.has_written(new, "color", "blue"),
-        lambda: "Three of five nodes have this entry. It is committed, and you got an answer.",
+        f"Write pet=dog at node {new}, the new leader.",
+        lambda: scene.has_written(new, "pet", "dog"),
+        lambda: f"The write pet=dog is committed on one side. From index {lost} on, the two sides have different logs.",
+        "Three of five nodes have pet=dog, so the writer got an answer. Only one side of a cut can have a majority.",
         ("Leaders 4",),
-        f"Write color = blue at {new}",
-        lambda: [{"do": "write", "node": new, "key": "color", "value": "blue"}],
+        f"Write pet=dog at {new}",
+        lambda: [{"do": "write", "node": new, "key": "pet", "value": "dog"}],
+        lost,
     )
     yield Step(
-        f"Each entry of a log has a number, its index. The logs differ now: at index {lost}, nodes {old} and "
-        f"{follower} have the entry with red, and the others have an entry of a later term. Heal the network, and "
-        "watch the logs, further down on this page.",
+        f"Heal the network. What becomes of pet=cat at index {lost}?",
         lambda: (leader := scene.leader()) and all(_equals(scene, node, leader) for node in (old, follower)),
-        lambda: (
-            f"Nodes {old} and {follower} follow node {scene.leader()} now, because its term is later. A follower's log "
-            "becomes like the leader's: they deleted the entry with red, and got the entries of the leader. Nothing "
-            "was lost that anybody relied on, since the write of red was never confirmed."
-        ),
+        lambda: f"Nodes {old} and {follower} have replaced pet=cat by the leader's entries. All logs are equal again.",
+        "The two follow the new leader, because its term is later, and a follower's log becomes like the leader's. "
+        "Nothing was lost that anybody relied on, since pet=cat was never confirmed.",
         ("All servers 2", "AppendEntries 2", "AppendEntries 3"),
         "Heal the network",
         lambda: [{"do": "heal"}],
+        lost,
     )
     leader, earlier = scene.leader(), scene.requests[0]["number"]
     yield Step(
-        f"Read the key color at node {leader}, the leader.",
+        f"Read the key pet at node {leader}, the leader.",
         lambda: any(
             request["kind"] == "read" and request["state"] == "done" and request["number"] > earlier
             for request in scene.requests
         ),
-        lambda: "It is blue, at every node.",
+        lambda: "The pet is dog, the only one of the two writes that was confirmed.",
+        "",
         ("State Machine Safety",),
-        f"Read color at {leader}",
-        lambda: [{"do": "read", "node": scene.leader() or leader, "key": "color"}],
+        f"Read pet at {leader}",
+        lambda: [{"do": "read", "node": scene.leader() or leader, "key": "pet"}],
     )
 
 
 def _write_without_majority(scene: Scene, old: int, follower: int, end: int) -> Step:
     """`end` is the last index of the old leader's log before the write."""
     return Step(
-        f"The network can fail while all nodes run. Cut off nodes {old} and {follower} from the other three. Then "
-        f"write the key color with the value red at node {old}, the leader. Be quick, or let the button do both: "
-        "without a majority, the node leads only for a few seconds more.",
-        lambda: scene[old]["cut_from"] and (scene[old]["log"]["last"] > end or scene[old]["role"] != "leader"),
+        f"The network can fail while all nodes run. Cut nodes {old} and {follower} off from the other three, and at "
+        f"once write pet=cat at node {old}, the leader.",
+        lambda: scene[old]["cut_from"] and (scene[follower]["log"]["last"] > end or scene[old]["role"] != "leader"),
         lambda: _explain_write(scene, old, follower, end),
+        f"Node {old} can't promise that the write will last, so the writer gets no answer. Without a majority, the "
+        "node leads only for a few seconds more.",
         ("Leaders 2", "Leaders 4"),
-        f"Cut off {old} and {follower}, and write color = red at {old}",
+        f"Cut off {old} and {follower}, and write pet=cat",
         lambda: [
             {"do": "cut", "nodes": [old, follower]},
-            {"do": "write", "node": old, "key": "color", "value": "red"},
+            {"do": "write", "node": old, "key": "pet", "value": "cat"},
         ],
+        end + 1,
     )
 
 
 def _explain_write(scene: Scene, old: int, follower: int, end: int) -> str:
     if scene[old]["log"]["last"] == end:
         return f"Node {old} has noticed that no majority answers, and leads no longer. So it has not taken the write."
-    return (
-        f"Node {old} has added the write to its log, and has sent it to node {follower}. That makes two of five nodes. "
-        f"The entry is not committed, so you get no answer. Node {old} can't promise that the write will last."
-    )
+    return f"Only nodes {old} and {follower} have pet=cat, at index {end + 1}. It stays dashed: not committed."
 
 
 def _equals(scene: Scene, one: int, other: int) -> bool:
@@ -101,4 +103,6 @@ def _equals(scene: Scene, one: int, other: int) -> bool:
     return a["term"] == b["term"] and (a["log"]["last"], a["log"]["terms"]) == (b["log"]["last"], b["log"]["terms"])
 
 
-LESSON = Lesson("A leader cut off", "Can two leaders confirm different writes?", _steps)
+LESSON = Lesson(
+    "A leader cut off", "Can two leaders confirm different writes?", (LEADER, LOG, COMMITTED, MAJORITY), _steps
+)

@@ -4,69 +4,68 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftkv.playground.lessons.lesson import Lesson, Scene, Step, listed
+from raftkv.playground.lessons.lesson import COMMITTED, LEADER, LOG, TERM, Lesson, Scene, Step, listed
 
 
 def _steps(scene: Scene) -> Iterator[Step]:
-    old = scene.leader()
+    old, index = scene.leader(), scene[scene.leader()]["log"]["last"] + 1
     yield Step(
-        f"Five nodes keep copies of the same data. Node {old} is the leader: all writes go through it. The other four "
-        "are followers. The ring around a follower is its election timer, which runs down. Each second the leader "
-        f"sends a message, a heartbeat, and every follower that gets it resets its timer. Crash node {old}, and watch "
-        "the rings.",
-        lambda: scene.is_stopped(old),
+        f"Node {old} is the leader. Write pet=cat there, and watch the entry travel to the other logs.",
+        lambda: any(request["kind"] == "write" and request["state"] == "done" for request in scene.requests),
+        lambda: f"The entry at index {index} was dashed until a majority had it. Now it is committed.",
+        "The leader adds the write to the end of its log, and sends this entry to the others. As soon as three of the "
+        "five nodes have it on their disks, no crash of two nodes can lose it. Only then does the writer get an "
+        "answer. The followers learn of the commit from the leader's next message.",
+        ("Leaders 2", "Leaders 4"),
+        f"Write pet=cat at node {old}",
+        lambda: [{"do": "write", "node": scene.leader() or old, "key": "pet", "value": "cat"}],
+        index,
+    )
+    old = scene.leader() or old
+    yield Step(
+        "The ring around a follower is its election timer, which each heartbeat of the leader resets. "
+        f"Crash node {old}, and watch the rings.",
+        lambda: scene.leader() not in (0, old),
         lambda: (
-            "No heartbeat comes any more, so nothing resets the followers' timers. In the basic algorithm, only this "
-            "silence shows them the crash. These followers also see that the leader's connections have ended, and "
-            "shorten their timers."
+            f"The timer of node {scene.leader()} ran out, and it asked for votes. With those of nodes "
+            f"{listed(scene.voters(scene.leader()))} it leads in term {scene[scene.leader()]['term']}."
         ),
-        ("Followers 2",),
+        "Without heartbeats, nothing resets the timers. (These followers also see that the leader's connections have "
+        "ended, and shorten their timers.) The timers have random lengths, so one runs out first. This node first asks "
+        "whether the others would vote for it, a pre-vote: nodes that still get heartbeats say no, so a leader that "
+        "works is not replaced. Then it begins a new term and asks for votes. A node has one vote in each term, and a "
+        "leader needs three of five, so a term can't have two leaders. The winner's first entry is an empty one, a "
+        "no-op.",
+        ("Followers 2", "Random timeouts", "Pre-vote", "Candidates 1", "RequestVote 2", "Candidates 2"),
         f"Kill node {old}",
         lambda: [{"do": "kill", "node": old}],
     )
+    new, earlier = scene.leader(), scene.requests[0]["number"]
+    index = scene[new]["log"]["last"] + 1
     yield Step(
-        "Watch the rings. They have different lengths, so one node's ring runs out first. What does this node do?",
-        lambda: scene.leader() not in (0, old),
-        lambda: _explain_election(scene),
-        ("Random timeouts", "Pre-vote", "Candidates 1", "RequestVote 2", "Candidates 2"),
-    )
-    new = scene.leader()
-    yield Step(
-        f"The cluster works again, with four of five nodes. Write something at the new leader, node {new}: for "
-        "example the key color with the value green.",
-        lambda: any(request["kind"] == "write" and request["state"] == "done" for request in scene.requests),
-        lambda: (
-            "The leader has added the write to its log, as a new entry at the end, and has sent this entry to the "
-            "others. As soon as three of the five nodes had it on their disks, the entry was committed: no crash of "
-            'two nodes can lose it. Only then did you get the answer. It is shown under the heading "Use it".'
+        f"Four of five nodes are left. Write pet=dog at node {new}, the new leader.",
+        lambda: any(
+            request["kind"] == "write" and request["state"] == "done" and request["number"] > earlier
+            for request in scene.requests
         ),
-        ("Leaders 2", "Leaders 4"),
-        f"Write color = green at node {new}",
-        lambda: [{"do": "write", "node": scene.leader() or new, "key": "color", "value": "green"}],
+        lambda: f"The entry at index {index} is committed, although node {old} lacks it. A majority is enough.",
+        "The new leader has every committed entry: a node refuses its vote to a candidate whose log is behind its own. "
+        "So the cluster goes on where the old leader stopped.",
+        ("Leaders 4", "Leader Completeness"),
+        f"Write pet=dog at node {new}",
+        lambda: [{"do": "write", "node": scene.leader() or new, "key": "pet", "value": "dog"}],
+        index,
     )
     yield Step(
-        f"Start node {old} again. It was the leader when it crashed. Will there be two?",
+        f"Start node {old} again, which was the leader when it crashed. Will there be two?",
         lambda: _has_caught_up(scene, old),
-        lambda: (
-            f"No. Node {old} started as a follower, and the first heartbeat told it that term {scene[old]['term']} has "
-            f"begun. Node {scene.leader() or new} leads in this term, and has sent it the entries that it had missed."
-        ),
+        lambda: f"Node {old} is a follower now. The leader has sent it the entries that it had missed.",
+        "Every node starts as a follower, with the log that its disk has. The first heartbeat tells it that a later "
+        "term has begun, and who leads in it.",
         ("Persistent state", "All servers 2", "Leaders 3"),
         f"Start node {old}",
         lambda: [{"do": "start", "node": old}],
-    )
-
-
-def _explain_election(scene: Scene) -> str:
-    new = scene.leader()
-    voters = scene.voters(new)
-    return (
-        f"When its timer ran out, node {new} first asked the others whether they would vote for it (a pre-vote). "
-        "Nodes that still get heartbeats say no, so that a leader that works is not replaced. This time enough nodes "
-        f"said yes, so node {new} began term {scene[new]['term']} (each election has a term of its own), voted for "
-        "itself, and asked for votes. A node has one vote in each term. "
-        f"Nodes {listed(voters)} voted for node {new}: at least three of five, so there can be no second "
-        "leader in this term."
+        index,
     )
 
 
@@ -77,4 +76,4 @@ def _has_caught_up(scene: Scene, node: int) -> bool:
     return scene[node]["term"] == scene[leader]["term"] and scene[node]["log"]["last"] == scene[leader]["log"]["last"]
 
 
-LESSON = Lesson("An election", "What happens when the leader crashes?", _steps)
+LESSON = Lesson("An election", "What happens when the leader crashes?", (LEADER, TERM, LOG, COMMITTED), _steps)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftkv.playground.lessons.lesson import Lesson, Scene, Step, listed
+from raftkv.playground.lessons.lesson import COMMITTED, LOG, MAJORITY, TERM, Lesson, Scene, Step, listed
 
 
 def _steps(scene: Scene) -> Iterator[Step]:
@@ -15,101 +15,106 @@ def _steps(scene: Scene) -> Iterator[Step]:
     index = scene[first]["log"]["last"] + 1
     term = scene[first]["term"]
 
-    def has_red(node: int) -> bool:
+    def has_cat(node: int) -> bool:
         return _term_at(scene, node, index) == term
 
     yield Step(
-        "An entry is committed once a majority has it: that is almost the whole truth. This lesson shows the "
-        "exception, as in figure 8 of the Raft paper. It needs bad luck, which you arrange. The election timers stand "
-        f"still until you let one run out. Block new entries to nodes {listed(rest)}, as if the network lost them, and "
-        f"write the key color with the value red at node {first}, the leader.",
-        lambda: has_red(first) and has_red(second) and not any(map(has_red, rest)),
+        f"You play bad luck here. Write pet=cat at node {first}, the leader, while the network loses the entry on its "
+        f"way to nodes {listed(rest)}.",
+        lambda: has_cat(first) and has_cat(second) and not any(map(has_cat, rest)),
         lambda: (
-            f"Nodes {first} and {second} have the entry with red, at index {index}. It is an entry of term {term}. Two "
-            "of five are no majority, so it is not committed, and you got no answer. This is (a) in figure 8."
+            f"Only nodes {first} and {second} have pet=cat, at index {index}. Two of five are no majority, so it stays "
+            "dashed: not committed."
         ),
+        "The writer gets no answer while the entry is not committed. This is (a) in figure 8 of the Raft paper. In "
+        "this lesson the election timers stand still, so that you decide who asks for votes.",
         ("Leaders 4",),
-        f"Block entries to {listed(rest)}, and write color = red",
+        "Write pet=cat, and lose three copies",
         lambda: [
             {"do": "starve", "nodes": rest},
-            {"do": "write", "node": first, "key": "color", "value": "red"},
+            {"do": "write", "node": first, "key": "pet", "value": "cat"},
         ],
+        index,
     )
     yield Step(
-        f"From now on, block the entries of a leader's own term to all other nodes. Kill node {first}, and let the "
-        f"timer of node {last} run out. The election takes some seconds, because nodes give no votes shortly after "
-        "hearing from a leader.",
+        f"Now node {first} crashes, and node {last} asks for votes. Can it win without pet=cat?",
         lambda: scene.is_stopped(first) and scene[last]["role"] == "leader" and _term_at(scene, last, index) > term,
         lambda: (
-            f"Nodes {listed(scene.voters(last))} voted for node {last}. Node {second} did not: it has the entry with "
-            "red, so its log is more up-to-date. But three votes are enough. A new leader begins its term with an "
-            f"empty entry, a no-op. So node {last} has an entry of term {scene[last]['term']} at index {index}, where "
-            f"nodes {first} and {second} have red. This is (b)."
+            f"Node {last} has won with the votes of nodes {listed(scene.voters(last))}, which all lack pet=cat. Like "
+            f"every new leader it adds an empty entry, a no-op, and that is a rival of pet=cat at index {index}."
         ),
+        f"A node votes only for a candidate whose log is at least as up-to-date as its own. So node {second}, which "
+        f"has pet=cat, refused, but three votes are enough. The network still loses each leader's new entries, so "
+        f"the no-op stays on node {last}. This is (b).",
         ("Up-to-date logs", "No-op"),
-        f"Kill {first}, and let the timer of {last} run out",
+        f"Kill {first}, and let {last} ask for votes",
         lambda: [
             {"do": "starve", "nodes": everybody},
             {"do": "kill", "node": first},
             {"do": "expire", "node": last},
         ],
+        index,
     )
+    rival = _term_at(scene, last, index)
     yield Step(
-        f"Now node {last} crashes, and node {first} comes back. Kill node {last}, start node {first}, and let its "
-        "timer run out.",
+        f"Node {last} crashes before anybody has its no-op. Node {first} returns, is elected, and spreads its old "
+        "entry.",
+        lambda: scene.is_stopped(last) and scene[first]["role"] == "leader" and all(map(has_cat, scene.others(last))),
         lambda: (
-            scene.is_stopped(last)
-            and scene[first]["role"] == "leader"
-            and sum(map(has_red, scene.others(last))) > len(everybody) // 2
+            "Four of five nodes have pet=cat, a majority, and yet it is still dashed. The leader of term "
+            f"{scene[first]['term']} does not commit an entry of the older term {term} by counting its copies."
         ),
-        lambda: (
-            f"Node {first} leads again, in term {scene[first]['term']}, and has sent its old entries to the others. "
-            f"Nodes {listed([node for node in everybody if has_red(node)])} have the entry with red now. That is a "
-            f"majority! But look at the logs, further down: the entry is still not committed. It is an entry of term "
-            f"{term}, and a leader counts the copies only of entries of its own term. This is (c). The next step "
-            "shows why."
-        ),
+        f"Node {last} is down, but its disk still has the rival of term {rival}. A "
+        "leader counts the copies only of entries of its own term, and its own no-op has reached nobody. This is (c).",
         ("Entries of earlier terms", "Leaders 4"),
-        f"Kill {last}, start {first}, and let its timer run out",
+        f"Kill {last}, and let {first} return",
         lambda: [
             {"do": "kill", "node": last},
             {"do": "start", "node": first},
             {"do": "expire", "node": first},
         ],
+        index,
     )
     yield Step(
-        f"The nodes change places once more. Kill node {first}, start node {last}, and let its timer run out.",
+        f"Why so careful? Crash node {first} again, let node {last} return with its rival entry, and watch index "
+        f"{index}.",
         lambda: (
             scene.is_stopped(first)
             and scene[last]["role"] == "leader"
-            and not any(has_red(node) for node in everybody if node != first)
+            and not any(has_cat(node) for node in everybody if node != first)
         ),
         lambda: (
-            f"Node {last} has won again: its last entry is of a later term than red, so its log counts as more "
-            "up-to-date. The others made their logs like its log, and deleted the entry with red, which a majority "
-            f"had. This is (d). If node {first} had told you in (c) that red is written, it would have been a lie."
+            f"Node {last} won, because voters compare last entries, and its term {rival} beats their term {term}. It "
+            "has overwritten pet=cat, which a majority had!"
         ),
+        "Of two logs, the one whose last entry has the later term counts as more up-to-date, however many copies the "
+        "other has. And followers make their logs like the leader's. This is (d). If node "
+        f"{first} had committed pet=cat a step ago, a confirmed write would be gone now. It did not, so the writer was "
+        "never promised anything.",
         ("Up-to-date logs", "AppendEntries 3", "Entries of earlier terms"),
-        f"Kill {first}, start {last}, and let its timer run out",
+        f"Kill {first}, and let {last} return",
         lambda: [
             {"do": "kill", "node": first},
             {"do": "start", "node": last},
             {"do": "expire", "node": last},
         ],
+        index,
     )
     yield Step(
-        f"So when is an old entry safe? Let new entries through again, and watch how far node {last} commits.",
+        f"Now the entry of term {rival} is on a majority, and dashed as well. When is an old entry safe?",
         lambda: scene[last]["serving"],
         lambda: (
-            f"A majority has got the no-op with which node {last} began term {scene[last]['term']}. This entry is of "
-            "the leader's own term, so it is committed, and with it all entries before it. Nobody who lacks it can be "
-            "elected any more. In (e) of figure 8, the same rule saves the old entry: there, the first leader brings "
-            "an entry of its own term to a majority before it crashes. This is why each leader begins with a no-op: "
-            "without it, old entries would stay uncommitted until the next write."
+            f"An old entry is safe once an entry of the leader's own term, here {scene[last]['term']}, follows it on a "
+            "majority. No rival has a later term, so none can win an election any more: both entries are committed."
         ),
+        f"Every majority of voters now includes a node with the leader's no-op, which refuses a candidate without it, "
+        f"such as node {first}. In (e) of figure 8 the same rule saves pet=cat: there, the first leader brings an "
+        "entry of its own term to a majority before it crashes. This is why each leader begins with a no-op: without "
+        "it, old entries would stay uncommitted until the next write.",
         ("Leaders 4", "No-op", "Leader Completeness"),
         "Let new entries through",
         lambda: [{"do": "starve", "nodes": []}],
+        index,
     )
 
 
@@ -124,6 +129,7 @@ def _term_at(scene: Scene, node: int, index: int) -> int:
 LESSON = Lesson(
     "Figure 8",
     "Is an entry safe once a majority has it?",
+    (LOG, TERM, COMMITTED, MAJORITY),
     _steps,
     ({"do": "set_elections", "timers": False, "ask_first": True},),
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from raftkv.playground.actions import Action
 from raftkv.playground.requests import Request
@@ -55,16 +56,20 @@ class Scene:
 @dataclass(frozen=True)
 class Step:
     task: str
-    """What to do, or what to watch."""
+    """What to do, or what to watch, in one or two sentences."""
     is_done: Callable[[], object]
-    reason: Callable[[], str]
-    """What has happened, and why. Called when the step is done."""
+    result: Callable[[], str]
+    """The one thing to see, in one or two sentences. Called when the step is done."""
+    why: str = ""
+    """The longer explanation, which the page folds away."""
     rules: tuple[str, ...] = ()
     """Names of rules that `raftkv.view.paper.all_rules` returns."""
     button: str = ""
     """The label of the button that does the task for the reader; empty: there is nothing to do."""
     actions: Callable[[], Sequence[Action]] = tuple
     """What the button does."""
+    index: int = 0
+    """The index of the entries that the result speaks of, which the page marks; 0: none."""
 
 
 @dataclass(frozen=True)
@@ -72,9 +77,24 @@ class Lesson:
     title: str
     question: str
     """What the lesson answers."""
+    terms: tuple[tuple[str, str], ...]
+    """The words that the lesson relies on, each with its meaning. So a reader can begin with any lesson."""
     steps: Callable[[Scene], Iterator[Step]]
     """Called when all nodes run, and a leader serves."""
     preparation: tuple[Action, ...] = ()
+
+
+LEADER: Final = "Leader", "the node that takes all writes. The others, its followers, elect it."
+TERM: Final = "Term", "the number of an election, and of its winner's time as leader. Each term has a colour."
+LOG: Final = (
+    "Log",
+    "a node's list of writes. Each entry has an index, its place in the list, and the term it was made in.",
+)
+COMMITTED: Final = (
+    "Committed",
+    "an entry that can never be lost again. Its cell is filled, and the writer gets an answer.",
+)
+MAJORITY: Final = "Majority", "three of the five nodes. Elections and commits need one."
 
 
 def listed(members: Sequence[int]) -> str:

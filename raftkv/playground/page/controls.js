@@ -1,15 +1,18 @@
 // What the reader can do to the cluster: read and write keys, stop nodes, cut the network, and decide on elections.
 "use strict";
 (() => {
-  const { element, setText } = raft;
+  const { element, setText, redraw } = raft;
   const place = document.getElementById("controls");
   const REQUESTS_SHOWN = 6;
+  /** The entries that no client has written (`label_of` in node.py). */
+  const OWN_ENTRIES = { "no-op": "a new leader's empty entry", settings: "limits of the store", members: "who may vote" };
   const problem = element("p", { class: "problem", role: "alert" });
 
   /** Carries out an action (raftkv/playground/actions.py). Returns whether that was possible. */
   raft.act = async (action, button = null) => {
     button?.setAttribute("aria-busy", "true");
     setText(problem, "");
+    raft.history.follow();
     try {
       const headers = { "Content-Type": "application/json", "Raftkv-Playground": raft.data.secret };
       const answer = await raft.fetch("do", { method: "POST", headers, body: JSON.stringify(action) });
@@ -33,8 +36,8 @@
   // ---- reading and writing ----
 
   const node = element("select", { id: "request-node" });
-  const key = element("input", { id: "request-key", value: "color", required: true, autocomplete: "off", spellcheck: "false" });
-  const value = element("input", { id: "request-value", value: "green", autocomplete: "off", spellcheck: "false" });
+  const key = element("input", { id: "request-key", value: "pet", required: true, autocomplete: "off", spellcheck: "false" });
+  const value = element("input", { id: "request-value", value: "owl", autocomplete: "off", spellcheck: "false" });
   const requests = element("ol", { class: "requests" });
   let isNodeChosen = false;
   node.addEventListener("change", () => (isNodeChosen = true));
@@ -104,7 +107,7 @@
       row.pause.disabled = row.isStopped;
       row.expire.disabled = row.isStopped || row.isPaused || member.role === "leader";
     }
-    const leader = raft.leader();
+    const leader = raft.leader(members);
     if (leader && !isNodeChosen) node.value = leader.id;
   };
 
@@ -127,7 +130,9 @@
     element("label", {}, timers, "Election timers run"),
     element("label", {}, asks, "Ask for pre-votes before an election"),
   );
+  const glossary = element("ul", { class: "legend" });
   const starved = element("p", { class: "starved" });
+  document.getElementById("logs").append(glossary, starved);
 
   place.append(
     element("h2", {}, "Use it"),
@@ -137,25 +142,22 @@
     problem,
     table,
     network,
-    starved,
     elections,
     element("div", { class: "buttons" }, button("Repair everything", () => ({ do: "restore" }))),
   );
 
-  /** Replaces the children of an element, unless they would be the same. */
-  const redraw = (parent, content, make) => {
-    const text = JSON.stringify(content);
-    if (parent.dataset.content === text) return;
-    parent.dataset.content = text;
-    parent.replaceChildren(...make());
-  };
-
-  raft.on("moment", (moment) => {
-    const { has_timers, asks_first, starved: without, requests: list } = moment.playground;
+  raft.on("received", (moment) => {
+    const { has_timers, asks_first, requests: list } = moment.playground;
     drawNodes(moment.members);
     drawRequests(list);
     if (document.activeElement !== timers) timers.checked = has_timers;
     if (document.activeElement !== asks) asks.checked = asks_first;
-    setText(starved, without.length ? `New entries do not reach ${without.length === 1 ? "node" : "nodes"} ${without.join(", ")}.` : "");
+  });
+  raft.on("moment", ({ starved: ids }) => {
+    const contents = [...document.querySelectorAll("#logs .content")].map((cell) => cell.textContent);
+    const used = Object.entries(OWN_ENTRIES).filter(([label]) => contents.includes(label));
+    redraw(glossary, used, () => used.map(([label, meaning]) => element("li", {}, `${label}: ${meaning}`)));
+    const whom = ids.length === rows.size ? "all others" : `${ids.length === 1 ? "node" : "nodes"} ${ids.join(", ")}`;
+    setText(starved, ids.length ? `The network loses the leader's new entries on their way to ${whom}.` : "");
   });
 })();

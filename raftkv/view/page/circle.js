@@ -7,11 +7,18 @@
   const RUNNING_TIMER_SECONDS_MIN = 2;
 
   const FRAME_MS = 40;
-  const LABEL_HEIGHT = 52; // of the two lines under a member
+  const LABEL_HEIGHT = 42; // of the two lines under a member
 
+  const legend = element(
+    "ul",
+    { class: "legend" },
+    element("li", {}, element("span", { class: "ring", "aria-hidden": "true" }), "election timer"),
+    element("li", {}, element("span", { class: "ring lease", "aria-hidden": "true" }), "lease"),
+    element("li", { class: "of-cuts" }, element("span", { "aria-hidden": "true" }, "✂"), "cut off"),
+  );
   const links = element("svg", { class: "links", "aria-hidden": "true" });
   const stage = element("div", { class: "circle" }, links);
-  document.getElementById("cluster").append(stage);
+  document.getElementById("cluster").append(stage, legend);
   const nodes = new Map();
   let drawn = 0;
   let linksDrawn = "";
@@ -20,6 +27,7 @@
 
   raft.circle = {
     stage,
+    legend,
     /** Where a member is drawn: {x, y, radius} in pixels of `stage`; undefined if it isn't. */
     position: (id) => nodes.get(id)?.position,
     isMoving: () => isMoving,
@@ -55,7 +63,6 @@
   const noteOf = (member) => {
     if (member.state !== "up") return "";
     if (member.role === "candidate") return member.votes.length === 1 ? "1 vote" : `${member.votes.length} votes`;
-    if (member.cut_from.length) return `cut off from ${member.cut_from.join(", ")}`;
     if (member.role === "leader") return member.serving ? "" : "not serving yet";
     if (member.membership !== "voter") return member.membership === "learner" ? "learner" : "no member";
     return member.voted_for ? `voted for ${member.voted_for}` : "no vote yet";
@@ -63,7 +70,7 @@
 
   const place = () => {
     const [width, height] = [stage.clientWidth, stage.clientHeight];
-    const radius = Math.min(46, width / 10, (width * 1.7) / Math.max(nodes.size, 1) / 2);
+    const radius = Math.min(42, width / 11, (width * 1.7) / Math.max(nodes.size, 1) / 2);
     stage.style.setProperty("--radius", `${radius}px`);
     stage.classList.toggle("crowded", nodes.size > 5 && width < 90 * nodes.size);
     links.setAttribute("viewBox", `0 0 ${width} ${height}`);
@@ -101,7 +108,7 @@
     for (const a of members) {
       for (const b of members) {
         if (a.id >= b.id) continue;
-        if (a.cut_from.includes(b.id) || b.cut_from.includes(a.id)) found.push(["cut", a.id, b.id, "✕"]);
+        if (a.cut_from.includes(b.id) || b.cut_from.includes(a.id)) found.push(["cut", a.id, b.id, "✂"]);
         else if (a.state !== "up" || b.state !== "up") continue;
         else if (a.term === b.term && (a.leader === b.id || b.leader === a.id)) found.push(["follows", a.id, b.id]);
         else found.push(["link", a.id, b.id]);
@@ -162,6 +169,9 @@
       setText(node.role, isUp ? member.role : member.state);
       setText(node.note, noteOf(member));
     }
+    const members = [...cluster.members.values()];
+    legend.className = `legend ${raft.termClass(Math.max(0, ...members.map((member) => member.term)))}`;
+    legend.querySelector(".of-cuts").hidden = !members.some((member) => member.cut_from.length);
     drawLinks();
     drawTimers();
   };

@@ -47,4 +47,5 @@
   };
 
   for (const kind of ["moment", "select", "reset"]) raft.on(kind, draw);
+  raft.on("select", (selection) => selection?.member && place.scrollIntoView({ block: "nearest" }));
 })();

@@ -4,7 +4,7 @@
   const { element, cluster } = raft;
   const SHOWN_MAX = 100;
   const list = element("ol", { reversed: true });
-  document.getElementById("events").append(element("h2", {}, "Events"), list);
+  document.getElementById("events").append(element("h2", {}, "Events", " ", element("span", { class: "scale" }, "select one for its rule and code")), list);
 
   const buttons = () => [...list.querySelectorAll("button")];
 

@@ -22,7 +22,7 @@
     const moment = await answer.json();
     const event = moment.events.at(-1)?.number ?? (moment.run === last.run ? last.event : 0);
     last = { run: moment.run, time: moment.time, event };
-    raft.accept(moment);
+    raft.receive(moment);
     notice.replaceChildren();
   };
 
@@ -47,7 +47,7 @@
     const links = others.map((member) => [" ", element("a", { href: `${location.protocol}//${member.address}/` }, `node ${member.id}`)]);
     notice.append(
       element("strong", {}, `${location.host} does not answer. `),
-      `What you see is from ${raft.clock(cluster.time)}. The page keeps trying (${error.message}).`,
+      `What you see is from ${raft.clock(last.time)}. The page keeps trying (${error.message}).`,
       ...(raft.kind === "node" && links.length ? [" Or go to the page of", links.flat()] : []).flat(),
     );
   };

@@ -1,31 +1,41 @@
-// A table of the members. Each one's log is a strip of its latest entries, with their terms, and how far it has come.
+// A table of the members with their latest entries: a cell for each entry, or a strip if a member lags too far for that.
 "use strict";
 (() => {
-  const { element, cluster, setText } = raft;
+  const { element, cluster, setText, redraw } = raft;
+  const CELLS_MAX = 12; // of so many entries the playground knows what they hold
+  const LETTER_WIDTH = 7;
   const ENTRIES_MIN = 24;
   const ENTRIES_MAX = 20_000;
-  const SEPARATE_MAX = 48; // so many entries are drawn one by one
+  const STRIPS_KEPT_SECONDS = 5;
+  const KINDS = {
+    applied: "committed",
+    committed: "committed, not applied yet",
+    open: "not known to be committed",
+    "in-snapshot": "only in the snapshot",
+  };
   const number = new Intl.NumberFormat();
 
   const body = element("tbody", { role: "rowgroup" }); // on a telephone CSS makes blocks of the table, so roles are explicit
   const scale = element("span", { class: "scale" });
+  const legend = element("ul", { class: "legend" });
   const columns = ["Node", "Term", "Vote", "Log", "Committed", "Behind"];
   const heads = columns.map((text) => element("th", { role: "columnheader", scope: "col", class: `col-${text.toLowerCase()}` }, text));
-  heads[3].append(" ", scale);
   document.getElementById("logs").append(
-    element("h2", {}, "Logs"),
+    element("h2", {}, "Logs", " ", scale),
     element("table", { role: "table" }, element("thead", { role: "rowgroup" }, element("tr", { role: "row" }, heads)), body),
-    element(
-      "ul",
-      { class: "legend" },
-      [["applied", "applied"], ["committed", "committed, not applied yet"], ["open", "not committed yet"], ["in-snapshot", "only in the snapshot"]].map(
-        ([kind, text]) => element("li", {}, element("span", { class: `piece ${kind} term-0`, "aria-hidden": "true" }), text),
-      ),
-    ),
+    legend,
   );
   const rows = new Map();
   let shown = ENTRIES_MIN;
+  let laggedAt = -Infinity;
   let stripWidth = 0;
+  let marked = 0;
+
+  /** Points at the entries with this index; 0: at none. */
+  raft.markIndex = (index) => {
+    marked = index;
+    draw();
+  };
 
   const makeRow = (id) => {
     const row = { strip: element("span", { class: "strip", "aria-hidden": "true" }), words: element("span", { class: "hidden" }) };
@@ -42,19 +52,27 @@
     return row;
   };
 
-  /** How many entries are shown: enough to see how far a member lags, in steps, so that the strips keep still. */
-  const chooseScale = (members, last) => {
+  /** Which entries are shown: `count` from `from` on. Strips change their scale in steps, so that they keep still. */
+  const chooseRange = (members, last) => {
+    const longest = Math.max(0, ...members.map((member) => member.term));
+    const [index, term] = [number.format(last).length, `term ${longest}`.length];
+    const letters = members.some((member) => member.entries) ? Math.max(9, index + term + 1) : Math.max(index, term);
+    const cells = Math.max(1, Math.min(CELLS_MAX, Math.floor(stripWidth / (LETTER_WIDTH * letters + 14))));
     const up = members.filter((member) => member.state === "up");
-    const least = Math.min(last, ...up.map((member) => Math.min(member.log.last, member.log.applied)));
-    const wanted = Math.min(ENTRIES_MAX, (last - least) * 1.25);
+    const lag = last - Math.min(last, ...up.map((member) => Math.min(member.log.last, member.log.applied)));
+    if (lag > cells && raft.kind !== "playground") laggedAt = cluster.time;
+    if (cluster.time - laggedAt > STRIPS_KEPT_SECONDS) return { hasCells: true, count: cells, from: Math.max(1, last - cells + 1) };
+    const wanted = Math.min(ENTRIES_MAX, lag * 1.25);
     while (shown < wanted) shown *= 2;
     while (shown > ENTRIES_MIN && shown > wanted * 4) shown /= 2;
+    return { hasCells: false, count: shown, from: Math.max(1, last - shown + 1) };
   };
 
-  /** The strip from entry `from` on, cut where the term or the state of the entries changes. */
-  const pieces = (log, from) => {
+  const kindAt = (log, index) => (index <= log.applied ? "applied" : index <= log.committed ? "committed" : "open");
+
+  /** The log from entry `from` on, cut where the term or the state of the entries changes. */
+  const stretches = (log, from) => {
     const found = [];
-    if (log.first > from) found.push({ from, to: log.first, kind: "in-snapshot", text: "snapshot" });
     const cuts = [log.applied + 1, log.committed + 1];
     log.terms.forEach(([term, first], place) => {
       const end = place + 1 < log.terms.length ? log.terms[place + 1][1] : log.last + 1;
@@ -62,40 +80,58 @@
       for (const cut of [...cuts, end]) {
         const to = Math.min(cut, end);
         if (to <= start) continue;
-        const kind = start <= log.applied ? "applied" : start <= log.committed ? "committed" : "open";
-        found.push({ from: start, to, kind, term, isNamed: start === Math.max(first, from, log.first) });
+        found.push({ from: start, to, kind: kindAt(log, start), term, text: start === Math.max(first, from, log.first) ? `term ${term}` : "" });
         start = to;
       }
     });
     return found;
   };
 
-  const drawStrip = (row, log, from) => {
-    const key = JSON.stringify([log, from, shown, stripWidth]);
-    if (row.drawn === key) return;
-    row.drawn = key;
-    const width = stripWidth / shown;
-    row.strip.replaceChildren(
-      ...pieces(log, from).map((piece) => {
-        const room = (piece.to - piece.from) * width;
-        const text = piece.text ?? (piece.isNamed ? (room > 56 ? `term ${piece.term}` : `${piece.term}`) : "");
-        return element(
-          "span",
-          {
-            class: `piece ${piece.kind} ${piece.term === undefined ? "" : raft.termClass(piece.term)}`,
-            style: {
-              "--count": piece.to - piece.from,
-              left: `${((piece.from - from) / shown) * 100}%`, width: `${((piece.to - piece.from) / shown) * 100}%`,
-            },
-          },
-          room > 8 * text.length ? text : "",
-        );
-      }),
-    );
+  /** What a member's row shows. `member.entries` says what entries hold; the page of a node never knows that. */
+  const piecesOf = ({ log, entries }, { hasCells, from }) => {
+    const cellsOf = ({ from: first, to, kind, term }) =>
+      Array.from({ length: to - first }, (_, n) => first + n).map((index) => ({
+        from: index, to: index + 1, kind, term, isCell: true, content: entries?.[`${index}/${term}`],
+      }));
+    const found = hasCells ? stretches(log, from).flatMap(cellsOf) : stretches(log, from);
+    return log.first > from ? [{ from, to: log.first, kind: "in-snapshot", text: "snapshot" }, ...found] : found;
   };
 
-  const inWords = (log) =>
-    log.last ? `Entries ${log.first} to ${log.last}, committed to ${log.committed}, applied to ${log.applied}` : "Empty";
+  const placeOf = (piece, { from, count }) => ({ left: `${((piece.from - from) / count) * 100}%`, width: `${((piece.to - piece.from) / count) * 100}%` });
+
+  const drawPiece = (piece, range) => {
+    const look = [piece.isCell && "cell", piece.kind, piece.term !== undefined && raft.termClass(piece.term)];
+    const made = element("span", { class: `piece ${look.filter(Boolean).join(" ")}`, style: placeOf(piece, range), title: piece.content });
+    if (piece.isCell) {
+      made.append(element("span", { class: "index" }, number.format(piece.from)), element("span", { class: "term" }, `term ${piece.term}`));
+      if (piece.content) made.append(element("span", { class: "content" }, piece.content));
+    } else if (((piece.to - piece.from) / range.count) * stripWidth > LETTER_WIDTH * piece.text.length + 6) made.append(piece.text);
+    return made;
+  };
+
+  const drawStrip = (strip, log, pieces, range) =>
+    redraw(strip, [pieces, range, stripWidth, log.last, marked], () => [
+      ...(marked >= range.from && marked < range.from + range.count ? [element("span", { class: "marked", style: placeOf({ from: marked, to: marked + 1 }, range) })] : []),
+      ...pieces.map((piece) => drawPiece(piece, range)),
+      ...(log.last < range.from ? [element("span", { class: "beyond" }, log.last ? `ends earlier, at index ${number.format(log.last)}` : "empty")] : []),
+    ]);
+
+  /** Explains the colours and kinds of the pieces that are there, and no others. */
+  const drawLegend = (pieces) => {
+    const terms = [...new Set(pieces.flatMap((piece) => piece.term ?? []))].sort((a, b) => a - b).slice(-6);
+    const kinds = Object.keys(KINDS).filter((kind) => pieces.some((piece) => piece.kind === kind));
+    const line = (look, text) => element("li", {}, element("span", { class: look, "aria-hidden": "true" }), text);
+    redraw(legend, [terms, kinds], () => [
+      ...terms.map((term) => line(`swatch ${raft.termClass(term)}`, `term ${term}`)),
+      ...kinds.map((kind) => line(`piece ${kind} ${raft.termClass(pieces.find((piece) => piece.kind === kind).term ?? 0)}`, KINDS[kind])),
+    ]);
+  };
+
+  const inWords = (log, pieces) =>
+    [
+      log.last ? `Entries ${log.first} to ${log.last}, committed to ${log.committed}, applied to ${log.applied}` : "Empty",
+      ...pieces.filter((piece) => piece.content).map((piece) => `index ${piece.from}, term ${piece.term}: ${piece.content}`),
+    ].join("; ");
 
   const behind = (member, leader) => {
     if (member.state !== "up" || !leader || leader === member) return "–";
@@ -115,29 +151,35 @@
       if (rows.has(id)) continue;
       rows.set(id, makeRow(id));
       body.append(...[...rows.keys()].sort((a, b) => a - b).map((known) => rows.get(known).whole));
+      stripWidth ||= rows.get(id).strip.clientWidth;
     }
     const leader = raft.leader();
     const last = Math.max(0, ...members.map((member) => member.log.last));
-    chooseScale(members, last);
-    const from = Math.max(1, last - shown + 1);
-    body.classList.toggle("separate", shown <= SEPARATE_MAX);
-    setText(scale, last ? `${number.format(from)} to ${number.format(last)}` : "");
+    const range = chooseRange(members, last);
+    setText(scale, last ? `index ${number.format(range.from)} to ${number.format(last)}` : "");
+    const all = [];
     for (const member of members) {
       const row = rows.get(member.id);
       const isUp = member.state === "up";
-      row.whole.className = isUp ? "" : "down";
+      const pieces = piecesOf(member, range);
+      all.push(...pieces);
+      row.whole.className = isUp ? member.role : "down";
       setText(row.role, isUp ? member.role : member.state);
       setText(row.term, `${member.term}`);
       setText(row.vote, member.voted_for ? `${member.voted_for}` : "–");
       setText(row.committed, number.format(member.log.committed));
       setText(row.behind, behind(member, leader));
-      setText(row.words, inWords(member.log));
-      drawStrip(row, member.log, from);
+      setText(row.words, inWords(member.log, pieces));
+      drawStrip(row.strip, member.log, pieces, range);
     }
+    drawLegend(all);
   };
 
   raft.on("moment", draw);
-  raft.on("reset", draw);
+  raft.on("reset", () => {
+    laggedAt = -Infinity;
+    draw();
+  });
   new ResizeObserver(() => {
     stripWidth = body.querySelector(".strip")?.clientWidth ?? 0;
     draw();

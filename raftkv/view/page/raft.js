@@ -6,12 +6,14 @@
   const SVG = new Set(["svg", "g", "circle", "path", "line", "text", "tspan", "rect", "defs", "marker", "title"]);
 
   const { recording, data, kinds, explanations } = JSON.parse(document.getElementById("data").textContent);
-  const listeners = { moment: [], event: [], select: [], reset: [] };
+  const listeners = { received: [], moment: [], event: [], select: [], reset: [] };
   const cluster = { run: "", time: 0, members: new Map(), events: [], traffic: [] };
   let accepted = 0; // when the latest moment came, on the browser's clock
   let lastEvent = -1;
+  let epoch = 0; // the time of day at which the cluster's clock was 0, in seconds
   let token = "";
   let opener = null;
+  const drawn = new WeakMap();
 
   const tell = (kind, ...values) => {
     for (const listener of listeners[kind]) {
@@ -37,10 +39,20 @@
     /** The cluster's time now. It runs on for at most a second after the latest moment. */
     now: () => cluster.time + Math.min((performance.now() - accepted) / 1000, 1) * raft.speed,
 
-    /** Calls `listener` for each "moment", "event", "select" or "reset". */
+    /** Calls `listener` for each moment that is "received" from the server, and for each "moment" that is shown, "event", "select" or "reset". */
     on(kind, listener) {
       listeners[kind].push(listener);
     },
+
+    /** Takes the latest Moment from the server. */
+    receive(moment) {
+      epoch = Date.now() / 1000 - moment.time;
+      raft.present(moment);
+      tell("received", moment);
+    },
+
+    /** Shows the latest Moment. The playground replaces this, since its reader may be looking at an earlier one. */
+    present: (moment) => raft.accept(moment),
 
     /** Takes over what a Moment (raftkv/view/moment.py) says. In a recording it has only the members that changed. */
     accept(moment) {
@@ -132,7 +144,7 @@
     /** A moment for the reader: the time of day, or in a recording the seconds since its start. */
     clock(time) {
       if (raft.kind === "recording") return `${time.toFixed(3)} s`;
-      const date = new Date(Date.now() - (raft.now() - time) * 1000);
+      const date = new Date((epoch + time) * 1000);
       return date.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
     },
 
@@ -141,9 +153,17 @@
       if (element.textContent !== text) element.textContent = text;
     },
 
+    /** Replaces the children of an element by those of `make`, unless `content`, any JSON, is the same as last time. */
+    redraw(parent, content, make) {
+      const text = JSON.stringify(content);
+      if (drawn.get(parent) === text) return;
+      drawn.set(parent, text);
+      parent.replaceChildren(...make());
+    },
+
     /** The member that leads: of several that think so, the one of the latest term. */
-    leader() {
-      const leaders = [...cluster.members.values()].filter((member) => member.state === "up" && member.role === "leader");
+    leader(members = cluster.members.values()) {
+      const leaders = [...members].filter((member) => member.state === "up" && member.role === "leader");
       return leaders.sort((a, b) => b.term - a.term)[0] ?? null;
     },
   };

@@ -3,14 +3,16 @@
 (() => {
   const { element, cluster } = raft;
   const SPANS = [10, 20, 30, 60, 120, 300];
-  const MARKS = { candidate: "?", crash: "✕", stop: "✕", pause: "‖", resume: "▸", cut: "✂", heal: "+", start: "▸" };
-  const MEANINGS = { "?": "asks for votes", "✕": "stops", "‖": "pauses", "▸": "starts, or goes on", "✂": "is cut off", "+": "is reached again" };
-  const MARKS_MAX = 40; // side by side
+  const MARKS = { candidate: "?", crash: "▼", stop: "▼", start: "▲", pause: "‖", resume: "»", cut: "✂", heal: "↔" };
+  const MEANINGS = { "?": "asks for a vote", "▼": "stops", "▲": "starts", "‖": "is paused", "»": "goes on", "✂": "is cut off", "↔": "is reached again" };
+  const MARK_WIDTH = 16;
+  const SHIFT_MAX = 3 * MARK_WIDTH; // a mark that has no room this close to its time is left out
+  const LETTER_WIDTH = 8;
   const ENDS = new Set(["step down", "term", "crash", "stop", "start"]);
   const rows = element("div", { class: "rows" });
   const axis = element("div", { class: "axis", "aria-hidden": "true" });
   const legend = element("ul", { class: "legend" });
-  document.getElementById("timeline").append(element("h2", {}, "Elections and terms"), rows, axis, legend);
+  document.getElementById("timeline").append(element("h2", {}, "Who has led"), rows, axis, legend);
 
   let states = "";
   let drawn = -1; // the cluster's time; a second more hardly shows
@@ -38,42 +40,57 @@
     return done.filter((span) => span.to > start);
   };
 
+  /** Where a member's marks begin, from right to left: each at its time, or as little earlier as the later ones demand. */
+  const placeMarks = (events, at, width) => {
+    const marks = [];
+    for (const event of events.toReversed()) {
+      const wanted = at(event.time) - (event.kind === "candidate" ? MARK_WIDTH : MARK_WIDTH / 2); // before the term that it begins
+      const left = Math.min(wanted, (marks.at(-1)?.left ?? width) - MARK_WIDTH);
+      if (left >= 0 && wanted - left <= SHIFT_MAX) marks.push({ event, left });
+    }
+    return marks;
+  };
+
+  /** The first place between `from` and `to` at which no mark covers a text; undefined if there is none. */
+  const placeLabel = (text, from, to, marks) => {
+    const width = LETTER_WIDTH * text.length;
+    const places = [from + 6, ...marks.map(({ left }) => left + MARK_WIDTH).toReversed()];
+    return places.find((x) => x > from && x + width <= to && marks.every(({ left }) => left + MARK_WIDTH <= x || left >= x + width));
+  };
+
+  const drawLine = (line, spans, events, start, seconds) => {
+    const width = line.clientWidth;
+    const at = (time) => (Math.max(0, time - start) / seconds) * width;
+    const marks = placeMarks(events, at, width);
+    for (const { term, from, to } of spans) {
+      const text = `term ${term}`;
+      const left = placeLabel(text, at(from), at(to), marks);
+      line.append(element("span", { class: `span ${raft.termClass(term)}`, title: text, style: { left: `${at(from)}px`, width: `${at(to) - at(from)}px` } }));
+      if (left !== undefined) line.append(element("span", { class: "span-label", style: { left: `${left}px` } }, text));
+    }
+    for (const { event, left } of marks) {
+      const look = raft.selection?.event === event.number ? "mark selected" : "mark";
+      line.append(element("span", { class: look, style: { left: `${left}px` }, "data-event": event.number }, MARKS[event.kind]));
+    }
+  };
+
   const draw = () => {
     const now = cluster.time;
     drawn = now;
     const oldest = cluster.events[0]?.time ?? now;
     const seconds = SPANS.find((span) => span >= now - oldest) ?? SPANS.at(-1);
     const start = now - seconds;
-    const at = (time) => `${(Math.max(0, time - start) / seconds) * 100}%`;
     const ids = [...cluster.members.keys()].sort((a, b) => a - b);
     const lines = new Map(ids.map((id) => [id, element("div", { class: "line" })]));
-    for (const span of leaderships(start, now)) {
-      const width = ((span.to - Math.max(start, span.from)) / seconds) * 100;
-      lines.get(span.member)?.append(
-        element("span", { class: `span ${raft.termClass(span.term)}`, style: { left: at(span.from), width: `${width}%` } }, width > 8 ? `term ${span.term}` : ""),
-      );
-    }
-    const free = new Map(); // where a line has room for its next mark; the latest of several in one place is shown
-    for (const event of [...cluster.events].reverse()) {
-      if (!MARKS[event.kind] || event.time < start || event.time > (free.get(event.member) ?? now)) continue;
-      free.set(event.member, event.time - seconds / MARKS_MAX);
-      lines.get(event.member)?.append(
-        element(
-          "span",
-          {
-            // An election stands before the term that it begins, not under it.
-            class: `mark${event.kind === "candidate" ? " before" : ""}${raft.selection?.event === event.number ? " selected" : ""}`,
-            style: { left: at(event.time) },
-            "data-event": event.number,
-          },
-          MARKS[event.kind],
-        ),
-      );
+    rows.replaceChildren(...ids.map((id) => element("div", { class: "row" }, element("span", { class: "label" }, `Node ${id}`), lines.get(id))));
+    const spans = leaderships(start, now);
+    const events = cluster.events.filter((event) => MARKS[event.kind] && event.time >= start);
+    for (const [id, line] of lines) {
+      drawLine(line, spans.filter(({ member }) => member === id), events.filter(({ member }) => member === id), start, seconds);
     }
     const shown = new Set([...lines.values()].flatMap((line) => [...line.querySelectorAll(".mark")].map((mark) => mark.textContent)));
     const explained = Object.entries(MEANINGS).filter(([mark]) => shown.has(mark));
     legend.replaceChildren(...explained.map(([mark, meaning]) => element("li", {}, element("span", {}, mark), meaning)));
-    rows.replaceChildren(...ids.map((id) => element("div", { class: "row" }, element("span", { class: "label" }, `Node ${id}`), lines.get(id))));
     axis.replaceChildren(element("span", {}, seconds >= 60 ? `${seconds / 60} min ago` : `${seconds} s ago`), element("span", {}, "now"));
   };
 
@@ -95,4 +112,5 @@
   });
   raft.on("reset", draw);
   raft.on("select", draw);
+  new ResizeObserver(draw).observe(axis);
 })();

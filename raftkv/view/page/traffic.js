@@ -16,6 +16,7 @@
     vote: { radius: 8.5, fill: "--paper", edge: "--ink", mark: "✓" },
     refusal: { radius: 8.5, fill: "--paper", edge: "--bad", mark: "✕" },
     snapshot: { radius: 9, isSquare: true, fill: "--paper", edge: "--ink", mark: "S" },
+    transfer: { radius: 8.5, fill: "--paper", edge: "--ink", mark: "!" },
   };
   /** Requests. An answer starts when its request has arrived. */
   const REQUESTS = {
@@ -24,7 +25,7 @@
     "pre-vote": "question",
     vote: "question",
     snapshot: "snapshot",
-    "timeout now": "question",
+    "timeout now": "transfer",
   };
   const LEGEND = {
     heartbeat: "heartbeat",
@@ -34,7 +35,14 @@
     vote: "vote",
     refusal: "refusal",
     snapshot: "snapshot",
+    transfer: "asks to take over",
   };
+  /** The legend has these only after the first such message. */
+  const RARE = ["snapshot", "transfer"];
+  /** In the playground, entries and their answers really take as long as a flight. So dots move by the cluster's clock, which the reader can stop. */
+  const IS_TRUE_TO_TIME = raft.kind === "playground";
+  const SENT_AGO_MS = 150; // on average, when the page hears of a message
+  const clock = (now) => (IS_TRUE_TO_TIME ? raft.now() * 1000 + SENT_AGO_MS : now);
 
   const canvas = element("canvas", { class: "traffic", "aria-hidden": "true" });
   circle.stage.append(canvas);
@@ -69,9 +77,10 @@
     return brush;
   };
 
-  const draw = (now) => {
-    if (now - drawn >= FRAME_MS) {
-      drawn = now;
+  const draw = (frame) => {
+    if (frame - drawn >= FRAME_MS) {
+      drawn = frame;
+      const now = clock(frame);
       dots = dots.filter((dot) => now < dot.start + FLIGHT_MS);
       const brush = prepare(canvas, circle.stage.clientWidth, circle.stage.clientHeight);
       const style = getComputedStyle(canvas);
@@ -101,20 +110,24 @@
   };
 
   /** The part of the way that a message goes. A lost one ends in the middle, where a cut connection has its mark. */
-  const reachOf = ({ sender, recipient }) => {
+  const reachOf = ({ sender, recipient, kind }, starved = []) => {
     const [from, to] = [cluster.members.get(sender), cluster.members.get(recipient)];
     const isLost = from?.cut_from.includes(recipient) || to?.cut_from.includes(sender) || (to && to.state !== "up");
-    return isLost ? 0.5 : 1;
+    const isNew = (place) => place.endsWith(`/${from.term}`) || place in (to.entries ?? {});
+    const isHeldBack = kind === "entries" && starved.includes(recipient) && Object.keys(from.entries ?? {}).every(isNew);
+    return isLost || isHeldBack ? 0.5 : 1;
   };
 
-  raft.on("moment", () => {
+  raft.on("moment", ({ starved }) => {
+    drawLegend();
     if (!circle.isMoving() || document.hidden) return;
-    const now = performance.now();
+    const now = IS_TRUE_TO_TIME ? cluster.time * 1000 : performance.now();
     for (const message of sums()) {
       const { sender, recipient, kind } = message;
       const term = cluster.members.get(sender)?.term ?? 0;
       const count = Math.min(message.count, DOTS_OF_A_KIND_MAX);
-      const reach = reachOf(message);
+      const reach = reachOf(message, starved);
+      samples.get(lookOf(message)).parentElement.hidden = false;
       for (let n = 0; n < count && dots.length < DOTS_MAX; n++) {
         const start = now + (REQUESTS[kind] ? 0 : FLIGHT_MS) + (n * BETWEEN_MOMENTS_MS) / count;
         dots.push({ look: lookOf(message), term, sender, recipient, start, reach });
@@ -127,16 +140,18 @@
   });
   raft.on("reset", () => (dots = []));
 
+  let legendColors = "";
+  const isDark = matchMedia("(prefers-color-scheme: dark)");
   const drawLegend = () => {
-    for (const [look, sample] of samples) {
-      const style = getComputedStyle(sample);
-      const color = (name) => style.getPropertyValue(name === "--term" ? "--ink" : name);
-      paint(prepare(sample, 20, 20), LOOKS[look], color, 10, 10);
-    }
+    const term = raft.termClass(Math.max(0, ...[...cluster.members.values()].map((member) => member.term)));
+    if (legendColors === `${term} ${isDark.matches}`) return;
+    legendColors = `${term} ${isDark.matches}`;
+    const style = getComputedStyle(canvas);
+    const color = (name) => style.getPropertyValue(name === "--term" ? `--${term}` : name);
+    for (const [look, sample] of samples) paint(prepare(sample, 20, 20), LOOKS[look], color, 10, 10);
   };
   const samples = new Map(Object.keys(LEGEND).map((look) => [look, element("canvas", { "aria-hidden": "true" })]));
-  const lines = Object.entries(LEGEND).map(([look, text]) => element("li", {}, samples.get(look), text));
-  circle.stage.after(element("ul", { class: "legend" }, lines));
+  circle.legend.prepend(...Object.entries(LEGEND).map(([look, text]) => element("li", { hidden: RARE.includes(look) }, samples.get(look), text)));
   drawLegend();
-  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", drawLegend);
+  isDark.addEventListener("change", drawLegend);
 })();

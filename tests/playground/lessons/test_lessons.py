@@ -1,6 +1,7 @@
 """Each lesson can be completed on a real cluster, and shows what it promises."""
 
 import math
+import re
 
 from raftkv.playground import requests
 from raftkv.testing.process import wait_until
@@ -12,7 +13,10 @@ SECONDS = 30
 def take(session, lesson):
     """Do what each step asks for, with its button. Return the view of the last moment."""
     session.act({"do": "begin", "lesson": lesson})
-    return go_on(session)
+    view = go_on(session)
+    for step in view["lesson"]["steps"]:
+        assert all(1 <= len(re.findall(r"[.?!](?: |$)", step[part])) <= 2 for part in ("task", "result")), step
+    return view
 
 
 def go_on(session, steps=math.inf):
@@ -33,7 +37,7 @@ def newer(session, steps):
 
 
 def reasons(view):
-    return [step["reason"] for step in view["lesson"]["steps"]]
+    return [step["result"] for step in view["lesson"]["steps"]]
 
 
 def latest_requests(view):
@@ -57,9 +61,9 @@ def test_lesson_on_split_votes_can_be_completed(session):
 def test_lesson_on_a_leader_that_is_cut_off_can_be_completed(session):
     view = take(session, 2)
     assert latest_requests(view)[:3] == [
-        ("read", "blue", "done"),
-        ("write", "blue", "done"),
-        ("write", "red", "failed"),
+        ("read", "dog", "done"),
+        ("write", "dog", "done"),
+        ("write", "cat", "failed"),
     ]
 
 
@@ -67,11 +71,14 @@ def test_lesson_on_a_leader_that_is_cut_off_can_be_completed(session):
 def test_lesson_on_figure_8_can_be_completed(session, playground):
     view = take(session, 3)
     assert "a majority had" in reasons(view)[3]
+    index = view["lesson"]["steps"][0]["index"]
+    cells = [text for member in view["members"] for at, text in member["entries"].items() if at.startswith(f"{index}/")]
+    assert sorted(cells) == ["no-op"] * 4 + ["pet=cat"], "only the stopped node still has the write"
     playground.restore()
     leader = next(member["id"] for member in session.view()["members"] if member["serving"])
-    playground.read(leader, "color")
+    playground.read(leader, "pet")
     read = wait_until(lambda: (r := session.view()["playground"]["requests"][0])["state"] == "done" and r, "read", 10)
-    assert read["value"] != "red"
+    assert read["value"] != "cat"
 
 
 @long_test
@@ -83,7 +90,7 @@ def test_lesson_on_leases_can_be_completed(session):
 @long_test
 def test_lease_lesson_asks_again_if_the_paused_node_has_taken_too_long(session, monkeypatch):
     session.act({"do": "begin", "lesson": 4})
-    go_on(session, steps=5)
+    go_on(session, steps=4)
     with monkeypatch.context() as patch:
         patch.setattr(requests, "_SECONDS", 0.1)
         session.act({"do": "step"})
