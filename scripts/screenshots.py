@@ -3,20 +3,27 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
+from raftkv import Client  # noqa: E402
+from raftkv.client.threads import start  # noqa: E402
 from raftkv.testing import RaftCluster  # noqa: E402
 from tests.browser.chromium import Browser, Page  # noqa: E402
+from tests.browser.controls import click, wait_for_text  # noqa: E402
 
 IMAGES = ROOT / "docs" / "images"
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "HEARTBEAT_INTERVAL": 0.1, "LEASE_DURATION": 0.4}
+SCREEN: dict[str, Any] = {"width": 1366, "height": 768}
 IS_SERVED = "raft.leader()?.serving"
 
 
@@ -26,49 +33,65 @@ def take(page: Page, name: str, whole: bool = False) -> None:
     print(IMAGES.relative_to(ROOT) / f"{name}.png")
 
 
+def store_examples(client: Client) -> None:
+    for replicas in (2, 3, 5):
+        settings = {"replicas": replicas, "timeout_ms": 250, "regions": ["eu-west", "us-east"]}
+        client.set("config/checkout", json.dumps(settings, separators=(",", ":")))
+    client.set("config/search", "on")
+    for future in [client.set_async(f"orders/{number:05}", "paid") for number in range(12_000)]:
+        future.result()
+    for number in (1, 2, 3):
+        client.put(f"services/api-{number}", f"10.0.0.{number}:8080", ttl=300)
+
+
 def show_node(browser: Browser) -> None:
     """A cluster that has just lost its first leader."""
-    with RaftCluster(5, SETTINGS) as cluster, cluster.client() as client:
-        first = cluster.leader()
-        for number in range(12):
-            client.set(f"key {number}", "value")
-        node = cluster.followers()[0]
-        pages = {
-            "node": browser.page(height=1130),
-            "node-dark": browser.page(height=1130, dark=True),
-            "node-telephone": browser.page(width=360, height=740, scale=2),
-        }
-        for page in pages.values():
-            page.open(f"http://{node.address}/")
-            page.wait_for(IS_SERVED)
+    with RaftCluster(5, SETTINGS) as cluster, cluster.client() as client, cluster.client() as other:
+        store_examples(client)
+        first, node = cluster.leader(), cluster.followers()[0]
+        page = browser.page(**SCREEN)
+        page.open(f"http://{node.address}/")
+        page.wait_for(IS_SERVED)
         first.kill()
         cluster.leader()
-        for number in range(8):
-            client.set(f"key {number}", "another value")
-        for name, page in pages.items():
-            page.wait_for(f"{IS_SERVED} && raft.leader().id !== {first.id}")
-            page.wait_for("raft.leader().log.committed >= 20")
-            take(page, name)
+        with client.lock("nightly-report"), client.election("scheduler") as election:
+            election.campaign("worker-1")
+            for awaited in (
+                other.lock("nightly-report").acquire,
+                partial(other.election("scheduler").campaign, "worker-2"),
+            ):
+                start(awaited)
+            for text in "config/", "services/", "checkout":
+                click(page, text)
+            for selector, text in (".history", "revision"), ("#health", "4 of 5"), (".tree", "scheduler/\n2"):
+                wait_for_text(page, selector, text)
+            take(page, "node")
+            page.emulate(width=360, height=1500, scale=2)
+            page.wait_for("document.documentElement.scrollWidth === 360")
+            take(page, "node-telephone")
+            page.emulate(**SCREEN, dark=True)
+            click(page, "Locks")
+            wait_for_text(page, ".locks", "worker-2")
+            take(page, "node-dark")
             page.close()
 
 
 def show_playground(browser: Browser) -> None:
-    """The others have elected a leader after the first was cut off with one follower."""
+    """Figure 8 (c): a majority has an entry that is not committed."""
     words = [sys.executable, str(ROOT / "client.py"), "playground", "--no-browser"]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as program:
         assert program.stdout
         try:
             address = next(found[0] for line in program.stdout if (found := re.search(r"http://\S+", line)))
-            page = browser.page(height=1130)
+            page = browser.page(**SCREEN)
             page.open(address)
             page.wait_for(IS_SERVED)
-            old = page.run("raft.leader().id")
-            for node in old, old % 5 + 1:
-                page.run(f"document.querySelectorAll('#controls input[type=checkbox]')[{node - 1}].click()")
-            page.run(
-                "[...document.querySelectorAll('#controls button')].find((b) => /^Cut/.test(b.textContent)).click()"
-            )
-            page.wait_for(f"{IS_SERVED} && raft.leader().id !== {old}")
+            click(page, "Figure 8", "#lessons button")
+            for step in (1, 2, 3):
+                wait_for_text(page, "#lessons h3", f"Step {step}")
+                click(page, "", "#lessons .main")
+            wait_for_text(page, "#lessons h3", "Step 4")
+            page.wait_for("!document.querySelector('.links .vote')")
             take(page, "playground")
             page.close()
         finally:
@@ -80,7 +103,7 @@ def show_replay(browser: Browser) -> None:
         file = Path(directory) / "run.html"
         words = [sys.executable, str(ROOT / "scripts/simulate.py"), "--seed", "7", "--view", str(file)]
         subprocess.run(words, check=True, stdout=subprocess.DEVNULL)
-        page = browser.page(height=1130)
+        page = browser.page(**SCREEN)
         page.open(file.as_uri())
         page.run(
             """(() => {

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from raftkv.client.client import Client
 from raftkv.doctor import cluster_checks, member_checks
 from raftkv.doctor.report import LEVELS, Finding, Report
 from raftkv.doctor.view import View, look
+
+if TYPE_CHECKING:
+    from raftkv.client.client import Client  # which a node does not need
 
 CHECKS: Final[tuple[Callable[[View], Iterable[Finding]], ...]] = (
     cluster_checks.check_majority,

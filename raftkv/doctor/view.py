@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from raftkv.client.client import Client
 from raftkv.client.cluster import CallFailed
 from raftkv.client.search import Member, failure_text
 from raftkv.client.threads import start
 from raftkv.wire.raft_pb2 import Examination, StatusReply, StatusRequest
+
+if TYPE_CHECKING:
+    from raftkv.client.client import Client  # which a node does not need
 
 PAUSE_S: Final = 1.0
 """The pause between two status calls to a member. The times in the two answers show how fast its clock runs."""
@@ -126,17 +128,27 @@ def look(client: Client) -> View:
 
 
 def _examine(client: Client, member: Member) -> tuple[StatusReply | None, Sequence[ClockReading], str]:
+    def call(request: StatusRequest) -> bytes:
+        return client._cluster.call(member, "Status", request, time.monotonic() + client._timeout)
+
+    return examine(member.address, call)
+
+
+def examine(
+    address: str, call: Callable[[StatusRequest], bytes]
+) -> tuple[StatusReply | None, Sequence[ClockReading], str]:
+    """Return a member's reply, its clocks, and why it has not answered. `call` calls its `Status`, or raises
+    CallFailed."""
     reply, clocks = None, list[ClockReading]()
     try:
         for pause in (0.0, PAUSE_S):
             time.sleep(pause)
             asked = time.monotonic()
-            data = client._cluster.call(member, "Status", StatusRequest(examine=True), asked + client._timeout)
-            reply = StatusReply.FromString(data)
+            reply = StatusReply.FromString(call(StatusRequest(examine=True)))
             if not reply.HasField("examination"):
                 return reply, [], ""
             found = reply.examination
             clocks.append(ClockReading(asked, time.monotonic(), found.time_us / 1e6, found.steady_us / 1e6))
     except CallFailed as error:
-        return None, [], failure_text(member.address, error.code, error.details)
+        return None, [], failure_text(address, error.code, error.details)
     return reply, clocks, ""

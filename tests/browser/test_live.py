@@ -30,12 +30,17 @@ class Server:
                     self.answer(200, html, "text/html; charset=utf-8", security_headers(html))
                 elif server.password and self.headers["Authorization"] != "a token":
                     self.answer(401, "{}")
+                elif self.path == "/doctor.json":
+                    self.answer(200, '{"summary": "", "findings": []}')
                 else:
                     server.requests += 1
                     self.answer(200, json.dumps(moment(server.requests / 4, MEMBERS)))
 
             def do_POST(self) -> None:
                 given = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                if self.path != "/v3/auth/authenticate":
+                    self.answer(200, '{"header": {"revision": "1"}}')  # no keys, and no roles
+                    return
                 is_right = given == {"name": "ann", "password": server.password}
                 self.answer(*((200, '{"token": "a token"}') if is_right else (400, '{"message": "wrong password"}')))
 

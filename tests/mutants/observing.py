@@ -37,7 +37,7 @@ OBSERVING = [
     ),
     _mutant(
         "the page shows the cluster's data without a login",
-        *("services/http/observation.py", "Observation._show_moment", "if self._callers.state.auth.enabled:"),
+        *("services/http/observation.py", "Observation._admit", "if self._callers.state.auth.enabled:"),
         *("if False:", "tests/services/http/test_observation.py::test_data_need_a_user_and_tls_where_clients_do"),
     ),
     _mutant(

@@ -13,7 +13,7 @@
     "ul",
     { class: "legend" },
     element("li", {}, element("span", { class: "ring", "aria-hidden": "true" }), "election timer"),
-    element("li", {}, element("span", { class: "ring lease", "aria-hidden": "true" }), "lease"),
+    element("li", {}, element("span", { class: "ring lease", "aria-hidden": "true" }), "leader's lease"),
     element("li", { class: "of-cuts" }, element("span", { "aria-hidden": "true" }, "✂"), "cut off"),
   );
   const links = element("svg", { class: "links", "aria-hidden": "true" });

@@ -24,10 +24,15 @@
     return parts.join(" · ");
   };
 
-  raft.on("moment", () => {
+  const draw = () => {
     const members = [...cluster.members.values()];
     const leader = raft.leader();
     setText(headline, members.length ? headlineText(members, leader) : "Waiting for the cluster");
     setText(summary, members.length ? summaryText(members, leader) : "");
+  };
+  raft.on("moment", draw);
+  raft.on("logout", () => {
+    setText(headline, "Log in");
+    setText(summary, "");
   });
 })();

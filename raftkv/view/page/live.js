@@ -7,6 +7,7 @@
   const TIMEOUT_MS = 5000;
   const notice = document.getElementById("notice");
   const login = document.getElementById("login");
+  const user = document.getElementById("user");
   let last = { run: "", time: 0, event: 0 }; // of the latest answer; raft.cluster forgets old events
   let isAsking = false;
   let isWaitingForUser = false;
@@ -20,6 +21,7 @@
     if (answer.status === 401 || answer.status === 403) return showLogin();
     if (!answer.ok) throw new Error(`status ${answer.status}`);
     const moment = await answer.json();
+    if (isWaitingForUser) return; // the user has logged out meanwhile
     const event = moment.events.at(-1)?.number ?? (moment.run === last.run ? last.event : 0);
     last = { run: moment.run, time: moment.time, event };
     raft.receive(moment);
@@ -61,12 +63,14 @@
       const answer = await raft.fetch("v3/auth/authenticate", { method: "POST", body: JSON.stringify({ name, password }) });
       const { token, message } = await answer.json();
       if (!token) throw new Error(message ?? `status ${answer.status}`);
-      raft.logIn(token);
+      raft.logIn(name, token);
+      user.replaceChildren(`${name} · `, element("button", { type: "button", class: "link", onclick: showLogin }, "Log out"));
     } catch (error) {
       refusal.textContent = `Not logged in: ${error.message}`;
       return;
     }
     login.replaceChildren();
+    document.querySelector("main").hidden = false;
     isWaitingForUser = false;
     run();
   };
@@ -76,7 +80,10 @@
 
   const showLogin = () => {
     isWaitingForUser = true;
-    raft.logIn("");
+    raft.logOut();
+    last = { run: "", time: 0, event: 0 };
+    user.replaceChildren();
+    document.querySelector("main").hidden = true;
     login.replaceChildren(
       element(
         "form",

@@ -56,11 +56,12 @@
   const chooseRange = (members, last) => {
     const longest = Math.max(0, ...members.map((member) => member.term));
     const [index, term] = [number.format(last).length, `term ${longest}`.length];
-    const letters = members.some((member) => member.entries) ? Math.max(9, index + term + 1) : Math.max(index, term);
+    const hasContents = members.some((member) => member.entries);
+    const letters = hasContents ? Math.max(9, index + term + 1) : Math.max(index, term);
     const cells = Math.max(1, Math.min(CELLS_MAX, Math.floor(stripWidth / (LETTER_WIDTH * letters + 14))));
     const up = members.filter((member) => member.state === "up");
     const lag = last - Math.min(last, ...up.map((member) => Math.min(member.log.last, member.log.applied)));
-    if (lag > cells && raft.kind !== "playground") laggedAt = cluster.time;
+    if (lag > cells && !hasContents) laggedAt = cluster.time;
     if (cluster.time - laggedAt > STRIPS_KEPT_SECONDS) return { hasCells: true, count: cells, from: Math.max(1, last - cells + 1) };
     const wanted = Math.min(ENTRIES_MAX, lag * 1.25);
     while (shown < wanted) shown *= 2;
@@ -105,7 +106,10 @@
     if (piece.isCell) {
       made.append(element("span", { class: "index" }, number.format(piece.from)), element("span", { class: "term" }, `term ${piece.term}`));
       if (piece.content) made.append(element("span", { class: "content" }, piece.content));
-    } else if (((piece.to - piece.from) / range.count) * stripWidth > LETTER_WIDTH * piece.text.length + 6) made.append(piece.text);
+    } else {
+      const room = ((piece.to - piece.from) / range.count) * stripWidth;
+      made.append([piece.text, piece.text.replace("term ", "")].find((text) => room > LETTER_WIDTH * text.length + 10) ?? "");
+    }
     return made;
   };
 
@@ -121,9 +125,10 @@
     const terms = [...new Set(pieces.flatMap((piece) => piece.term ?? []))].sort((a, b) => a - b).slice(-6);
     const kinds = Object.keys(KINDS).filter((kind) => pieces.some((piece) => piece.kind === kind));
     const line = (look, text) => element("li", {}, element("span", { class: look, "aria-hidden": "true" }), text);
-    redraw(legend, [terms, kinds], () => [
+    redraw(legend, [terms, kinds, marked], () => [
       ...terms.map((term) => line(`swatch ${raft.termClass(term)}`, `term ${term}`)),
       ...kinds.map((kind) => line(`piece ${kind} ${raft.termClass(pieces.find((piece) => piece.kind === kind).term ?? 0)}`, KINDS[kind])),
+      ...(marked ? [line("marked", "look here")] : []),
     ]);
   };
 

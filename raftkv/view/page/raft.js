@@ -6,7 +6,7 @@
   const SVG = new Set(["svg", "g", "circle", "path", "line", "text", "tspan", "rect", "defs", "marker", "title"]);
 
   const { recording, data, kinds, explanations } = JSON.parse(document.getElementById("data").textContent);
-  const listeners = { received: [], moment: [], event: [], select: [], reset: [] };
+  const listeners = { received: [], moment: [], event: [], select: [], reset: [], logout: [] };
   const cluster = { run: "", time: 0, members: new Map(), events: [], traffic: [] };
   let accepted = 0; // when the latest moment came, on the browser's clock
   let lastEvent = -1;
@@ -33,13 +33,15 @@
     explanations,
     cluster,
     selection: null,
+    /** The name of the user who has logged in; empty if the cluster has not asked for one. */
+    user: "",
     /** How many seconds of the cluster pass in one of the reader's; a replay changes it, and 0 stops the clock. */
     speed: 1,
 
     /** The cluster's time now. It runs on for at most a second after the latest moment. */
     now: () => cluster.time + Math.min((performance.now() - accepted) / 1000, 1) * raft.speed,
 
-    /** Calls `listener` for each moment that is "received" from the server, and for each "moment" that is shown, "event", "select" or "reset". */
+    /** Calls `listener` for each moment that is "received" from the server, and for each "moment" that is shown, "event", "select", "reset" or "logout". */
     on(kind, listener) {
       listeners[kind].push(listener);
     },
@@ -123,8 +125,16 @@
     },
 
     /** Later requests of `raft.fetch` carry this token. It lives as long as the page. */
-    logIn(newToken) {
-      token = newToken;
+    logIn(user, newToken) {
+      [raft.user, token] = [user, newToken];
+    },
+
+    /** Forgets the token, and all that its user has seen. */
+    logOut() {
+      raft.logIn("", "");
+      raft.select(null);
+      raft.reset();
+      tell("logout");
     },
 
     /** The class of a term's colour. The text beside it always names the term, too. */

@@ -144,8 +144,8 @@
   const isDark = matchMedia("(prefers-color-scheme: dark)");
   const drawLegend = () => {
     const term = raft.termClass(Math.max(0, ...[...cluster.members.values()].map((member) => member.term)));
-    if (legendColors === `${term} ${isDark.matches}`) return;
-    legendColors = `${term} ${isDark.matches}`;
+    if (legendColors === `${term} ${isDark.matches} ${devicePixelRatio}`) return;
+    legendColors = `${term} ${isDark.matches} ${devicePixelRatio}`;
     const style = getComputedStyle(canvas);
     const color = (name) => style.getPropertyValue(name === "--term" ? `--${term}` : name);
     for (const [look, sample] of samples) paint(prepare(sample, 20, 20), LOOKS[look], color, 10, 10);

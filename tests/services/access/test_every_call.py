@@ -23,7 +23,7 @@ from tests.services.access.members import USERS, change_users, members_with_user
 
 OPEN_PAGES = frozenset(["/version", "/health", "/livez", "/readyz", "/metrics", "/"])
 """The HTTP pages that need no user, as in etcd. Only raftkv has "/", which has no data: it loads /raft.json."""
-USER_PAGES = frozenset(["/raft.json"])
+USER_PAGES = frozenset(["/raft.json", "/doctor.json"])
 """The HTTP pages for any user."""
 
 KEY = b"a/key"

@@ -6,9 +6,11 @@ import ssl
 import urllib.error
 import urllib.request
 from contextlib import closing
+from dataclasses import asdict
 
 import pytest
 
+from raftkv.doctor.diagnosis import diagnose
 from raftkv.testing import RaftCluster
 from raftkv.view.moment import Member
 from tests.support.processes import wait_until
@@ -102,7 +104,7 @@ def test_invalid_query_is_refused_or_ignored(cluster, query):
 
 def test_setting_removes_the_page_and_its_data():
     with RaftCluster(1, {"WEB_PAGE": "off"}) as cluster:
-        for path in ("/", "/raft.json"):
+        for path in ("/", "/raft.json", "/doctor.json"):
             with pytest.raises(urllib.error.HTTPError, match="404"):
                 get(cluster.nodes[0], path)
 
@@ -114,9 +116,28 @@ def test_data_need_a_user_and_tls_where_clients_do():
         for token in (None, "invented"):
             with pytest.raises(urllib.error.HTTPError, match="401"):
                 moment(node, token=token, **tls)
+            with pytest.raises(urllib.error.HTTPError, match="401"):
+                get(node, "/doctor.json", token, **tls)
         assert get(node, "/", **tls)[1].startswith(b"<!DOCTYPE html>")
         login = json.dumps({"name": "ann", "password": "secret"}).encode()
         url = f"https://{node.address}/v3/auth/authenticate"
         with urllib.request.urlopen(url, login, timeout=20, **tls) as response:
             token = json.load(response)["token"]
         wait_until(lambda: states(node, token=token, **tls) == ["up"] * 3, "all members answer the node")
+        report = json.loads(get(node, "/doctor.json", token, **tls)[1])
+        assert report["summary"].startswith("3 of 3 members answer")
+
+
+def test_findings_are_those_of_the_command(cluster):
+    stopped, node = cluster.followers()
+    stopped.kill()
+    with cluster.client() as client:
+        (expected,) = (asdict(each) for each in diagnose(client).findings if each.name == "unreachable")
+    assert expected in json.loads(get(node, "/doctor.json")[1])["findings"]
+
+
+def test_data_of_the_page_have_no_keys_or_values(cluster):
+    """Any user may read them, also one without rights."""
+    with cluster.client() as client:
+        client.set("secret key", "secret value")
+    assert all(b"secret" not in get(cluster.leader(), path)[1] for path in ("/raft.json", "/doctor.json"))

@@ -1,0 +1,151 @@
+// Locks, elections and leases. A client that holds or awaits a lock or an election has the key <name>/<its lease in
+// hexadecimal> (raftkv/client/tools/coordination/line_keys.py), so the page finds them among the keys of the leases.
+"use strict";
+(() => {
+  const { element, setText, redraw, store } = raft;
+  const PAGE_ROWS = 20;
+  const SEARCHED_AT_ONCE = 100; // leases in one update, besides those that are shown
+  const CALLS_AT_ONCE = 3; // a browser has six connections, which the picture of the cluster needs too
+  const LINE_MAX = 20;
+  const KEYS_SHOWN = 3;
+  const MANY_KEYS = 1000;
+  const MANY_KEYS_KEPT_MS = 60_000; // a lease's keys come in one answer, however many they are
+
+  /** id -> {id, ttl, left, askedAt, keys, keyCount, names, state, isDenied, listedAt} */
+  let leases = new Map();
+
+  const eachOf = async (items, work) => {
+    const rest = items.values();
+    await Promise.all(Array.from({ length: CALLS_AT_ONCE }, async () => { for (const item of rest) await work(item); }));
+  };
+
+  const examine = async (lease, state) => {
+    const isCostly = (lease.isDenied || lease.keyCount > MANY_KEYS) && performance.now() - lease.listedAt < MANY_KEYS_KEPT_MS;
+    const wantsKeys = lease.state !== state && !isCostly;
+    const ask = (keys) => store.call("lease/timetolive", { ID: lease.id, keys });
+    let isDenied = false;
+    const answer = await ask(wantsKeys).catch((error) => {
+      if (!error.isDenied) throw error;
+      isDenied = true;
+      return ask(false);
+    });
+    Object.assign(lease, { ttl: Number(answer.grantedTTL ?? 0), left: Number(answer.TTL ?? 0), askedAt: performance.now() });
+    if (!wantsKeys) return;
+    const keys = (answer.keys ?? []).map(atob);
+    const ending = `/${store.leaseName(lease.id)}`;
+    const names = keys.filter((key) => key.endsWith(ending)).map((key) => key.slice(0, -ending.length));
+    Object.assign(lease, { state, isDenied, names, keys: keys.slice(0, KEYS_SHOWN), keyCount: keys.length, listedAt: performance.now() });
+  };
+
+  /** The clients of a lock in the order in which they came, and their number. */
+  const lineOf = async (name) => {
+    const range = [`${name}/`, `${name}0`];
+    if (`${store.partsOf(range)}` !== `${range}`) return { items: [], count: 0 };
+    return store.readRange(range, { sort_target: "CREATE", sort_order: "ASCEND", limit: LINE_MAX });
+  };
+
+  /** A semaphore, or a lock for readers and writers, has two lines: <name>/holders and <name>/queue. */
+  const allLocks = () => {
+    const names = new Set([...leases.values()].flatMap((lease) => lease.names ?? []));
+    const isQueue = (name) => name.endsWith("/queue") && names.has(name.replace(/queue$/, "holders"));
+    return [...names].filter((name) => !isQueue(name)).sort();
+  };
+
+  const readLock = async (name) => {
+    const line = await lineOf(name);
+    if (!name.endsWith("/holders")) {
+      const isElection = line.items.some((item) => item.value);
+      const clients = line.items.map((item, n) => ({ ...item, place: n }));
+      return { name, kind: isElection ? "election" : "lock", verb: isElection ? "leads" : "holds", clients, count: line.count };
+    }
+    const queue = await lineOf(name.replace(/holders$/, "queue"));
+    const clients = [...line.items.map((item) => ({ ...item, place: 0 })), ...queue.items.map((item, n) => ({ ...item, place: n + 1 }))];
+    return { name: name.slice(0, -"/holders".length), kind: "shared lock", verb: "holds", clients, count: line.count + queue.count };
+  };
+
+  // ---- drawing -------------------------------------------------------------------------------------------------------
+
+  const makeTable = (title, columns) => {
+    const turn = (pages) => () => ((table.page += pages), store.refresh());
+    const button = (text, pages) => element("button", { type: "button", class: "link", onclick: turn(pages) }, text);
+    const table = { page: 0, note: element("span", { class: "scale" }), body: element("tbody"), back: button("‹ Previous", -1), forth: button("Next ›", 1) };
+    table.pager = element("p", { class: "pager", hidden: true }, table.back, table.forth);
+    table.grid = element("table", {}, element("thead", {}, element("tr", {}, columns.map((text) => element("th", { scope: "col" }, text)))), table.body);
+    table.content = element("div", {}, element("div", { class: "heading" }, element("h3", {}, title, " ", table.note), table.pager), table.grid);
+    return table;
+  };
+  const lockTable = makeTable("Locks and elections", ["Name", "Client's lease", "State", "Value", "Time left"]);
+  const leaseTable = makeTable("Leases", ["Lease", "Keys", "Time left"]);
+
+  const pageOf = (table, all) => {
+    table.page = Math.max(0, Math.min(table.page, Math.ceil(all.length / PAGE_ROWS) - 1));
+    [table.back.disabled, table.forth.disabled] = [table.page === 0, (table.page + 1) * PAGE_ROWS >= all.length];
+    [table.pager.hidden, table.grid.hidden] = [all.length <= PAGE_ROWS, !all.length];
+    return all.slice(table.page * PAGE_ROWS, (table.page + 1) * PAGE_ROWS);
+  };
+
+  const cell = (...content) => element("td", {}, content);
+  const short = (bytes) => store.nameOf(bytes.slice(0, 80)) + (bytes.length > 80 ? "…" : "");
+  const timeCell = (id) => element("td", { class: "left", "data-lease": id });
+  const keyButton = (key) => element("button", { type: "button", class: "link", onclick: () => store.showKey(key) }, short(key));
+
+  const lockRows = ({ name, kind, verb, clients, count }) => [
+    ...clients.map(({ lease, value, place }, n) =>
+      element(
+        "tr",
+        { class: n ? "further" : "" },
+        element("th", { scope: "row" }, n ? element("span", { class: "hidden" }, short(name)) : [short(name), " ", element("span", { class: "scale" }, kind)]),
+        cell(element("code", {}, lease ? store.leaseName(lease) : "none")),
+        element("td", { class: place ? "waits" : "holds" }, place ? `waits (${place})` : verb),
+        cell(short(value)),
+        timeCell(lease),
+      ),
+    ),
+    ...(count > clients.length ? [element("tr", { class: "further" }, cell(), element("td", { colspan: 4, class: "waits" }, `and ${store.counted(count - clients.length, "more client")}`))] : []),
+  ];
+
+  const leaseRow = ({ id, keys = [], keyCount = 0, isDenied }) => {
+    const words = isDenied ? `not all readable for ${raft.user}` : keyCount > keys.length ? `and ${(keyCount - keys.length).toLocaleString()} more` : keyCount ? "" : "none";
+    const keysCell = element("td", { class: "of-lease" }, keys.map(keyButton), element("span", { class: "scale" }, words));
+    return element("tr", {}, element("th", { scope: "row" }, element("code", {}, store.leaseName(id))), keysCell, timeCell(id));
+  };
+
+  /** Apart from the rest, which changes seldom: a row that is drawn anew loses the focus and the selected text. */
+  const drawTimes = () => {
+    for (const place of content.querySelectorAll(".left")) {
+      const { left, ttl } = leases.get(place.dataset.lease) ?? {};
+      setText(place, left === undefined ? "" : left < 0 ? "ended" : `${store.duration(left)} of ${store.duration(ttl)}`);
+    }
+  };
+
+  const update = async (state) => {
+    const started = performance.now();
+    const ids = ((await store.call("lease/leases", {})).leases ?? []).map(({ ID }) => ID).sort();
+    leases = new Map(ids.map((id) => [id, leases.get(id) ?? { id, askedAt: -1 }]));
+    const examineAll = (some) => eachOf([...new Set(some)].filter((lease) => lease?.askedAt < started), (lease) => examine(lease, state));
+    const shown = pageOf(leaseTable, [...leases.values()]);
+    const outdated = [...leases.values()].filter((lease) => lease.state !== state).sort((a, b) => a.askedAt - b.askedAt);
+    await examineAll([...shown, ...outdated.slice(0, SEARCHED_AT_ONCE)]);
+
+    const names = allLocks();
+    const locks = new Map(pageOf(lockTable, names).map((name) => [name, null]));
+    await eachOf([...locks.keys()], async (name) => locks.set(name, await readLock(name)));
+    await examineAll([...locks.values()].flatMap(({ clients }) => clients.map(({ lease }) => leases.get(lease))));
+
+    const searched = [...leases.values()].filter((lease) => lease.state).length;
+    setText(lockTable.note, `${names.length ? names.length.toLocaleString() : "none"}${searched < ids.length ? ` in the ${searched.toLocaleString()} leases searched so far` : ""}`);
+    setText(leaseTable.note, ids.length ? ids.length.toLocaleString() : "none");
+    redraw(lockTable.body, [...locks.values()], () => [...locks.values()].flatMap(lockRows));
+    redraw(leaseTable.body, shown.map(({ id, keys, keyCount, isDenied }) => [id, keys, keyCount, isDenied]), () => shown.map(leaseRow));
+    drawTimes();
+  };
+
+  const content = element("div", { class: "locks" }, lockTable.content, leaseTable.content);
+  store.addPanel("Locks and leases", content, update, () => {
+    leases = new Map();
+    for (const table of [lockTable, leaseTable]) {
+      redraw(table.body, null, () => []);
+      setText(table.note, "");
+    }
+  });
+})();

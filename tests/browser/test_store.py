@@ -1,0 +1,313 @@
+"""The page of a node shows keys, locks, leases and DOCTOR's findings, with the rights of its user."""
+
+import json
+import threading
+
+import pytest
+
+from raftkv.testing import RaftCluster
+from tests.browser.controls import click, wait_for_text
+from tests.browser.test_page import AXE
+from tests.support.long_tests import long_test, slow_test
+
+ROWS = "[...document.querySelectorAll('.tree li > button')].map((row) => row.innerText.replace(/\\s+/g, ' ').trim())"
+MARKUP = "<img src=x onerror=\"document.title='bad'\"><b>x"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with RaftCluster(3) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    cluster.restore()
+    cluster.clear()
+    with cluster.client() as client:
+        yield client
+
+
+@pytest.fixture
+def page(cluster, client, new_page):
+    return open_page(new_page, cluster.followers()[0])
+
+
+@pytest.fixture
+def with_users():
+    with RaftCluster(1, users={"ann": "secret"}) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def single():
+    with RaftCluster(1) as cluster:
+        yield cluster
+
+
+def open_page(new_page, node, expected_error=""):
+    page = new_page(width=1366, height=768, still=True)
+    page.expected_error = expected_error
+    page.open(f"http://{node.address}/")
+    return page
+
+
+def wait_for_rows(page, rows):
+    page.wait_for(f"JSON.stringify({ROWS}) === JSON.stringify({json.dumps(rows)})")
+
+
+def search(page, prefix):
+    page.wait_for("!document.getElementById('store').hidden")
+    page.run("document.querySelector('.keys input').select()")
+    page.call("Input.insertText", text=prefix)
+
+
+def table(page, number):
+    rows = f"[...document.querySelectorAll('.locks tbody')[{number}].rows]"
+    return page.run(f"{rows}.map((row) => [...row.cells].map((cell) => cell.textContent.trim()))")
+
+
+def log_in(page, name, password):
+    page.wait_for("document.activeElement.name === 'name'")
+    page.call("Input.insertText", text=name)
+    page.press("Tab")
+    page.call("Input.insertText", text=password)
+    page.press("Enter")
+
+
+@slow_test
+def test_tree_follows_the_keys(page, client):
+    for key in ("app/db/host", "app/db/port", "app/name", "app", "zoo"):
+        client.set(key, "1")
+    wait_for_rows(page, ["app", "app/ 3", "zoo"])
+    click(page, "app/")
+    wait_for_rows(page, ["app", "app/ 3", "db/ 2", "name", "zoo"])
+    click(page, "name")
+    wait_for_text(page, ".value pre", "1")
+    client.set("app/name", "2")
+    wait_for_text(page, ".value pre", "2")
+    client.delete("app/name")
+    wait_for_rows(page, ["app", "app/ 2", "db/ 2", "zoo"])
+    wait_for_text(page, ".value", "The key app/name has been deleted.")
+    search(page, "app/db/p")
+    wait_for_rows(page, ["app/db/port"])
+
+
+@slow_test
+def test_keys_and_values_with_markup_stay_text(page, client):
+    client.set(MARKUP, "<script>document.title = 'bad'</script>")
+    client.set(MARKUP, json.dumps({MARKUP: MARKUP}))
+    click(page, MARKUP)
+    wait_for_text(page, ".value h3", MARKUP)
+    wait_for_text(page, ".history", "<script>")
+    click(page, "revision", ".history summary")
+    wait_for_text(page, ".history pre", "<script>")
+    with client.election(MARKUP) as election:
+        election.campaign(MARKUP)
+        click(page, "Locks")
+        page.wait_for(f"document.querySelector('.locks .holds + td')?.textContent === {json.dumps(MARKUP)}")
+    assert page.run("[document.title, document.querySelectorAll('main :is(img, b, script)').length]") == ["raftkv", 0]
+
+
+@long_test
+def test_value_is_shown_as_text_as_json_or_in_hexadecimal(page, client):
+    forms = {
+        "grüße\n  zwei".encode(): "grüße\n  zwei",
+        b'{"id":9007199254740993,"a":[ ],"b":["x,\\"{"]}': (
+            '{\n  "id": 9007199254740993,\n  "a": [ ],\n  "b": [\n    "x,\\"{"\n  ]\n}'
+        ),
+        b"{no json": "{no json",
+        b"k8s\x00\xff": f"000000  {'6b38 7300 ff':40} k8s..",
+    }
+    client.set(b"odd\xff\n", "")
+    click(page, "odd\\xff\\x0a")
+    wait_for_text(page, ".value", "The value is empty.")
+    for value, shown in forms.items():
+        client.set(b"odd\xff\n", value)
+        page.wait_for(f"document.querySelector('.value pre')?.textContent === {json.dumps(shown)}")
+    client.set(b"odd\xff\n", "x" * 100_000)
+    click(page, "This is the beginning")
+    assert page.run("document.querySelector('.value pre').textContent.length") == 100_000
+    client.set("other", "")
+    search(page, "odd\\xff")
+    wait_for_rows(page, ["odd\\xff\\x0a"])
+
+
+@long_test
+def test_key_has_its_revisions_its_lease_and_the_history_that_is_kept(page, client):
+    history = "[...document.querySelectorAll('.history code')].map((value) => value.textContent).join()"
+    for number in range(13):
+        client.set("key", f"v{number}")
+    with client.lease(600) as lease:
+        client.put("key", "latest", lease=lease)
+        entry = client.entry("key")
+        click(page, "key", ".tree button")
+        wait_for_text(page, ".value dl", f"{lease.id:x}, 9 min left")
+        facts = page.run("[...document.querySelectorAll('.value dd')].map((fact) => fact.textContent)")
+        assert facts[:3] == [f"at revision {entry.created_revision}", f"at revision {entry.revision}", "14"]
+        assert page.run(history) == ",".join(f"v{number}" for number in range(12, 2, -1))
+
+        page.expected_error = "status of 400"
+        compaction = json.dumps({"revision": entry.created_revision + 1})
+        page.run(f"fetch('v3/kv/compaction', {{method: 'POST', body: {compaction!r}}}).then((answer) => answer.text())")
+        click(page, "Older values")
+        wait_for_text(page, ".value", "Older values are no longer kept.")
+        assert page.run(history) == ",".join(f"v{number}" for number in range(12, 0, -1))
+
+
+@long_test
+def test_pages_of_a_folder_have_each_key_and_folder_once(page, client):
+    names = [f"{number:03}/" if number % 7 == 0 else f"{number:03}" for number in range(120)]
+    keys = [f"{name}{n}" if name.endswith("/") else name for name in names for n in range(60)]
+    for future in [client.set_async(key, "") for key in set(keys)]:
+        future.result()
+    rows = [f"{name} 60" if name.endswith("/") else name for name in names]
+    for first in (0, 50):
+        wait_for_rows(page, rows[first : first + 50])
+        click(page, "Next")
+    wait_for_rows(page, rows[100:])
+    click(page, "‹ Previous")  # noqa: RUF001
+    wait_for_rows(page, rows[50:100])
+
+
+@long_test
+def test_locks_show_who_holds_who_waits_and_how_long_is_left(page, client, cluster):
+    click(page, "Locks")
+    with cluster.client() as other, client.semaphore("pool", 2, ttl=600), other.semaphore("pool", 2, ttl=600):
+        held, awaited = client.lock("nightly", ttl=600), other.lock("nightly", ttl=600)
+        held.acquire()
+        waiter = threading.Thread(target=awaited.acquire)
+        waiter.start()
+        page.wait_for("document.querySelector('.locks tbody').rows.length === 4")
+        line = sorted(client.range(prefix="nightly/"), key=lambda entry: entry.created_revision)
+        first, second = (f"{entry.lease:x}" for entry in line)
+        rows = table(page, 0)
+        assert [row[:3] for row in rows[:2]] == [["nightly lock", first, "holds"], ["nightly", second, "waits (1)"]]
+        assert [(row[0], row[2]) for row in rows[2:]] == [("pool shared lock", "holds"), ("pool", "holds")]
+        assert all(row[4] in ("9 min of 10 min", "10 min of 10 min") for row in rows)
+        assert {first, second} <= {row[0] for row in table(page, 1)}
+
+        held.release()
+        waiter.join()
+        wait_for_text(page, ".locks tr:has(.holds)", second)
+        click(page, f"nightly/{second}")
+        wait_for_text(page, ".value h3", f"nightly/{second}")
+
+
+@long_test
+def test_doctor_names_a_stopped_member_and_keys_are_shown_without_a_majority(client, cluster, new_page):
+    client.set("kept", "1")
+    node, *others = cluster.nodes
+    page = open_page(new_page, node)
+    wait_for_rows(page, ["kept"])
+    wait_for_text(page, "#health", "3 of 3 members answer")
+    others[0].kill()
+    wait_for_text(page, "#health .warning", f"member 2 ({others[0].address}) does not answer: connection refused")
+    others[1].kill()
+    wait_for_text(page, "#health .critical", "the cluster serves nothing")
+    click(page, "kept")
+    wait_for_text(page, ".value pre", "1")
+
+
+@long_test
+def test_page_only_reads_and_asks_nothing_while_it_is_hidden(page, client):
+    page.run("""(() => {
+        const plain = fetch;
+        window.asked = [];
+        window.fetch = (path, options) => (asked.push(path.split("?")[0]), plain(path, options));
+    })()""")
+    with client.lock("nightly"):
+        click(page, "Locks")
+        click(page, "nightly/")
+        wait_for_text(page, ".value dl", "left")
+        page.wait_for("asked.includes('doctor.json')")
+    reads = {"raft.json", "doctor.json", "v3/kv/range", "v3/lease/leases", "v3/lease/timetolive"}
+    assert set(page.run("asked")) == reads
+    page.run("""(() => {
+        Object.defineProperty(document, "hidden", {value: true});
+        document.dispatchEvent(new Event("visibilitychange"));
+        asked.length = 0;
+    })()""")
+    assert page.run("new Promise((done) => setTimeout(() => done(asked), 3500))") == [], "longer than each interval"
+
+
+@long_test
+def test_user_sees_only_what_it_may_read(with_users, new_page):
+    with with_users.client() as root:
+        for key in ("app/a", "app/b/1", "app/b/2", "app/secret", "inbox/1", "one", "one more", "team/x"):
+            root.set(key, f"value of {key}")
+        root.users.add("bob", "secret")
+        root.users.add_role("some")
+        root.users.allow("some", "read", key="app/a", end="app/b/2")
+        root.users.allow("some", "readwrite", prefix="app/b/")
+        root.users.allow("some", "write", prefix="inbox/")
+        root.users.allow("some", "read", key="one")
+        root.users.grant("bob", "some")
+        page = open_page(new_page, with_users.nodes[0], expected_error="status of 40")
+
+        with root.lock("team/lock"):
+            log_in(page, "ann", "secret")
+            click(page, "one more")
+            wait_for_text(page, ".value pre", "value of one more")
+            click(page, "Locks")
+            wait_for_text(page, ".locks", "team/lock")
+            click(page, "Log out", "header button")
+            assert not any(text in page.run("document.querySelector('main').textContent") for text in ("team", "more"))
+
+            log_in(page, "bob", "secret")
+            wait_for_text(page, ".locks", "not all readable for bob")
+            assert table(page, 0) == []
+        wait_for_text(page, "#health", "1 of 1 members answer")
+        click(page, "Keys")
+        click(page, "app/")
+        wait_for_rows(page, ["app/ 3", "a", "b/ 2", "one"])
+        wait_for_text(page, ".browser", "4 keys that bob may read")
+        click(page, "one")
+        wait_for_text(page, ".value pre", "value of one")
+
+        root.users.forbid("some", key="one")
+        wait_for_rows(page, ["app/ 3", "a", "b/ 2"])
+        page.wait_for("!document.getElementById('store').textContent.includes('value of one')")
+
+
+@long_test
+def test_stored_data_pass_the_checks_of_axe_and_fit_a_telephone(page, client):
+    if not AXE.exists():
+        pytest.skip("axe-core is not installed (scripts/install_clients.sh)")
+    page.run(AXE.read_text(encoding="utf-8") + "; 0")
+    for value in ("1", "2"):
+        client.set("long" * 100, value)
+    with client.lock("nightly"):
+        for control, selector, text in ("long", ".history", "revision"), ("Locks", ".locks", "holds"):
+            click(page, control)
+            wait_for_text(page, selector, text)
+            for width, is_dark in (1366, False), (360, True):
+                page.emulate(width=width, dark=is_dark, still=True)
+                faults = page.run("axe.run('#store, #health').then((found) => found.violations)")
+                assert [(fault["help"], [node["target"] for node in fault["nodes"]]) for fault in faults] == []
+                page.wait_for(f"document.documentElement.scrollWidth === {width}")
+
+
+@long_test
+@pytest.mark.timeout(900)
+def test_million_keys_are_read_a_page_at_a_time(single, new_page):
+    """Half of them in one folder, the others in 500 folders."""
+    keys = [*(f"flat/{n:06}" for n in range(500_000)), *(f"deep/{n // 1000:03}/{n:06}" for n in range(500_000))]
+    with single.client(timeout=120) as client:
+        for first in range(0, len(keys), 10_000):
+            for future in [client.set_async(key, "v") for key in keys[first : first + 10_000]]:
+                future.result()
+        page = open_page(new_page, single.nodes[0])
+        page.run("performance.setResourceTimingBufferSize(1e5)")
+        wait_for_rows(page, ["deep/ 500,000", "flat/ 500,000"])
+        click(page, "deep/")
+        wait_for_rows(page, ["deep/ 500,000", *(f"{n:03}/ 1,000" for n in range(50)), "flat/ 500,000"])
+        search(page, "flat/49")
+        wait_for_text(page, ".browser", "10,000 keys with this prefix")
+        wait_for_rows(page, [f"flat/{n}" for n in range(490_000, 490_050)])
+        click(page, "Next")
+        click(page, "flat/490077")
+        client.set("flat/490077", "changed")
+        wait_for_text(page, ".value pre", "changed")
+        reads = "performance.getEntriesByType('resource').filter((each) => each.name.includes('v3/'))"
+        assert page.run(f"{reads}.reduce((sum, each) => sum + each.encodedBodySize, 0)") < 1_000_000
