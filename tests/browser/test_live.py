@@ -8,7 +8,7 @@ from threading import Thread
 import pytest
 
 from raftkv.view.document import document, security_headers
-from tests.browser.moments import member, moment
+from tests.browser.moments import log, member, moment
 from tests.support.long_tests import slow_test
 
 MEMBERS = [member(n, term=7, leader=3) for n in (1, 2, 3)]
@@ -21,6 +21,8 @@ class Server:
     def __init__(self) -> None:
         self.password = ""
         self.requests = 0
+        self.members = MEMBERS
+        self.findings = []
         server = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -31,10 +33,10 @@ class Server:
                 elif server.password and self.headers["Authorization"] != "a token":
                     self.answer(401, "{}")
                 elif self.path == "/doctor.json":
-                    self.answer(200, '{"summary": "", "findings": []}')
+                    self.answer(200, json.dumps({"summary": "", "findings": server.findings}))
                 else:
                     server.requests += 1
-                    self.answer(200, json.dumps(moment(server.requests / 4, MEMBERS)))
+                    self.answer(200, json.dumps(moment(server.requests / 4, server.members)))
 
             def do_POST(self) -> None:
                 given = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -96,6 +98,17 @@ def test_user_logs_in_at_the_second_attempt(server, new_page):
         page.wait_for(f"document.querySelector('{outcome}') !== null")
         page.run("document.querySelector('[name=name]')?.focus()")
     assert page.run("document.querySelector('#login').childElementCount") == 0
+
+
+@slow_test
+def test_member_without_its_data_is_shown_with_its_progress(server, new_page):
+    server.findings = [{"level": "warning", "name": "wiped", "problem": "no data", "mend": "", "members": [1]}]
+    page = new_page()
+    page.open(server.address)
+    for last in (3, 6):
+        server.members = [member(1, 7, 3, log=log(last, [(7, 1)])), *MEMBERS[1:]]
+        page.wait_for(f"document.querySelector('.repair')?.innerText.includes('has {last} of 9 entries')")
+        assert page.run("document.querySelector('.repair progress').position") == pytest.approx(last / 9)
 
 
 def test_page_says_that_its_server_is_lost_and_names_the_other_members(server, new_page):

@@ -12,8 +12,29 @@
   let askedAt = -Infinity;
   let isAsking = false;
 
-  const drawFinding = ({ level, problem, mend }) =>
-    element("li", { class: level }, element("p", {}, element("strong", {}, `${level}:`), " ", problem), element("p", { class: "mend" }, mend));
+  const drawFinding = ({ level, name, problem, mend, members }) =>
+    element(
+      "li",
+      { class: level },
+      element("p", {}, element("strong", {}, `${level}:`), " ", problem),
+      name === "wiped" && element("label", { class: "repair", "data-member": members[0], hidden: true }, element("progress"), element("span")),
+      element("p", { class: "mend" }, mend),
+    );
+
+  /** How much of the leader's log a member without its data has got back. Moments are more frequent than findings. */
+  const drawRepairs = () => {
+    const leader = raft.leader();
+    for (const repair of findings.querySelectorAll(".repair")) {
+      const member = raft.cluster.members.get(Number(repair.dataset.member));
+      repair.hidden = !leader || !member;
+      if (repair.hidden) continue;
+      const [bar, words] = repair.children;
+      [bar.max, bar.value] = [leader.log.last, member.log.last];
+      const isSnapshot = leader.peers[member.id]?.snapshot;
+      if (isSnapshot) bar.removeAttribute("value");
+      setText(words, isSnapshot ? "gets the leader's snapshot" : `has ${member.log.last.toLocaleString()} of ${leader.log.last.toLocaleString()} entries`);
+    }
+  };
 
   const draw = (report) => {
     setText(summary, report.summary);
@@ -38,5 +59,6 @@
     place.hidden = false;
     if (!isAsking && performance.now() - askedAt > INTERVAL_MS) ask();
   });
+  raft.on("moment", drawRepairs);
   raft.on("logout", () => ([place.hidden, askedAt] = [true, -Infinity]));
 })();
