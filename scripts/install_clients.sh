@@ -78,6 +78,7 @@ if [ "$(cd "$place/node_modules" 2>/dev/null && ls -d "${node_packages[@]}" 2>/d
 fi
 
 go_client go_client tests/etcd/programs/go_client.go
+go_client go_restarts tests/etcd/programs/go_restarts.go
 go_client grpc_go_client tests/clients/go_client.go
 
 [ ${#missing[@]} = 0 ] || { IFS=, && echo "these clients could not be installed: ${missing[*]}"; }

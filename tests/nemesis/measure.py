@@ -2,6 +2,7 @@
 
     python -m tests.nemesis.measure failover [--kills 20]      kill -9 of the leader, time to the next write
     python -m tests.nemesis.measure rolling [--rounds 10]      restarts of all nodes in turn, while clients write
+    python -m tests.nemesis.measure rolling --etcd             the same under etcd's Go client and `etcdctl watch`
     python -m tests.nemesis.measure load [--minutes 10]        as many writes as go through, and nothing else
 
 Default configuration, 5 nodes. Each prints its figures, and exits 0 only if they are as good as promised: a median of
@@ -26,6 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv import Client, Error
+from tests.etcd.restarts import MISSING, restart_under_etcd_clients
 from tests.etcd.test_failover import put_until_done
 from tests.support.etcd_calls import Calls
 from tests.support.processes import ROOT, Cluster, Finished, Node
@@ -118,6 +120,24 @@ def rolling(rounds: int, nodes: int) -> bool:
     return not failed and longest <= LONGEST_GAP_SECONDS
 
 
+def rolling_under_etcd_clients(rounds: int, nodes: int) -> bool:
+    """Whether rolling restarts fail no call and end no watch."""
+    if MISSING:
+        sys.exit(MISSING)
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), nodes) as cluster:
+        cluster.start()
+        cluster.leader()
+        calls, failures = restart_under_etcd_clients(cluster, rounds * nodes)
+        hand_overs = sum(node.whole_log.count("has handed over to") for node in cluster.nodes)
+    for failure in failures:
+        print(failure)
+    print(
+        f"{rounds * nodes} restarts of {nodes} nodes, {hand_overs} of them of the leader, under {calls} calls and "
+        f"{2 * nodes + 1} watches: {len(failures)} failed"
+    )
+    return not failures
+
+
 # ---- load ------------------------------------------------------------------------------------------------------------
 
 
@@ -181,6 +201,7 @@ def main() -> int:
     failovers.add_argument("--etcd", action="store_true", help="write with etcd's API, through a follower")
     rolled = commands.add_parser("rolling")
     rolled.add_argument("--rounds", type=int, default=10)
+    rolled.add_argument("--etcd", action="store_true", help="under etcd's Go client and etcdctl watch")
     loaded = commands.add_parser("load")
     for command in (failovers, rolled, loaded):
         command.add_argument("--nodes", type=int, default=5)
@@ -195,7 +216,8 @@ def main() -> int:
     if arguments.command == "failover":
         return 0 if failover(arguments.kills, arguments.nodes, arguments.etcd) else 1
     if arguments.command == "rolling":
-        return 0 if rolling(arguments.rounds, arguments.nodes) else 1
+        measure = rolling_under_etcd_clients if arguments.etcd else rolling
+        return 0 if measure(arguments.rounds, arguments.nodes) else 1
     return 0 if load(arguments.minutes, arguments.nodes) else 1
 
 
