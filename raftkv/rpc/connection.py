@@ -143,6 +143,8 @@ class ServerConnection(Carrier):
         self.received_bytes = 0
         self.asked_at = 0.0
         """When the client was last pinged."""
+        self.is_going_away = False
+        """The server is about to stop."""
         self._host = host
         self.origin = MEMBERS
         """Counts the connections and the memory of all clients at this client's address (sockets/accounts.py). The
@@ -222,9 +224,12 @@ class ServerConnection(Carrier):
     def go_away(self, is_last: bool) -> None:
         """Ask the client to begin no more calls. Calls that it has already sent are still accepted, unless
         `is_last`."""
+        self.is_going_away = True
         if not self.speaks_http2:
             return
         with self.lock:
+            if self.http2.is_leaving:
+                return  # `last_id` may have grown by refused calls, but a later GOAWAY must not name a higher one
             self.http2.is_leaving = is_last
             last = self.http2.last_id if is_last else frames.LARGEST_WINDOW
             self.out.write(frames.goaway(last, frames.NO_ERROR))

@@ -34,6 +34,9 @@ _ACCEPT_AT_ONCE: Final = 100
 _TICK_S: Final = 0.1
 SILENCE_S: Final = 10.0
 """If a client with a call in progress sends nothing for this long, it gets a ping, and has the same time to answer."""
+_CROSSING_S: Final = 0.1
+"""When the server stops, it accepts calls for this long, which clients have sent before they knew. Not every client can
+repeat a refused call: a proxy may have passed on its request already."""
 _FAREWELL_S: Final = 0.25
 """When the server stops, idle clients get this much time to close their connections themselves. A client with grpcio
 may notice the stop only about 0.1 s later. If the server closed the connection before, the client's next call would
@@ -143,6 +146,18 @@ class Server:
         self._first_loop.run(self._stop_listening)
         for connection in [*self._connections]:
             connection.go_away(is_last=False)
+
+    def refuse_calls(self, seconds: float) -> None:
+        """After `go_away`: tell clients which of their calls is the last to be accepted, so that they repeat later ones
+        elsewhere. Returns when the accepted calls have reached their methods, or after `seconds`."""
+        deadline = time.monotonic() + seconds
+        self._await_end(
+            min(seconds, _CROSSING_S), lambda: all(c.loop is not self.default_loop for c in self._connections)
+        )
+        for connection in [*self._connections]:
+            connection.go_away(is_last=True)
+        for _ in range(2):  # a connection's first call passes through two loops
+            self.responds(max(deadline - time.monotonic(), 0.0))
 
     def close(self) -> None:
         """End all connections. Call `go_away` first."""

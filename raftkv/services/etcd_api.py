@@ -121,7 +121,7 @@ class EtcdApi:
         changes = MemberChanges(host, self._backend, timeout)
         self._cluster = Cluster(host, self._backend, changes, run_in_background, has_tls)
         self._maintenance = Maintenance(host, self._backend, kv, run_in_background, lambda: list(machine.alarms))
-        self._admission = Admission(host.status, self._backend.host.member_id, election_timeout)
+        self._admission = Admission(host.status, self._backend.host.member_id, election_timeout, timeout)
         self._gateway = Gateway(lambda _: None, run_in_background)
         self._origins = Origins(cors, lambda: host.membership.addresses.values())
         self.metrics = Metrics(host, self._backend, lambda: self._hub.count, lambda: kv.failed_writes)
@@ -146,7 +146,10 @@ class EtcdApi:
         self._pages.add(self._observation.pages)
 
     def stop(self) -> None:
+        """The replica has stopped, so no call can succeed any more: answer those that are left."""
         self._stopping.set()
+        self._admission.stop()
+        self._fail_all(failures.SERVER_STOPPED)
         if self._observation is not None:
             self._observation.close()
         self._hub.stop()
@@ -203,8 +206,11 @@ class EtcdApi:
         self.metrics.tick()
         self._admission.tick()
         if self._admission.refusal is failures.SERVER_STOPPED:
-            self._concurrency.fail_all(failures.SERVER_STOPPED)
-            self._backend.fail_all(failures.SERVER_STOPPED)
+            self._fail_all(failures.SERVER_STOPPED)
+
+    def _fail_all(self, failure: failures.Failure) -> None:
+        self._concurrency.fail_all(failure)
+        self._backend.fail_all(failure)
 
     # ---- methods -----------------------------------------------------------------------------------------------------
 

@@ -282,10 +282,13 @@ class Server:
     def drain(self, seconds: float) -> None:
         """Accept no more connections, and wait until the calls of clients are answered, at most for `seconds`. Calls
         between members continue."""
+        deadline = time.monotonic() + seconds
         self._rpc.go_away()
         for stream in [*self._client_streams]:
             stream.close()
-        self._wait_idle(seconds)
+        # Refuse first: a call that began after the wait would find the replica stopped.
+        self._rpc.refuse_calls(seconds / 2)
+        self._wait_idle(deadline - time.monotonic())
 
     def stop(self) -> None:
         """Close all connections, after `drain`. By now, the node has answered the remaining calls with errors: wait

@@ -3,7 +3,8 @@
 * A removed member refuses all calls. (In etcd, the process exits.)
 * A learner serves only reads of its own state, as in etcd, since it may lack much of the log.
 * A member that knows no leader refuses clients that have sent the metadata `hasleader: true`. Without this metadata, a
-  watch at a partitioned member stays open, and gets no events.
+  watch at a partitioned member stays open, and gets no events. But a member that has just started, or takes part in an
+  election, is about to know its leader. It accepts these calls, and they wait like all others.
 """
 
 from __future__ import annotations
@@ -39,13 +40,21 @@ An `Operation` is a decoded PutRequest."""
 
 
 class Admission:
-    def __init__(self, status: Callable[[], Status], member: int, election_timeout: float) -> None:
+    def __init__(
+        self, status: Callable[[], Status], member: int, election_timeout: float, start_s: float = 0.0
+    ) -> None:
+        """`start_s`: how long a member that has just started may take to hear of a leader."""
         self._status = status
         self._member = member
         self._patience_s = _PATIENCE * election_timeout
         self._ticked_at = time.monotonic()
         self._leaderless_s = 0.0
         """For how long no leader has been known."""
+        self._election_timeout = election_timeout
+        self._start_s = start_s
+        self._led_term = 0
+        """The latest term whose leader was known; 0: none since the start."""
+        self._is_stopped = False
         self._streams: dict[AnyCall, bool] = {}
         """Open stream -> whether it requires a leader. Needs no lock, since single operations on a dict are atomic."""
         self.refusal = self._find_refusal()
@@ -53,14 +62,25 @@ class Admission:
 
     def _find_refusal(self) -> Failure | None:
         status = self._status()
-        if status.is_removed:
+        if status.is_removed or self._is_stopped:
             return SERVER_STOPPED
         return None if status.belongs and status.membership_of(self._member) == "voter" else NOT_FOR_LEARNERS
 
     def admit(self, call: AnyCall) -> None:
-        """Raise Refusal if the call requires a leader, and none is known."""
-        if _requires_leader(call) and not self._status().leader_id:
+        """Raise Refusal if the call requires a leader, and none is known or expected."""
+        if _requires_leader(call) and not (status := self._status()).leader_id and not self._expects_leader(status):
             raise refusal_with(NO_LEADER)
+
+    def _expects_leader(self, status: Status) -> bool:
+        if not self._led_term:
+            return self._leaderless_s < self._start_s
+        # Thanks to PreVote, a partitioned member keeps its term. In a transfer of the leadership, the term grows.
+        return status.term > self._led_term and self._leaderless_s < self._election_timeout
+
+    def stop(self) -> None:
+        """Refuse all further calls."""
+        self._is_stopped = True
+        self.refusal = SERVER_STOPPED
 
     def unary(self, method: Method) -> Method:
         """Make a method refuse the requests that this member can't serve."""
@@ -105,11 +125,12 @@ class Admission:
         now = time.monotonic()
         since_last_tick, self._ticked_at = now - self._ticked_at, now
         self.refusal = self._find_refusal()
-        if self._status().leader_id:
-            self._leaderless_s = 0.0
+        status = self._status()
+        if status.leader_id:
+            self._leaderless_s, self._led_term = 0.0, status.term
         else:
             self._leaderless_s += min(since_last_tick, _LONGEST_TICK_S)
-        if self._leaderless_s < self._patience_s and self.refusal is None:
+        if self.refusal is None and (self._leaderless_s < self._patience_s or self._expects_leader(status)):
             return
         for call, requires_leader in list(self._streams.items()):
             if self.refusal is not None or requires_leader:

@@ -22,6 +22,11 @@ class Connection(Protocol):
 
     @property
     def common_name(self) -> str: ...
+
+    @property
+    def is_going_away(self) -> bool:
+        """Whether the server is about to stop."""
+
     def write(self, data: bytes, sent: Callable[[], None] | None = None) -> None: ...
     def set_answering(self, is_answering: bool) -> None: ...
 
@@ -169,6 +174,10 @@ class Session:
         with self._lock:
             if response is not self._response:
                 return
+            if self.connection.is_going_away and isinstance(head := events[0], h11.Response):
+                # Else the client would send its next request here, and could not tell whether it was carried out.
+                headers = [*head.headers.raw_items(), (b"Connection", b"close")]
+                events = (h11.Response(status_code=head.status_code, headers=headers), *events[1:])
             try:
                 data = b"".join([self._http.send(event) or b"" for event in events])
             except h11.LocalProtocolError:

@@ -1,6 +1,7 @@
 """Which calls a member refuses or ends when it is removed, is a learner, or knows no leader."""
 
 import time
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -99,3 +100,38 @@ def test_stream_that_requires_a_leader_outlives_a_pause_of_the_process_but_not_a
         now += 0.1
         admission.tick()
     assert call.ended[0] == (StatusCode.UNAVAILABLE, "etcdserver: no leader")
+
+
+def test_leader_is_expected_only_after_the_start_and_in_a_new_term(monkeypatch):
+    now, term, leader = 100.0, 3, 0
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    members = Configuration(frozenset({1, MEMBER}))
+
+    def status():
+        return Status("follower", term, leader, 1, 1, 1, False, configuration=members)
+
+    def is_admitted_after(ticks):
+        nonlocal now
+        for _ in range(ticks):
+            now += 0.1
+            admission.tick()
+        with suppress(Refusal):
+            admission.admit(call)
+            return True
+        return False
+
+    admission = Admission(status, MEMBER, 0.5, start_s=6.0)
+    call = OpenCall()
+    call.request.fields[b"hasleader"] = b"true"
+    admission.stream(lambda _: None)(call)
+    assert is_admitted_after(55)
+    assert not call.ended
+    assert not is_admitted_after(10)
+    assert call.ended[0] == (StatusCode.UNAVAILABLE, "etcdserver: no leader")
+    leader = 1
+    assert is_admitted_after(1)
+    leader = 0
+    assert not is_admitted_after(0), "it is partitioned"
+    term = 4
+    assert is_admitted_after(4)
+    assert not is_admitted_after(2)

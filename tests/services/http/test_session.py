@@ -13,6 +13,7 @@ class Connection:
     """Notes what the session does."""
 
     common_name = ""
+    is_going_away = False
 
     def __init__(self):
         self.done = []
