@@ -1,5 +1,6 @@
-"""The program `python -m raftkv.admin`, which creates and changes data directories of nodes that are not running.
+"""The program `python -m raftkv.admin`, which shows, creates and changes data directories of stopped nodes.
 
+    dump                prints a data directory, as storage.py does in a clone
     restore             creates the data directory of one member of a new cluster from a backup
     force-new-cluster   creates a cluster of one member from a member's directory, if the majority is lost for ever
     set-addresses       changes all members' addresses in one member's directory, after all members have moved
@@ -28,6 +29,7 @@ from raftkv.cli.arguments import (
     member_id,
     path,
 )
+from raftkv.cli.dump import add_dump_arguments, print_directory
 from raftkv.cli.replies import shown_keys, write
 from raftkv.cli.restore import (
     Survivor,
@@ -56,6 +58,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         leave_ctrl_c()
         arguments = _parser().parse_args(argv)
+        if arguments.run is None:
+            return print_directory(ADMIN, str(arguments.directory), arguments.full)
         lines: list[str] = arguments.run(arguments)
     except (AddressError, WrongUsage) as error:
         return _complain(error, 2)
@@ -79,6 +83,9 @@ def _complain(error: Exception, status: int) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = Parser(prog=ADMIN, description="Creates and changes data directories of nodes that are not running.")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    dump = commands.add_parser("dump", help="print a member's identity, metadata and log")
+    add_dump_arguments(dump)
+    dump.set_defaults(run=None)
     restore = commands.add_parser("restore", help="make a member of a new cluster out of a backup")
     restore.add_argument("backup", type=path, metavar="BACKUP", help="a file written by the client's command BACKUP")
     restore.add_argument("id", type=member_id, help="the id of the member to restore")

@@ -11,6 +11,7 @@ stopped, since a running node would change the log meanwhile.
 
 from __future__ import annotations
 
+import argparse
 import io
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -41,26 +42,35 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Print the directory that the arguments name. Returns the exit status: 0, 1 (can't read the directory or
     write the output), 2 (usage) or 130 (Ctrl-C)."""
     parser = Parser(prog="storage.py", description="Print a node's identity, metadata and log, in readable form.")
-    parser.add_argument("directory", type=path, metavar="DIR", help="the data directory of a node that is not running")
-    parser.add_argument("--full", action="store_true", help=f"show values of more than {SHOWN_BYTES} bytes in full")
+    add_dump_arguments(parser)
     try:
         arguments = parser.parse_args(argv)
     except WrongUsage as error:
         print(f"storage.py: {error}", file=sys.stderr)
         return 2
+    return print_directory("storage.py", str(arguments.directory), arguments.full)
+
+
+def add_dump_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("directory", type=path, metavar="DIR", help="the data directory of a node that is not running")
+    parser.add_argument("--full", action="store_true", help=f"show values of more than {SHOWN_BYTES} bytes in full")
+
+
+def print_directory(program: str, directory: str, full: bool) -> int:
+    """Returns the exit status, as `main` does."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         leave_ctrl_c()
-        return _print_all(str(arguments.directory), arguments.full)
+        return _print_all(program, directory, full)
     except OSError as error:
-        has_failed = give_up_output("storage.py: cannot write", error)
+        has_failed = give_up_output(f"{program}: cannot write", error)
         return 1 if has_failed else 0
     except KeyboardInterrupt:
         return INTERRUPTED
 
 
-def _print_all(directory: str, full: bool) -> int:
+def _print_all(program: str, directory: str, full: bool) -> int:
     """Print everything that can be read, and then the error if there was one. Returns the exit status."""
     error = None
     try:
@@ -71,7 +81,7 @@ def _print_all(directory: str, full: bool) -> int:
     if sys.stdout is not None:  # None: the program was started with its standard output closed
         sys.stdout.flush()
     if error is not None:
-        print(f"storage.py: {error}", file=sys.stderr)
+        print(f"{program}: {error}", file=sys.stderr)
     return 0 if error is None else 1
 
 
@@ -93,7 +103,7 @@ def dump(directory: str, full: bool = False) -> Iterator[str]:
         log = node.open_log(identity)
         opened.callback(log.close)
         try:
-            yield from _log_lines(log, metadata, full)
+            yield from _log_lines(log, metadata, node.read_commit_mark(identity), full)
         except StorageError as error:
             raise StorageError(f"{damage}; {error}") if damage else error from None
         if damage:
@@ -124,15 +134,15 @@ def _snapshot_line(node: DataDirectory, snapshot: SnapshotMeta) -> str:
     return f"snapshot  {name}, up to entry {last.index} of term {last.term}; {content}"
 
 
-def _log_lines(log: SegmentedLog, metadata: Metadata, full: bool) -> Iterator[str]:
+def _log_lines(log: SegmentedLog, metadata: Metadata, commit_mark: int, full: bool) -> Iterator[str]:
     damage = None
     try:
-        log.recover(metadata.segments, metadata.first_segment, metadata.previous)
+        log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
     except StorageError as error:
         damage = error
     first, last = log.index.previous.index + 1, log.index.last_index
     size = f"entries: {last - first + 1}, batches: {log.index.batches}, segments: {log.segment_count}"
-    yield f"log       {size}, committed at least up to: {log.commit_index}"
+    yield f"log       {size}, committed at least up to: {max(log.commit_index, commit_mark)}"
     if log.torn_tail:
         yield f"          {log.torn_tail}, which the node will cut off when it starts"
     yield ""

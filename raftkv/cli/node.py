@@ -31,12 +31,10 @@ from raftkv.cli.process.node_log import JsonLog, TextLog
 from raftkv.cli.process.service_manager import ServiceManager
 from raftkv.cli.startup import STOP_SIGNALS
 from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
-from raftkv.node.discovery import find_id, has_to_join
-from raftkv.node.joining import CannotJoin, Place, find_place
-from raftkv.node.member_addresses import MemberAddresses
-from raftkv.node.node import RaftNode, recover
-from raftkv.node.settings import server_limits
-from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
+from raftkv.node.discovery import find_id
+from raftkv.node.joining import CannotJoin
+from raftkv.node.opening import Start, build_node, locate
+from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
 from raftkv.peers.addresses import (
     AddressError,
     are_same,
@@ -45,10 +43,8 @@ from raftkv.peers.addresses import (
     is_wildcard,
     parse_members,
 )
-from raftkv.raft.log import InvariantBroken
+from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.rpc.sockets.listening import CannotListen
-from raftkv.services.server import Server
-from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.diverged import refuse_diverged
@@ -81,11 +77,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         if arguments.health or arguments.live:
             return _probe(arguments, config, known, is_auto)
         tls = server_tls(config)
-        member_tls = None if tls is None else tls.members
-        if is_auto:
-            words = arguments.addresses or arguments.join
-            if has_to_join(arguments.id, known, parse_members(words), member_tls, config.transport):
-                arguments.join, arguments.addresses = words, []
+        words = arguments.addresses or arguments.join or []
+        given = parse_members(words)
+        if not arguments.join and ((known and not known.members) or (is_auto and arguments.id not in given)):
+            arguments.join, arguments.addresses = words, []
         members = _members_given(arguments, known)
         if members is None or len(members) > 1:
             check_members_can_connect(config, tls)
@@ -98,33 +93,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     fail = _FatalErrorHandler(node_log)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
-        refuse_diverged(os.path.abspath(directory))
         _raise_file_limit()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
-        if members is None:
-            asked = parse_members(arguments.join).values()
-            place = find_place(arguments.id, known, asked, member_tls, config.transport)
-        else:
-            members = _as_known(members, known, directory)
-            place = Place(known.address if known and known.address else members[arguments.id])
-        if members is None or len(members) > 1:
-            check_own_certificate(tls, place.address)
-        server = Server(server_limits(config), len(members or ()) - 1, fail, tls)
-        server.listen(config.listen or place.address)
-        storage = Storage(
-            directory,
-            member_id=arguments.id,
-            members=members,
-            segment_bytes=config.segment_bytes,
-            cluster_id=place.cluster_id,
-            address=place.address if members is None else "",
-            joined=place.joined,
-        )
-        machine = recover(storage, _Progress(node_log))
-        is_new = known is None and members is not None
-        node = RaftNode(config, storage, machine, server, fail, is_placed=place.is_current, is_new=is_new)
-        if member_tls is not None:
-            member_tls.members = MemberAddresses(lambda: node.membership, place.others)
+        members = members and _as_known(members, known, directory)
+        start = Start(arguments.id, directory, known, members, given.values(), config, tls)
+        place = locate(start)
+        node, server, notes = build_node(start, place, fail, _Progress(node_log))
     except ConfigError as error:
         node_log.refuse(_program(), str(error))
         return 2
@@ -144,9 +118,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     warnings = [*_address_warnings(place.address, server.hosts, members or {})]
     if not all(is_loopback(f"{host}:1") for host in server.hosts) and (warning := missing_tls(tls)):
         warnings.append(warning)
-    for note in (*unusual(config), *warnings, *storage.notes):
+    for note in (*unusual(config), *warnings, *notes):
         log.warning(note)
     node.start()
+    node.await_vote()
     manager = ServiceManager(os.environ)
     manager.tell("READY=1")
     manager.watch(node.responds)
@@ -167,9 +142,8 @@ def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | 
     either. Raises WrongUsage or AddressError."""
     from raftkv.cli.process.health import check_health  # here, because importing an HTTP client takes 10 ms
 
-    members = (
-        parse_members(arguments.addresses) if is_auto and arguments.addresses else _members_given(arguments, known)
-    )
+    may_join = arguments.addresses and (is_auto or (known and not known.members))
+    members = parse_members(arguments.addresses) if may_join else _members_given(arguments, known)
     address = config.listen or (known and known.address) or (members or {}).get(arguments.id, "")
     page, yes, no = (
         ("/livez", "is alive", "is not alive") if arguments.live else ("/readyz", "serves", "does not serve")

@@ -118,6 +118,9 @@ class TextReplier:
         for row in rows:
             if row.lease_wait_ms:
                 self._write(f"member {row.id} leads, but {lease_wait_text(row.lease_wait_ms)}\n".encode())
+            if row.lacks_vote:
+                waits = "the leader is repairing it" if any(r.serving for r in rows) else _awaited(rows)
+                self._write(f"member {row.id} has a new or damaged data directory, and no vote; {waits}\n".encode())
 
     def _members(self, rows: list[ClusterMember]) -> None:
         kinds = {row.id: "learner" if row.is_learner else "leader" if row.is_leader else "voter" for row in rows}
@@ -248,3 +251,9 @@ class TransientLine:
 
     def close(self) -> None:
         self.show("")
+
+
+def _awaited(rows: list[NodeStatus]) -> str:
+    """What a cluster without a leader waits for, if members have no vote."""
+    silent = " or ".join(f"member {row.id} ({row.address})" for row in rows if row.role == "unreachable")
+    return f"the cluster waits for {silent}: start it" if silent else "DOCTOR says what to do"

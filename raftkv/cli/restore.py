@@ -99,14 +99,15 @@ def read_survivor(directory: str) -> Survivor:
                 machine.restore(decode(file)[1])
         log = node.open_log(identity)
         opened.callback(log.close)
-        log.recover(metadata.segments, metadata.first_segment, metadata.previous)
+        log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
         last = log.index.last_index
         if last > machine.applied_index:
             for _ in replay(machine, log.read(machine.applied_index + 1, last)):
                 pass
         if not machine.applied_index:
             raise Unusable(f"{directory}: its log is empty; name the directory of another member")
-        commit_index = max(log.commit_index, metadata.snapshot.last.index if metadata.snapshot else 0)
+        snapshot_index = metadata.snapshot.last.index if metadata.snapshot else 0
+        commit_index = max(log.commit_index, snapshot_index, node.read_commit_mark(identity))
     position = LogPosition(machine.applied_term, machine.applied_index)
     term = max(metadata.hard_state.term, position.term)
     address = identity.address or identity.members.get(identity.member_id, "")

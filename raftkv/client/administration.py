@@ -9,13 +9,15 @@ change at the timeout, nothing has been done.
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from collections.abc import Collection
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from raftkv.client.cluster import NO_EFFECT, NOT_READ, CallFailed, Cluster
 from raftkv.client.errors import NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.search import NOT_ASKED, Backoff, Member, same_cluster
 from raftkv.peers.addresses import AddressError, parse_members
+from raftkv.raft.types import NO_DISK
 from raftkv.rpc import StatusCode
 from raftkv.wire import raft_pb2 as wire
 
@@ -59,9 +61,13 @@ class NodeStatus:
     node". If the reason is not known, a gRPC status."""
     lease_wait_ms: int = 0
     """How long this leader still waits for the end of an earlier leader's lease, before it serves."""
+    lacks_vote: bool = False
+    """Whether it is a voter with a new or damaged data directory, which a leader has yet to bring up to date."""
 
 
-_COPIED_FIELDS: Final = [name for name in NodeStatus.__dataclass_fields__ if name not in ("id", "address", "error")]
+_COPIED_FIELDS: Final = [
+    name for name in NodeStatus.__dataclass_fields__ if name not in ("id", "address", "error", "lacks_vote")
+]
 """The fields of NodeStatus that are copied from the member's reply, where they have the same names."""
 
 
@@ -75,8 +81,19 @@ class ClusterMember:
     """Whether it is a learner: it receives the log, and becomes a voter once it has caught up."""
     is_leader: bool
     is_wiped: bool = False
-    """Whether it has come back without its data. Then its votes do not count until it is started with the old data
-    again, or is removed and added again."""
+    """Whether it has come back without its data. Then it has no vote until the leader has repaired it."""
+
+
+def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
+    """The voters among those that have sent these replies whose data directories have no vote."""
+    known = max(replies, key=lambda reply: (reply.serving, reply.last_log_index), default=wire.StatusReply())
+    voters = {member.id: member for member in known.members if not member.is_learner}
+    return {
+        reply.id
+        for reply in replies
+        if (voter := voters.get(reply.id)) is not None
+        and (voter.is_wiped or voter.disk == NO_DISK or reply.last_log_index == 0 < known.commit_index)
+    }
 
 
 class Administration:
@@ -90,11 +107,12 @@ class Administration:
         replies = [reply for _, reply in statuses if reply is not None]
         if not replies:
             return [NodeStatus(m.id, m.address, "unreachable", error=self._error_of(m)) for m, _ in statuses]
-        newest = max(replies, key=lambda reply: (reply.role == "leader", reply.term))
+        newest = max(replies, key=lambda reply: (reply.role == "leader", reply.term, reply.last_log_index))
         by_id = {reply.id: reply for reply in replies if same_cluster(reply, newest)}
         errors = {member.id: self._error_of(member) for member, reply in statuses if reply is None}
+        voteless = without_vote(by_id.values())
         return [
-            _row(m.id, m.address, by_id.get(m.id), errors.get(m.id, ""))
+            replace(_row(m.id, m.address, by_id.get(m.id), errors.get(m.id, "")), lacks_vote=m.id in voteless)
             for m in sorted(newest.members, key=lambda m: m.id)
         ]
 

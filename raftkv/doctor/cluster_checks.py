@@ -34,6 +34,9 @@ def check_majority(view: View) -> Iterator[Finding]:
         reasons += [f"{member.name} has lost its vote" for member in wiped]
         problem = f"the cluster serves nothing: {needed} of {len(voters)} members are needed, and {', '.join(reasons)}"
         advice = _advice_on(silent) if silent else "Start each of these members with its old data directory."
+        if wiped:
+            waits = f"The cluster waits for {_names(silent)}, which may have the only copy of a write. " * bool(silent)
+            advice = f"{waits}{advice} If that data is lost too: restore a backup, or see force-new-cluster."
         yield Finding(CRITICAL, "no_majority", problem, advice, _ids([*silent, *wiped]))
         return
     for member in view.silent:
@@ -97,16 +100,18 @@ def check_leader(view: View) -> Iterator[Finding]:
 
 def check_disks(view: View) -> Iterator[Finding]:
     """Members that have come back with another data directory."""
-    for member in view.newest.members if view.newest else ():
-        if member.is_wiped:
-            yield Finding(
-                WARNING,
-                "wiped",
-                f"member {member.id} ({member.address}) has come back without its data, so it has no vote",
-                f"Start it with its old data directory. If that is lost: REMOVE {member.id}, ADD "
-                f"{member.id}={member.address}, then start it with --join and an empty directory.",
-                [member.id],
-            )
+    for member in view.wiped:
+        progress = ""
+        if view.leader is not None and view.leader.reply is not None and member.reply is not None:
+            progress = f"; it has {member.reply.last_log_index} of {view.leader.reply.last_log_index} entries"
+        yield Finding(
+            WARNING,
+            "wiped",
+            f"member {member.id} ({member.address}) has come back without its data, so it has no vote{progress}",
+            "Wait: a leader repairs it, once a majority of the other members runs. Check its disk. If REPAIR is off: "
+            f"REMOVE {member.id}, ADD {member.id}={member.address}, then start it with --join and an empty directory.",
+            [member.id],
+        )
 
 
 def check_connections(view: View) -> Iterator[Finding]:

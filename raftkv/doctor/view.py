@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from raftkv.client.administration import without_vote
 from raftkv.client.cluster import CallFailed
 from raftkv.client.search import Member, failure_text
 from raftkv.client.threads import start
@@ -80,7 +81,7 @@ class View:
     def newest(self) -> StatusReply | None:
         """The status of the leader, or else of the member with the highest term."""
         replies = [member.reply for member in self.members if member.reply is not None]
-        return max(replies, key=lambda reply: (reply.serving, reply.role == "leader", reply.term), default=None)
+        return max(replies, key=lambda r: (r.serving, r.role == "leader", r.term, r.last_log_index), default=None)
 
     @property
     def leader(self) -> MemberView | None:
@@ -108,8 +109,8 @@ class View:
     @property
     def wiped(self) -> list[MemberView]:
         """The voters that answer, but whose votes do not count, because they have come back without their data."""
-        ids = {member.id for member in self.newest.members if member.is_wiped} if self.newest else set()
-        return [member for member in self.answering if member.id in ids & self.voters]
+        ids = without_vote([member.reply for member in self.members if member.reply is not None])
+        return [member for member in self.answering if member.id in ids]
 
 
 def look(client: Client) -> View:

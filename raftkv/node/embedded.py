@@ -10,7 +10,6 @@ import logging
 import os
 import threading
 from collections.abc import Iterable, Mapping
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +17,11 @@ from raftkv.client.client import Client
 from raftkv.node import node
 from raftkv.node.config import unusual
 from raftkv.node.config.sources import parse_config
-from raftkv.node.settings import server_limits
+from raftkv.node.joining import CannotJoin
+from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, server_tls
 from raftkv.peers.addresses import check_reachable, parse_members
 from raftkv.rpc.sockets.listening import CannotListen
-from raftkv.services.server import Server
-from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.interface import StorageError
 
@@ -68,24 +66,17 @@ class RaftNode:
         self._clients: list[Client] = []
         self._is_running = False
         self._lock = threading.Lock()  # held while the node starts or stops
-        with self._lock, ExitStack() as undo:
-            server = Server(server_limits(config), len(members) - 1, self._fail, tls)
-            undo.callback(server.stop)
-            undo.callback(server.drain, 0)
+        start = Start(id, Path(directory), read_identity(Path(directory)), members, self._addresses, config, tls)
+        with self._lock:
             try:
-                server.listen(config.listen or self.address)
-                is_new = read_identity(Path(directory)) is None
-                storage = Storage(Path(directory), member_id=id, members=members, segment_bytes=config.segment_bytes)
-                undo.callback(storage.close)
-                machine = node.recover(storage, lambda done, total: None)
-                self._node = node.RaftNode(config, storage, machine, server, self._fail, is_new=is_new)
-            except (CannotListen, StorageError) as error:
+                self._node, _, notes = build_node(start, locate(start), self._fail, lambda done, total: None)
+            except (CannotJoin, CannotListen, StorageError) as error:
                 raise OSError(str(error)) from error
-            for note in (*unusual(config), *storage.notes):
+            for note in (*unusual(config), *notes):
                 log.warning(note)
             self._node.start()
             self._is_running = True
-            undo.pop_all()
+        self._node.await_vote()
 
     def client(self, timeout: float = 10.0, **options: Any) -> Client:
         """Create a client of the node's cluster. It is closed with the node at the latest. `options` are those of

@@ -1,4 +1,4 @@
-"""Lets a node that was started with `--join` ask the running cluster for its own address.
+"""Lets a node that has no data, or was started with `--join`, ask the running cluster for its place in it.
 
 The cluster must know the node already (the client's command `ADD <id>=<address>`): its configuration has the address
 at which the node is to listen. The node gets the configuration itself only with the log that the leader sends. Until
@@ -12,13 +12,17 @@ the new entry may have a lower index, and would seem to add the earlier node.
 
 A node that has joined before asks too, since its address may have changed meanwhile. If it finds no leader, it uses the
 address in its directory.
+
+A founding member with an empty directory asks the others once. If the cluster has run already, the directory gets its
+id, and so never helps to found another one.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import closing
+from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv.client.access.access import Access
@@ -26,7 +30,9 @@ from raftkv.client.cluster import CallFailed, Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.search import Backoff, listed
 from raftkv.client.search import Member as Asked
-from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER
+from raftkv.peers.addresses import canonical
+from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER, digest_of
+from raftkv.raft.types import LOST_DISK, NO_DISK
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import Identity
@@ -37,6 +43,8 @@ FIRST_TIME_S: Final = 15.0
 AGAIN_S: Final = 1.5
 """The same for a node that has joined before. It is short, since a whole cluster that restarts can't elect a leader
 while its nodes wait for one."""
+REPAIR_S: Final = 5.0
+"""The same for a damaged node. The others may have been started together with it."""
 
 
 class CannotJoin(Exception):
@@ -54,9 +62,11 @@ class Place:
     is_current: bool = False
     """Whether the cluster has just supplied the address. Then it may be newer than the one in the node's own log."""
     joined: int = 0
-    """The index of the entry that added the node; 0: a founding member, or not known."""
+    """Before the entry with this index, the node's id means another member or another directory; 0: not known."""
     others: tuple[str, ...] = ()
     """The addresses of members, as far as the operator and the cluster have named them."""
+    founders: Mapping[int, str] | None = None
+    """The founding members' addresses; None: the node is not one of them, or does not know them."""
 
 
 def access_of_newcomer(tls: Connector | None, transport: str = BUILTIN) -> Access:
@@ -64,15 +74,76 @@ def access_of_newcomer(tls: Connector | None, transport: str = BUILTIN) -> Acces
     return Access(tls, metadata=((MEMBER_HEADER, JOINING),), transport=transport)
 
 
-def find_place(
+def place_of_founder(
+    member: int, founders: Mapping[int, str], tls: Connector | None, transport: str = BUILTIN, repairs: bool = True
+) -> Place:
+    """The place of a node that has an empty directory and is given the founding members. Raises CannotJoin."""
+    address, digest = founders[member], digest_of(founders)
+    others = [other for other in founders.values() if other != address]
+    if not others:
+        return Place(address, founders=founders)
+    with closing(Cluster(others, AGAIN_S, access_of_newcomer(tls, transport))) as cluster:
+        answers = [status for _, status in cluster.statuses(time.monotonic() + AGAIN_S) if status and status.cluster_id]
+    ours = [status for status in answers if status.members_digest == digest or _has(status, member, address)]
+    if not ours:
+        return Place(address, founders=founders)
+    status = max(ours, key=lambda status: status.last_log_index)
+    entry = entry_of(member, status)
+    if entry is None or entry.joined:
+        return find_place(member, None, others, tls, transport, repairs)
+    is_founder = any(status.members_digest == digest for status in ours)
+    return replace(_new_place(entry, status), founders=founders if is_founder else None)
+
+
+def find_repair(
     member: int,
     known: Identity | None,
-    addresses: Iterable[str],
-    tls: Connector | None = None,
+    incarnations: Collection[bytes],
+    address: str,
+    others: Iterable[str],
+    tls: Connector | None,
     transport: str = BUILTIN,
 ) -> Place:
+    """The place of a damaged node that listens at `address`, if a leader can repair it. `incarnations` are those in its
+    log files. Raises CannotJoin."""
+    with closing(Cluster(others, REPAIR_S, access_of_newcomer(tls, transport))) as cluster:
+        try:
+            status = _as_committed(member, cluster, time.monotonic() + REPAIR_S)
+        except NotApplied:
+            silent = [m.address for m in cluster.search.members if m.error and m.address != address]
+            advice = f"start the members at {', '.join(silent)}" if silent else "wait until the others have one"
+            raise CannotJoin(f"only a leader can repair this member: {advice}, then start this node again") from None
+    entry = entry_of(member, status)
+    if known is not None and known.cluster_id:
+        is_its_own = known.cluster_id == status.cluster_id
+    else:
+        is_its_own = entry is None or entry.disk in (b"", NO_DISK, LOST_DISK) or set(incarnations) <= {entry.disk}
+    if not is_its_own:
+        raise CannotJoin("it is not repaired, since it belongs to another cluster or member: name the node's own one")
+    if entry is None or not _has(status, member, address):
+        raise CannotJoin(f"it is not repaired, since the cluster has no node {member} at {address} (see MEMBERS)")
+    return replace(_new_place(entry, status), address=address)
+
+
+def _has(status: wire.StatusReply, member: int, address: str) -> bool:
+    entry = entry_of(member, status)
+    return entry is not None and canonical(entry.address) == canonical(address)
+
+
+def _new_place(entry: wire.Member, status: wire.StatusReply) -> Place:
+    """The place of a new directory. If the log names the member's directories, none of its entries so far means this
+    one, not even those of an earlier version, which name no directory."""
+    joined = max(entry.joined, status.commit_index) if entry.disk not in (b"", NO_DISK) else entry.joined
+    others = tuple(each.address for each in status.members)
+    return Place(entry.address, status.cluster_id, is_current=True, joined=joined, others=others)
+
+
+def find_place(
+    member: int, known: Identity | None, addresses: Iterable[str], tls: Connector | None = None, transport: str = BUILTIN, repairs: bool = True
+) -> Place:
     """Ask the members at `addresses` about the node with the id `member`. `known` is the identity in its data
-    directory, or None if the directory is new. `tls`: how to connect to members. Raises CannotJoin."""
+    directory, or None if the directory is new. `tls`: how to connect to members. `repairs`: whether a voter may start
+    with another directory than the one that has its vote. Raises CannotJoin."""
     known_address = known.address or known.members.get(member, "") if known else ""
     timeout = AGAIN_S if known_address else FIRST_TIME_S
     given = tuple(addresses)
@@ -99,9 +170,10 @@ def find_place(
             f"cannot join the cluster: node {member} is not one of its members "
             f"({listed(status.members)}); add it first, with the client's command ADD {member}=<address>"
         )
-    if known is None and (place.is_wiped or not place.is_learner):
+    is_lost = not repairs and place.disk != NO_DISK
+    if is_lost and known is None and (place.is_wiped or not place.is_learner):
         raise CannotJoin(_explain_lost_directory(place))
-    if known is not None and place.disk not in (b"", known.incarnation) and place.joined >= known.joined:
+    if is_lost and known is not None and place.disk not in (b"", known.incarnation) and place.joined >= known.joined:
         raise CannotJoin(
             f"cannot join the cluster: the vote of node {member} belongs to another data directory; start the node "
             f"with that directory, or remove the node and add it again (REMOVE {member}, ADD {member}=<address>)"
@@ -111,8 +183,7 @@ def find_place(
             f"cannot join the cluster: this node's directory was made for a founding member, but node {member} was "
             "added later; delete the directory, in which there is nothing yet"
         )
-    others = tuple(each.address for each in status.members)
-    return Place(place.address, status.cluster_id, is_current=True, joined=place.joined, others=others)
+    return _new_place(place, status)
 
 
 def _explain_lost_directory(place: wire.Member) -> str:
@@ -122,9 +193,7 @@ def _explain_lost_directory(place: wire.Member) -> str:
         "start it with that directory (--data-dir), or remove the node and add it again "
         f"(REMOVE {place.id}, ADD {place.id}=<address>)"
     )
-    if not place.joined:  # a founding member, which has a vote even if it has never run
-        advice += "; if it has never run, start it with the founding members' addresses instead of --join"
-    return f"cannot join the cluster: node {place.id} {lost}; {advice}"
+    return f"cannot join the cluster: node {place.id} {lost}, and REPAIR is off; {advice}"
 
 
 def entry_of(member: int, status: wire.StatusReply) -> wire.Member | None:

@@ -61,6 +61,7 @@ from raftkv.peers.sender import PeerSender
 from raftkv.peers.snapshot_protocol import IncomingSnapshot
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.peers.snapshot_sender import SnapshotSenders
+from raftkv.raft.log import Diverged
 from raftkv.raft.member import Follower
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
 from raftkv.raft.types import Configuration, EntryKind, Proposal, SnapshotMeta
@@ -105,6 +106,8 @@ STOP_GRACE: Final = 1.0
 """When the node stops, calls in flight have this many seconds to succeed."""
 _TRANSFER_PAUSE: Final = 0.05
 """Seconds between two attempts to transfer the leadership."""
+_REPAIR_WAIT: Final = 1.5
+"""For how many seconds a new member's start waits for its vote, after the leader must have tried to reach it."""
 _CHUNK_TIMEOUTS: Final = 5
 """The timeout of a snapshot's chunk, relative to other requests. It is longer, since the follower may have to sync the
 chunk."""
@@ -134,6 +137,7 @@ class RaftNode:
         first time. Most likely there is no leader to wait for, so it asks for votes at once."""
         identity = storage.identity
         self._config = config
+        self._was_empty = not storage.last_index()
         self._fail = fail
         self._storage = storage
         self._server = server
@@ -219,6 +223,27 @@ class RaftNode:
         self._replica_lock.start()
         self._etcd.start()
         self._checks.start()
+
+    def await_vote(self) -> None:
+        """If this voter has an empty directory and its cluster runs, wait a little until the leader has given it its
+        vote. Otherwise an operator could take the node for ready, and stop a member that the cluster still needs."""
+        raft, began = self._replica.raft, time.monotonic()
+        while self._was_empty and (waited := time.monotonic() - began) < self._config.peer_backoff + _REPAIR_WAIT:
+            configuration = raft.configuration
+            # If there has been an election, the answers to this member's first requests have its term.
+            is_first = not raft.current_term and not raft.knows_cluster and waited > self._config.heartbeat_interval
+            if is_first or configuration.disk_of(raft.id) == raft.disk or len(configuration.voters) == 1:
+                return
+            if raft.id in configuration.learners or (raft.log.last_index and not configuration.disks):
+                return  # the cluster does not count on it, or its leader is of an earlier version
+            time.sleep(0.01)
+        if self._was_empty and raft.knows_cluster:
+            others = ", ".join(str(member) for member in sorted(self.membership.addresses) if member != raft.id)
+            log.warning(
+                "has an empty data directory, and no vote until a leader has brought it up to date; the other members "
+                "elect one without it, so start those that are down%s",
+                f" (of nodes {others})" if others else "",
+            )
 
     def hand_over(self) -> bool:
         """If this node leads, transfer the leadership, so that the cluster need not wait for an election timeout when
@@ -365,9 +390,11 @@ class RaftNode:
         peers = self._peers
         if peers.new_addresses:
             peers.record_new_addresses(now)
-        with SentTogether():
-            # Check each input just before it is used: the one before may change the configuration that the check needs.
-            more = self._replica.run_round(filter(peers.accepts, inputs), now)
+        try:
+            with SentTogether():
+                more = self._replica.run_round(filter(peers.accepts, inputs), now)
+        except Diverged as error:
+            raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
         if now >= self._commit_times.due_at:
             self._commit_times.after_round(self._replica.raft, now, self.now())
         self._etcd.applied(self._replica.machine.revision)

@@ -47,6 +47,7 @@ def core_config(config: NodeConfig, cluster_id: bytes) -> Config:
         max_append_bytes=config.max_append_bytes,
         max_appends_in_flight=config.max_appends_in_flight,
         patience=config.patience,
+        repairs=config.repair,
         append_timeout=config.peer_timeout + (config.max_append_bytes + config.max_batch_bytes) / SLOWEST_LINK,
         term_settings=encode_settings(term_settings(config, cluster_id)),
     )

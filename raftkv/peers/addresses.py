@@ -122,6 +122,15 @@ def is_wildcard(address: str) -> bool:
     return host in ("0.0.0.0", "::")
 
 
+def is_numeric(address: str) -> bool:
+    """Whether the host of the address is an IP address, and so means the same on all machines."""
+    try:
+        ip_address(canonical(address).rpartition(":")[0].strip("[]"))
+    except ValueError:
+        return False
+    return True
+
+
 def is_loopback(address: str) -> bool:
     """Whether the address can be reached only from its own machine. A host name is not resolved."""
     try:

@@ -79,7 +79,8 @@ def encoded_identities(identity: wire.Identity) -> Identities:
     return Identities(claiming(0), claiming(CHECKED_PROTOCOL), claiming(INCREMENTS_PROTOCOL))
 
 
-def request_to_wire(request: Request, identity: wire.Identity) -> WireRequest:
+def request_to_wire(request: Request, identity: wire.Identity, address: str = "", process: bytes = b"") -> WireRequest:
+    """`address` and `process`: `Membership.claimed_address` and `Membership.process` of the sender."""
     if isinstance(request, AppendEntries):  # streams need only the bytes, and call `encode_request` themselves
         return wire.AppendEntriesRequest.FromString(encode_request(request, encoded_identities(identity)))
     if isinstance(request, TimeoutNow):
@@ -93,6 +94,9 @@ def request_to_wire(request: Request, identity: wire.Identity) -> WireRequest:
         identity=identity,
         released_leader=request.released.leader if request.released else 0,
         released_term=request.released.term if request.released else 0,
+        voter_incarnation=request.voter_disk,
+        address=address,
+        process=process if address else b"",
     )
 
 
@@ -163,6 +167,7 @@ def _request_vote_from_wire(request: wire.RequestVoteRequest, me: int, call: int
         last,
         request.pre_vote,
         released,
+        request.voter_incarnation,
         call=call,
         disk=request.identity.incarnation,
         joined=request.identity.joined,

@@ -65,13 +65,14 @@ class Membership:
     member, or unknown."""
     protocol: int = PROTOCOL
     """The latest version that this member sends and accepts."""
-    peers: Mapping[int, tuple[int, bytes]] = field(default_factory=dict)
-    """Founding member -> (0, its incarnation). Earlier versions also stored members that were added later, with another
-    number than 0."""
     joined: Mapping[int, int] = field(default_factory=dict)
     """The index of the entry that added a member, from the latest configuration. Founding members are left out."""
-    wiped: frozenset[int] = frozenset()
-    """Members that have come back with another disk. Their replies are ignored."""
+    learners: frozenset[int] = frozenset()
+    process: bytes = b""
+    """Random for each start of the node. A copy of the data directory has the same incarnation, but another process."""
+    claimed_address: str = ""
+    """The address at which this process has to answer before it gets a vote. Empty if the system has bound the process
+    to its member's address, so that no copy can run beside it."""
     founders: Mapping[int, str] | None = None
     """The list of addresses with which the founding members were started; None: the same as `addresses`. Empty for a
     member that joined later."""
@@ -89,9 +90,7 @@ class Membership:
     def __post_init__(self) -> None:
         # Compute the digest now, not when it is first sent: `canonical` may import a codec, which fails if no file
         # descriptor is left by then.
-        founders = self.addresses if self.founders is None else self.founders
-        text = "\n".join(f"{member}={canonical(address)}" for member, address in sorted(founders.items()))
-        object.__setattr__(self, "digest", blake2b(text.encode(), digest_size=16).digest() if founders else b"")
+        object.__setattr__(self, "digest", digest_of(self.addresses if self.founders is None else self.founders))
 
     def address_of(self, member: int) -> str:
         """Return the member's address, which is empty if there is no such member."""
@@ -113,7 +112,7 @@ class Membership:
             members_digest=self.digest,
             incarnation=self.incarnation,
             protocol=_WITHOUT_USERS if self.protocol == PROTOCOL else self.protocol,
-            recipient_joined=self.joined.get(recipient, 0),
+            recipient_joined=self.joined.get(recipient, 0) if recipient in self.learners else 0,
             joined=self.directory_joined,
         )
 
@@ -133,7 +132,9 @@ class Membership:
         # Accept an unknown sender of the same cluster. It may be a new member that this node does not know yet, or a
         # leader whose own removal is not committed yet (dissertation, 4.1 and 4.2.2).
         is_of_cluster = bool(self.cluster_id) and header.cluster_id == self.cluster_id
-        if claimed in (0, self.me) or (claimed not in self.addresses and not is_of_cluster):
+        # A member that has lost its directory knows only the founding members, but any later one may have to repair it.
+        repairs = not self.cluster_id and header.cluster_id and header.joined and header.recipient == self.me
+        if claimed in (0, self.me) or (claimed not in self.addresses and not is_of_cluster and not repairs):
             raise MisdirectedRequest(f"{self._here} has no peer with id {claimed} in its list of members")
         if header.recipient and header.recipient != self.me:
             raise MisdirectedRequest(
@@ -150,11 +151,6 @@ class Membership:
             # its place.
             what = f"{self._here} has been added to a cluster that ran already, but was started as a founding member"
             raise MisdirectedRequest(f"{what}: delete its directory, and start it with --join")
-        if header.incarnation and self.has_lost_disk(claimed, header.incarnation, header.joined):
-            advice = f"remove it from the cluster, and add it again (REMOVE {claimed}, ADD {claimed}=<address>)"
-            raise MisdirectedRequest(
-                f"{self._here} knows node {claimed} with another disk, which held its votes; {advice}"
-            )
 
     @property
     def headers(self) -> tuple[tuple[str, str], ...]:
@@ -173,31 +169,28 @@ class Membership:
     def _here(self) -> str:
         return f"node {self.me} at {self.addresses[self.me]}"
 
-    def is_founder(self, peer: int, joined: int) -> bool:
-        """Whether the peer is a founding member: no entry has added it, according to both its data directory (`joined`)
-        and the configuration. The two differ if a founding member was removed and added again."""
-        return not joined and not self.joined.get(peer)
-
-    def has_lost_disk(self, peer: int, incarnation: bytes, joined: int) -> bool:
-        """Whether the peer is a founding member that had another disk before. For members that were added later, the
-        algorithm compares the disk with the configuration."""
-        since, known = self.peers.get(peer, (-1, b""))
-        return self.is_founder(peer, joined) and since == 0 and known != incarnation
-
     def _list_of_founders(self) -> str:
         founders = self.addresses if self.founders is None else self.founders
         listed = ", ".join(f"{member}={address}" for member, address in sorted(founders.items()))
         return f"was started with another list of members: {listed} (a member added later is started with --join)"
 
 
-def members_to_wire(membership: Membership, configuration: Configuration) -> list[wire.Member]:
-    """Return all members, sorted by id."""
+def digest_of(founders: Mapping[int, str]) -> bytes:
+    """A hash of the founding members' addresses; empty if there are none."""
+    text = "\n".join(f"{member}={canonical(address)}" for member, address in sorted(founders.items()))
+    return blake2b(text.encode(), digest_size=16).digest() if founders else b""
+
+
+def members_to_wire(
+    membership: Membership, configuration: Configuration, wiped: frozenset[int] = frozenset()
+) -> list[wire.Member]:
+    """Return all members, sorted by id. `wiped`: those that have lost their data."""
     return [
         wire.Member(
             id=id,
             address=address,
             is_learner=id in configuration.learners,
-            is_wiped=id in membership.wiped,
+            is_wiped=id in wiped,
             joined=configuration.joined.get(id, 0),
             disk=configuration.disk_of(id),
         )

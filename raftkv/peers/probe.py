@@ -1,10 +1,16 @@
-"""Finds out whether the process of a peer has ended."""
+"""Finds out which process listens at a peer's address, if any."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
 from raftkv.rpc import stream
+from raftkv.rpc.tls.client import Connector
+from raftkv.wire import raft_pb2 as wire
 
 _TIMEOUT_S: Final = 0.3
 _ATTEMPTS: Final = 3
@@ -36,3 +42,16 @@ def seems_stopped(address: str, is_former: bool = False) -> bool:
         except OSError:
             pass
     return is_former and not is_reached
+
+
+def process_at(address: str, tls: Connector | None, timeout: float) -> bytes:
+    """`Membership.process` of the node at this address; empty if none answers within `timeout` seconds."""
+    answers: SimpleQueue[bytes] = SimpleQueue()
+    call = stream.Stream(address, "/RaftNode/Identify", answers.put, lambda *_: answers.put(b""), timeout, tls=tls)
+    try:
+        call.send(b"")
+        with suppress(Empty, DecodeError):
+            return wire.IdentifyReply.FromString(answers.get(timeout=timeout)).process
+        return b""
+    finally:
+        call.cancel()

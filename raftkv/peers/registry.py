@@ -1,17 +1,8 @@
-"""Keeps track of the peers: their ids, their addresses, and whether they still have their disks.
+"""Keeps track of the peers: their ids and their addresses.
 
 A node uses the latest configuration in its log, committed or not (dissertation, 4.1). When it changes, `PeerRegistry`
 updates the membership and the senders. There is one sender for each peer, and a second one while the peer moves to a
 new address.
-
-A member that returns with an empty data directory has forgotten its votes and its log, so it must not take part under
-its old id. Each directory has a random id, the *incarnation*, and each message contains that of its sender:
-
-* The log does not contain the incarnations of founding members. So a node stores the one in a member's first message,
-  and ignores messages with another one (`accepts`).
-* The configuration contains the incarnations of members that were added later, and the algorithm ignores their
-  replies if the incarnation differs (`Raft.step`). This class only logs that the member has lost its disk, and marks it
-  as wiped in Status.
 
 Only the thread that holds the replica's lock may call the methods, except `all_apply`, `lowest_version` and
 `senders_in_use`, which any thread may call. Any thread may read `membership`, a frozen object that is replaced as a
@@ -21,6 +12,7 @@ whole.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -32,7 +24,7 @@ from raftkv.peers.membership import Membership, members_to_wire
 from raftkv.peers.sender import PeerSender
 from raftkv.raft.configuration import ChangeRefused, Relocate, changed
 from raftkv.raft.core import NotLeader, Raft
-from raftkv.raft.messages import AppendEntries, Envelope, Message, ReplyWithDisk, RequestVote
+from raftkv.raft.messages import RequestVote, RequestVoteReply
 from raftkv.raft.types import Configuration
 from raftkv.replica.inputs import Input
 from raftkv.rpc.tls.client import Connector
@@ -77,7 +69,7 @@ class PeerRegistry:
             identity.cluster_id,
             identity.incarnation,
             identity.joined,
-            peers=identity.peers,
+            process=os.urandom(16),
             founders=identity.members,
             tls=tls,
             transport=transport,
@@ -131,12 +123,6 @@ class PeerRegistry:
         if self.new_addresses:
             configuration = changed(configuration, Relocate(self.new_addresses), 0)
         address = configuration.addresses.get(me, before[me])
-        if not configuration.allows_disk(me, self.membership.incarnation):
-            log.warning(
-                "the vote of node %d belongs to another data directory, so votes from this one do not count: run the "
-                "node only with that directory, or remove the node and add it again (REMOVE %d, ADD %d=<address>)",
-                *(me, me, me),
-            )
         if canonical(address) != canonical(before[me]) and not is_placed:
             self._storage.change_identity(replace(self._storage.identity, address=address))
             if canonical(address) != canonical(self._address) and not self._listens_apart:
@@ -147,13 +133,21 @@ class PeerRegistry:
             former_addresses=former_addresses,
             new_addresses=self.new_addresses,
             joined=configuration.joined,
-            wiped=frozenset(p for p in former.wiped if configuration.joined.get(p) == former.joined.get(p)),
+            learners=configuration.learners,
+            claimed_address=self._claimed_address(address),
         )
         if not is_first:
             self._follow_addresses(former)
         new = [m for m in members_to_wire(self.membership, configuration) if m.address != before.get(m.id)]
         if new:
             self._announce(new)
+
+    def _claimed_address(self, address: str) -> str:
+        """`Membership.claimed_address`, if the cluster has this member at `address`. A host name may mean another
+        machine for each machine that resolves it."""
+        if self._listens_apart:
+            return address
+        return "" if is_numeric(self._address) else self._address
 
     def _unseen_configurations(self) -> list[Configuration]:
         """The configuration from which `membership` was created, and all later ones. If the log does not have it any
@@ -220,48 +214,14 @@ class PeerRegistry:
         self._old_senders[peer], self._old_failures[peer] = sender, sender.failures
 
     def accepts(self, item: Input) -> bool:
-        """Whether the algorithm may get this input. It must not get messages of a founding member that has lost its
-        disk. The incarnation in a founding member's first message is made durable before the algorithm gets the
-        message."""
-        if not isinstance(item, Envelope):
+        """Whether the algorithm may get this input. Until the log names a founding member's directory, its vote counts
+        only from the one that an earlier version has met."""
+        if isinstance(item, RequestVote) and not item.last.index and item.sender in self.senders:
+            self.senders[item.sender].resume()  # a new member has no vote until the leader has reached it
+        if not isinstance(item, RequestVoteReply) or self._raft.configuration.disk_of(item.sender):
             return True
-        if self._raft.log.configurations.latest is not self._configuration:
-            self.follow_configuration()
-        peer, incarnation, membership = item.sender, item.disk, self.membership
-        if not incarnation or peer not in membership.addresses:
-            return True
-        if membership.is_founder(peer, item.joined):
-            if membership.peers.get(peer) != (0, incarnation):
-                if membership.has_lost_disk(peer, incarnation, item.joined):
-                    self._note_wiped(peer)
-                    return False
-                peers = {**membership.peers, peer: (0, incarnation)}
-                self._storage.change_identity(replace(self._storage.identity, peers=peers))
-                self.membership = replace(membership, peers=peers)
-        elif self._answers_from_another_disk(item):
-            self._note_wiped(peer)
-            return True
-        if peer in membership.wiped and not isinstance(item, AppendEntries | RequestVote):
-            self.membership = replace(self.membership, wiped=membership.wiped - {peer})
-            log.info("node %d has its disk again", peer)
-        return True
-
-    def _answers_from_another_disk(self, message: Message) -> bool:
-        """Whether a member that was added later replies from a disk other than the one to which its vote is bound.
-        False if the member was added again by an entry that this log does not have yet."""
-        if not isinstance(message, ReplyWithDisk):
-            return False
-        is_known = message.joined <= self.membership.joined.get(message.sender, 0)
-        return is_known and not self._raft.configuration.allows_disk(message.sender, message.disk)
-
-    def _note_wiped(self, peer: int) -> None:
-        if peer not in self.membership.wiped:
-            self.membership = replace(self.membership, wiped=self.membership.wiped | {peer})
-            log.warning(
-                "node %d has come back without its disk: its messages are ignored until it is removed and added again "
-                "(REMOVE %d, ADD %d=<address>)",
-                *(peer, peer, peer),
-            )
+        joined, disk = self._storage.identity.peers.get(item.sender, (0, item.disk))
+        return bool(joined) or disk == item.disk
 
     @property
     def senders_in_use(self) -> dict[int, PeerSender]:

@@ -182,8 +182,15 @@ class PeerSender:
         thread."""
         return sum(path.interruptions for path in self._paths.values())
 
+    def resume(self) -> None:
+        """End the pause after a failure, since the peer has been heard from."""
+        with self._lock:
+            for path in self._paths.values():
+                path.paused_until = 0.0
+
     def update_identity(self, membership: Membership) -> None:
         self._identity = membership.identity_for(self._peer)
+        self._claim = membership.claimed_address, membership.process
         self._encoded_identities = encoded_identities(self._identity)
 
     def send(self, request: Request) -> None:
@@ -224,7 +231,7 @@ class PeerSender:
             self._limits.timeout,
             self._tls,
         )
-        call.stream.send(request_to_wire(request, self._identity).SerializeToString())
+        call.stream.send(request_to_wire(request, self._identity, *self._claim).SerializeToString())
 
     def _send_append(self, request: AppendEntries) -> None:
         has_entries, now = bool(request.entries), self._clock()

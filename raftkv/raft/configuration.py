@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from operator import itemgetter
 from typing import Final
 
-from raftkv.raft.types import Configuration, Entry, EntryKind
+from raftkv.raft.types import LOST_DISK, Configuration, Entry, EntryKind
 
 _TITLE: Final = "raftkv configuration 1"
 _MEMBER: Final = re.compile(r"([0-9]{1,19}) (voter|learner) ([0-9]{1,19})(?:/((?:[0-9a-f]{2})*))?(?: (.*))?")
@@ -126,7 +126,22 @@ class Relocate:
         return "the members have new addresses"
 
 
-Change = Add | Promote | Remove | Relocate
+@dataclass(frozen=True, slots=True)
+class Bind:
+    """Bind the votes of these voters to these disks (disks.py)."""
+
+    disks: Mapping[int, bytes]
+
+    def __str__(self) -> str:
+        return ", ".join(
+            f"member {member} has no vote until it is up to date"
+            if disk == LOST_DISK
+            else f"member {member} votes with the data directory {disk.hex()[:8]}"
+            for member, disk in sorted(self.disks.items())
+        )
+
+
+Change = Add | Promote | Remove | Relocate | Bind
 
 
 class ChangeRefused(Exception):
@@ -144,6 +159,8 @@ def changed(configuration: Configuration, change: Change, index: int) -> Configu
         case Relocate(addresses):
             moved = {member: address for member, address in addresses.items() if member in configuration.members}
             return replace(configuration, addresses={**configuration.addresses, **moved})
+        case Bind(disks):
+            return replace(configuration, disks={**configuration.disks, **disks})
         case Add(member, address):
             return _added(configuration, member, address, index)
         case Promote(member, disk):

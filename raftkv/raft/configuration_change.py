@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from raftkv.raft.configuration import Change, ChangeRefused, Promote, changed, encode_configuration
+from raftkv.raft.configuration import Bind, Change, ChangeRefused, Promote, changed, encode_configuration
 from raftkv.raft.member import Leader, Member
 from raftkv.raft.replication import begin_round, use_configuration
 from raftkv.raft.transfer import transfer_before_leaving
@@ -36,6 +36,9 @@ def change_configuration(member: Member, leader: Leader, change: Change) -> LogP
     entry = Entry(index, member.current_term, EntryKind.CONFIGURATION, encode_configuration(new), time_ms)
     member.log.append([entry])
     member.note(f"changes the configuration with entry {index}: {change}")
+    if isinstance(change, Bind):
+        for voter in change.disks.keys() - {member.id}:
+            leader.progress[voter].is_trusted |= not new.is_vacant(voter)
     use_configuration(member, leader)
     return entry.position
 

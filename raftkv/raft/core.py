@@ -5,8 +5,9 @@ one or more of its inputs: `step` (a message has arrived), `tick` (time has pass
 `change_configuration`, `transfer`, `unreachable` or `seems_stopped`. Then it carries out what `ready` returns, until
 that is None.
 
-The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py and
-configuration_change.py. Numbers in comments are sections of the Raft paper, unless they say "dissertation".
+The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
+configuration_change.py and disks.py. Numbers in comments are sections of the Raft paper, unless they say
+"dissertation".
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from raftkv.raft import configuration_change, elections, reads, replication, transfer
+from raftkv.raft import configuration_change, disks, elections, reads, replication, transfer
 from raftkv.raft.configuration import Change
 from raftkv.raft.invariants import check_state, check_transition
 from raftkv.raft.log import InvariantBroken
@@ -26,7 +27,6 @@ from raftkv.raft.messages import (
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
-    ReplyWithDisk,
     RequestVote,
     RequestVoteReply,
     TimeoutNow,
@@ -94,8 +94,6 @@ class Raft(Member):
         self._begin_input(now)
         if message.sender in (0, self.id) or message.recipient != self.id:
             raise ValueError(f"message from {message.sender} to {message.recipient} reached member {self.id}")
-        if self.log.configurations.latest.disks and self._comes_from_wrong_disk(message):
-            return
         if message.term == self.hard_state.term or self._settle_term(message):
             _HANDLERS[type(message)](self, message)
 
@@ -187,6 +185,7 @@ class Raft(Member):
             and message.success
             and message.match_index == last_index == self.log.committed_index
             and not leader.catching_up
+            and not leader.has_unsettled_disks
             and not leader.reads
             and leader.transfer is None
             and leader.rounds.has_acknowledged(message.sender, message.round)
@@ -286,16 +285,11 @@ class Raft(Member):
             raise NotLeader(self.leader_id)
         return self.role
 
-    def _comes_from_wrong_disk(self, message: Message) -> bool:
-        """Whether the message is a reply from another disk than the one that the configuration names for the sender.
-        Such a reply must not count: with the named disk, the sender may have voted, or acknowledged entries, and
-        the other disk has no record of that."""
-        configuration = self.log.configurations.latest
-        return isinstance(message, ReplyWithDisk) and not configuration.allows_disk(message.sender, message.disk)
-
     def _settle_term(self, message: Message) -> bool:
         """Process a message whose term is not the current one (5.1): adopt a later term, except from a disruptive
         candidate, and refuse a request of an earlier term. Returns whether a handler has to process the message."""
+        if isinstance(message, RequestVoteReply) and not self.configuration.allows_disk(message.sender, message.disk):
+            return True  # neither its vote nor its term counts
         if isinstance(message, RequestVote | RequestVoteReply) and message.pre_vote:
             # A pre-vote request and its granted reply name a term that has not begun. A refusal has the voter's
             # current term.
@@ -337,6 +331,8 @@ class Raft(Member):
         if self.log.committed_index < leader.term_start_index:
             # This leader commits nothing until an earlier leader's lease has ended, which may be the case by now.
             replication.commit_by_quorum(self, leader)
+        if leader.has_unsettled_disks:
+            disks.review_disks(self, leader)
 
 
 def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:

@@ -2,7 +2,7 @@
 
 Each member has one vote in a term, and the vote is durable before the reply is sent (`Ready`, core.py). A member
 votes only for a candidate whose log is at least as up-to-date as its own. The candidate needs a quorum of its own
-configuration.
+configuration, and counts each vote only from the disk that the configuration names (disks.py).
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.member import Candidate, Follower, Leader, Member, PreCandidate
 from raftkv.raft.messages import RequestVote, RequestVoteReply
 from raftkv.raft.replication import commit_by_quorum, has_lost_quorum, use_configuration
@@ -17,7 +18,7 @@ from raftkv.raft.tracker.lease import Rounds
 from raftkv.raft.tracker.progress import Progress
 from raftkv.raft.tracker.quorum import is_quorum, quorum_size
 from raftkv.raft.tracker.quorum_first import QuorumFirst
-from raftkv.raft.types import Entry, EntryKind, Leadership
+from raftkv.raft.types import NO_DISK, Entry, EntryKind, Leadership
 
 # ---- the candidate ---------------------------------------------------------------------------------------------------
 
@@ -40,6 +41,8 @@ def _may_start_election(member: Member) -> bool:
     """Whether this member has a vote, or had one before its removal, which is not committed yet. In the second case its
     own vote does not count, but it must be able to stand, because it may be the only member that can win (dissertation,
     4.2.2)."""
+    if member.id in member.configuration.voters:
+        return member.belongs_to(member.configuration)
     return any(member.id in c.voters and member.belongs_to(c) for c in member.recent_configurations())
 
 
@@ -55,14 +58,15 @@ def start_election(member: Member, released: Leadership | None = None) -> None:
 
 def _request_votes(member: Member, term: int, pre_vote: bool, released: Leadership | None = None) -> None:
     for voter in sorted(member.configuration.voters - {member.id}):
-        member.send(RequestVote(member.id, voter, term, member.log.last, pre_vote, released=released))
+        disk = member.configuration.disk_of(voter)
+        member.send(RequestVote(member.id, voter, term, member.log.last, pre_vote, released, disk))
 
 
 # ---- the voter -------------------------------------------------------------------------------------------------------
 
 
 def handle_request_vote(member: Member, request: RequestVote) -> None:
-    may_grant = request.last >= member.log.last and member.may_vote()
+    may_grant = request.last >= member.log.last and _has_vote_for(member, request)
     if request.pre_vote:
         _answer_pre_vote(member, request, may_grant)
     elif member.voted_for in (0, request.sender) and may_grant:
@@ -74,6 +78,15 @@ def handle_request_vote(member: Member, request: RequestVote) -> None:
         reply_to_request(member, request, granted=True)
     else:
         reply_to_request(member, request, granted=False)
+
+
+def _has_vote_for(member: Member, request: RequestVote) -> bool:
+    if request.voter_disk:
+        return request.voter_disk == member.disk
+    # An empty disk may be a first start, or the rest of a member that has acknowledged entries. If the candidate can't
+    # tell either, the member helps only to elect the cluster's first leader.
+    may_have_forgotten = bool(member.disk) and not member.log.last_index
+    return member.may_vote() and not (may_have_forgotten and request.last.index)
 
 
 def _answer_pre_vote(member: Member, request: RequestVote, may_grant: bool) -> None:
@@ -169,6 +182,9 @@ def _longest_silence(member: Member, follower: Follower) -> float:
 
 def handle_vote_reply(member: Member, reply: RequestVoteReply) -> None:
     role = member.role
+    if not member.configuration.allows_disk(reply.sender, reply.disk):
+        _note_voteless(member, reply.sender)
+        return
     if not reply.granted:
         return
     if reply.pre_vote:
@@ -179,10 +195,23 @@ def handle_vote_reply(member: Member, reply: RequestVoteReply) -> None:
     elif isinstance(role, Candidate | Leader):
         role.promised_until.setdefault(reply.sender, member.now + reply.remaining_lease_ms / 1000)
         if isinstance(role, Candidate):
+            role.disks.setdefault(reply.sender, reply.disk)
             count_vote(member, role, reply.sender)
         elif member.now < role.serve_from:
             role.serve_from = min(role.serve_from, _end_of_promises(member, role.promised_until))
             commit_by_quorum(member, role)
+
+
+def _note_voteless(member: Member, voter: int) -> None:
+    if isinstance(member.role, PreCandidate) and voter not in member.voteless:
+        member.voteless.add(voter)
+        missing = member.configuration.voters - member.voteless - member.role.granted_by
+        names = " or ".join(f"node {other}" for other in sorted(missing))
+        advice = f"waits for {names}: start it" if missing else "too few members have a vote"
+        member.note(
+            f"node {voter} has a new data directory, and no vote until a leader has brought it up to date; {advice}; "
+            "if a majority has lost its data, see force-new-cluster in the manual"
+        )
 
 
 def count_vote(member: Member, candidate: Candidate, voter: int) -> None:
@@ -195,13 +224,17 @@ def count_vote(member: Member, candidate: Candidate, voter: int) -> None:
 
 def _become_leader(member: Member, candidate: Candidate) -> None:
     last, log_time_ms = member.log.last_index, member.log.last_time_ms
+    if not last and member.disk and len(member.configuration.voters) > 1:
+        _name_first_disks(member, candidate)
+    term_start_index = member.log.last_index + 1
+    member.voteless.clear()
     promised_until = {**candidate.promised_until, member.id: member.promises.until(candidate.released)}
     serve_from = _end_of_promises(member, promised_until)
     member.role = leader = Leader(
         progress={peer: Progress(next_index=last + 1) for peer in member.configuration.members - {member.id}},
         rounds=Rounds(member.id, member.now),
         heartbeat_due=member.now + member.config.heartbeat_interval,
-        term_start_index=last + 1,
+        term_start_index=term_start_index,
         serve_from=serve_from,
         promised_until=promised_until,
         elected_at=member.now,
@@ -210,13 +243,23 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
     )
     use_configuration(member, leader)
     # A leader learns which entries are committed by committing one of its own term (section 8).
-    member.log.append([Entry(last + 1, member.current_term, EntryKind.NO_OP, member.config.term_settings, log_time_ms)])
+    settings = member.config.term_settings
+    member.log.append([Entry(term_start_index, member.current_term, EntryKind.NO_OP, settings, log_time_ms)])
     voters = ", ".join(map(str, sorted(candidate.granted_by)))
     member.note(f"leads term {member.current_term}, elected by {voters}")
     member.report("leader", votes=sorted(candidate.granted_by))
     if serve_from > member.now:
         wait = serve_from - member.now
         member.note(f"waits {wait:.3f} s for an earlier leader's lease to run out before it commits or serves")
+
+
+def _name_first_disks(member: Member, candidate: Candidate) -> None:
+    """Begin the log with a configuration that names the disks of the electors. So nothing is ever committed with the
+    help of a disk that the log does not name."""
+    known = {**candidate.disks, member.id: member.disk}
+    disks = {voter: disk for voter in member.configuration.voters if (disk := known.get(voter, NO_DISK))}
+    payload = encode_configuration(replace(member.configuration, disks=disks))
+    member.log.append([Entry(1, member.current_term, EntryKind.CONFIGURATION, payload)])
 
 
 def _end_of_promises(member: Member, promised_until: Mapping[int, float]) -> float:

@@ -34,6 +34,14 @@ class InvariantBroken(Exception):
     """The algorithm is in a state that must never occur. The member has to stop, because it could lose data."""
 
 
+class Diverged(InvariantBroken):
+    """This member has committed entries that the leader lacks. That takes another member that has forgotten what it
+    acknowledged, and could not notice it. This member has to stop, because it may hold the only copy."""
+
+    def __init__(self, committed_index: int) -> None:
+        super().__init__(f"holds committed entries, up to entry {committed_index}, that the leader and its majority lack")
+
+
 class LogStore(Protocol):
     """The durable log, as the algorithm reads it. Indexes are inclusive."""
 
@@ -165,9 +173,10 @@ class Log:
     def holds(self, position: LogPosition) -> bool:
         """Whether the log has an entry with this index and term: the consistency check of AppendEntries (5.3).
 
-        Compacted entries always match. They were committed, so every later leader has the same ones (5.4.3)."""
+        Compacted entries match if their term is possible. They were committed, so every later leader has the same ones
+        (5.4.3)."""
         if position.index < self.previous.index:
-            return True
+            return position.term <= self.previous.term
         return position.index <= self.last_index and self.term(position.index) == position.term
 
     def entries(self, first: int, last: int, max_bytes: int) -> list[Entry]:
@@ -223,7 +232,7 @@ class Log:
         """Replace everything from the first of these entries on. The store does the same when it writes them."""
         index = entries[0].index
         if index <= self.committed_index:
-            raise InvariantBroken(f"entry {index} is committed (up to {self.committed_index}) and must not be replaced")
+            raise Diverged(self.committed_index)
         self.on_event("truncation", first=index, last=self.last_index)
         self._tail = [*(entry for entry in self._tail if entry.index < index), *entries]
         self.last_index = entries[-1].index
@@ -251,7 +260,7 @@ class Log:
         """Replace the whole log by a snapshot whose last entry this log does not hold. Any later entries of this log
         conflict with the leader's, so they are dropped, too (section 7)."""
         if snapshot.last.index <= self.committed_index:
-            raise InvariantBroken(f"a snapshot to {snapshot.last.index} would undo commits to {self.committed_index}")
+            raise Diverged(self.committed_index)
         committed = self.configurations.at(self.committed_index)
         self.configurations = Configurations(configuration_of(snapshot, committed), snapshot.last.index)
         self._tail = []

@@ -52,6 +52,8 @@ class Candidate:
     """Voter -> when the last of its lease promises to earlier leaders ends."""
     released: Leadership | None = None
     """The leader that has transferred its leadership to this candidate, if any."""
+    disks: dict[int, bytes] = field(default_factory=dict)
+    """Voter -> the disk from which it has granted its vote."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +107,8 @@ class Leader:
     removed: dict[int, float] = field(default_factory=dict)
     """Removed member -> until when the leader still sends to it, so that it learns of its removal; inf until the
     removal is committed."""
+    has_unsettled_disks: bool = False
+    """Whether a vote may have to be bound or made vacant (disks.py)."""
 
     def log_time(self, now: float) -> int:
         """The log time for an entry that is appended now, in milliseconds."""
@@ -116,15 +120,27 @@ class Leader:
             if self.removed.pop(peer, None) is not None or peer not in self.progress:
                 # A member that is added again counts as a new one, so nothing is known of its log.
                 self.progress[peer] = Progress(next_index=last_index + 1, first_round=self.rounds.current + 1)
+            progress, named = self.progress[peer], configuration.disk_of(peer)
+            if configuration.is_vacant(peer):
+                if progress.is_trusted or progress.is_replaced:
+                    self.distrust(peer, b"", last_index)
+            elif named and not progress.disk:
+                progress.disk = named
         for peer in self.progress.keys() - configuration.members:
             self.removed.setdefault(peer, math.inf)
         known = self.catching_up
         self.catching_up = {peer: known.get(peer) or CatchingUp(last_index, now) for peer in configuration.learners}
 
     def restart_learner(self, learner: int, disk: bytes, last_index: int, now: float) -> None:
-        """Begin anew with a learner that has a new disk: nothing is known of its log."""
+        """Begin anew with a learner that has a new disk, or has lost entries: nothing is known of its log."""
         self.progress[learner] = Progress(next_index=last_index + 1, first_round=self.rounds.current + 1, disk=disk)
         self.catching_up[learner] = CatchingUp(last_index, now)
+
+    def distrust(self, voter: int, disk: bytes, last_index: int) -> None:
+        """Begin anew with a voter, and do not count its replies until its vote is bound again."""
+        first_round = self.rounds.current + 1
+        self.progress[voter] = Progress(last_index + 1, first_round=first_round, disk=disk, is_trusted=False)
+        self.rounds.forget(voter)
 
     def forget_removed(self, now: float) -> None:
         for peer in [peer for peer, until in self.removed.items() if until <= now]:
@@ -175,13 +191,14 @@ class Member:
         now: float,
         joined: int = 0,
         disk: bytes = b"",
+        knows_cluster: bool = False,
     ) -> None:
         """Start from what is durable: `hard_state`, the log in `store`, and `committed_index`, a commit index from
         before the restart, but not necessarily the last one. Entries up to it count as applied.
 
         `configuration` is used until the log or its snapshot contains one. `joined` is the index of the entry that
         added this member, if it has joined a running cluster; 0: not known. `disk` is the random id of its data
-        directory.
+        directory. `knows_cluster`: the member knows that the cluster has committed an entry, even if its log is empty.
         """
         self.config = config
         self.id = id
@@ -191,10 +208,13 @@ class Member:
         self.lease: Lease | None = None
         """The lease under which reads may be served now. It is replaced and never changed, so any thread may read
         it."""
-        self.joined = 0 if id in configuration.members else max(joined, 1)
+        self.joined = joined if id in configuration.members else max(joined, 1)
         """The index of the entry that added this member; 0: a founding member; 1: it was added, but the index is not
         known. In earlier entries, its id means another member that had the same id."""
         self.disk = disk
+        self.knows_cluster = knows_cluster
+        self.voteless: set[int] = set()
+        """The voters that have answered from a disk without a vote, since this member last had a leader."""
         self.hard_state = hard_state
         """Replaced by a new object if, and only if, a value changes."""
         self.durable_hard_state = hard_state
@@ -275,8 +295,10 @@ class Member:
         In an old configuration, the id may belong to an earlier member: a voter that has lost its disk. If several new
         members mistook themselves for such voters, they could elect a leader that lacks committed entries.
         """
-        has_disk = configuration.allows_disk(self.id, self.disk)
-        return has_disk and configuration.joined.get(self.id, 0) >= self.joined
+        if named := configuration.disk_of(self.id):
+            return named == self.disk
+        is_new_here = self.knows_cluster and not self.log.last_index
+        return not is_new_here and configuration.joined.get(self.id, 0) >= self.joined
 
     @property
     def is_removed(self) -> bool:

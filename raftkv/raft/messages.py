@@ -14,9 +14,7 @@ class Envelope:
     """The base of all messages. The driver, which does the algorithm's I/O (see core.py), sets `call`, `disk` and
     `joined` when a message arrives.
 
-    A member that has lost its disk may have forgotten votes and entries, so its replies must not count. The driver
-    detects this for founding members. For all other voters, the configuration has the id of the disk, and the algorithm
-    ignores replies from any other disk.
+    A member that has lost its disk may have forgotten votes and entries, so its replies must not count (disks.py).
     """
 
     sender: int
@@ -83,6 +81,8 @@ class RequestVote(Envelope):
     released: Leadership | None = None
     """The leader that transferred its leadership to the sender, and the term in which it led. It has given up its lease
     for the rest of that term, so voters do not count what they promised it in that term."""
+    voter_disk: bytes = b""
+    """The disk that has the recipient's vote in the sender's configuration; empty: that names none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,5 +143,3 @@ class TimeoutNowReply(Envelope):
 Request = AppendEntries | RequestVote | InstallSnapshot | TimeoutNow
 Reply = AppendEntriesReply | RequestVoteReply | InstallSnapshotReply | TimeoutNowReply
 Message = Request | Reply
-ReplyWithDisk = AppendEntriesReply | RequestVoteReply | InstallSnapshotReply
-"""The replies in which the driver sets `disk`."""

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from raftkv.raft.log import InvariantBroken
+from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import Follower, Leader, Member
 from raftkv.raft.messages import (
     AppendEntries,
@@ -32,6 +32,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     _follow(member, request)
     _promise_lease(member, request)
     if not member.log.holds(request.prev):
+        if request.prev.index <= member.log.committed_index:
+            raise Diverged(member.log.committed_index)
         member.report("rejection", request.sender, index=request.prev.index)
         member.send(request.rejected(member.current_term, *member.log.conflict(request.prev.index)))
         return
@@ -66,10 +68,11 @@ def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
 def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> None:
     """Recognize the sender as the leader of this term."""
     if isinstance(member.role, Leader):
-        raise InvariantBroken(f"member {request.sender} leads term {request.term} too")
+        raise InvariantBroken(f"member {request.sender} leads term {request.term} too: a voter has forgotten its vote")
     follower = member.role if isinstance(member.role, Follower) else member.become_follower(member.current_term)
     if follower.leader_id != request.sender:
         follower.leader_id = request.sender
+        member.voteless.clear()
         member.note(f"follows {request.sender}, the leader of term {member.current_term}")
     if not member.hard_state.voted_for and not member.may_vote():
         # This member belongs to no configuration yet. Perhaps it was a voter, voted for this leader, lost its disk, and
@@ -203,16 +206,17 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
     if reply.round < progress.first_round or not _comes_from_known_disk(member, leader, reply):
         return False
     progress.wants_commits = reply.wants_commits
-    if leader.rounds.acknowledge(reply.sender, reply.round, member.now):
+    if progress.is_trusted and leader.rounds.acknowledge(reply.sender, reply.round, member.now):
         renew_lease(member, leader)
     if reply.success:
         _record_match(member, leader, reply.sender, reply.match_index)
+    elif progress.has_lost_entries(reply.rejected_index, reply.round):
+        _begin_anew(member, leader, reply.sender)
     elif not progress.is_stale_rejection(reply.rejected_index):
         conflict = reply.conflicting_term, reply.conflicting_index
         progress.probe(member.log.next_index_after(reply.rejected_index, *conflict))
-        # If a follower rejects an entry that it has acknowledged before, it has lost its log. Then `next_index` does
-        # not decrease, and another probe at once would get the same reply, in an endless loop. So the next heartbeat is
-        # the next probe.
+        # If `next_index` has not decreased, another probe at once would get the same reply, in an endless loop. So the
+        # next heartbeat is the next probe.
         progress.probe_sent = progress.next_index > reply.rejected_index
     return reply.success
 
@@ -229,24 +233,66 @@ def handle_install_reply(member: Member, reply: InstallSnapshotReply) -> None:
 
 
 def _comes_from_known_disk(member: Member, leader: Leader, reply: AppendEntriesReply | InstallSnapshotReply) -> bool:
-    """Whether the reply comes from the same disk as the earlier ones. If not, a learner starts anew with its new disk;
-    a voter's reply is ignored."""
-    progress = leader.progress[reply.sender]
-    if progress.disk and progress.disk != reply.disk:
-        if reply.sender in member.configuration.learners:
-            member.note(f"learner {reply.sender} answers from another disk than before, and begins anew")
-            leader.restart_learner(reply.sender, reply.disk, member.log.last_index, member.now)
+    """Whether the reply comes from the disk that the leader replicates to. If not, it has to be ignored."""
+    peer, progress = reply.sender, leader.progress[reply.sender]
+    if reply.disk == progress.disk:
+        progress.is_replaced = False
+        return True
+    configuration, log = member.configuration, member.log
+    if configuration.is_vacant(peer):
+        # In a log of an earlier version, the first entries name no disk. A new disk must not vote by these entries
+        # while a member that does not know of the vacancy can still be elected.
+        if not log.configurations.at(log.committed_index).is_vacant(peer):
+            return False
+        if progress.disk:
+            leader.distrust(peer, reply.disk, log.last_index)
+            return False
+    elif peer in configuration.voters:
+        if progress.disk or not _shows_entries(reply):
+            if not progress.is_replaced:
+                member.note(f"node {peer} has come back without its disk, so its answers do not count")
+            progress.is_replaced = leader.has_unsettled_disks = True
+            return False
+        progress.is_replaced = False
+    elif progress.disk:
+        if peer in configuration.learners:
+            member.note(f"learner {peer} answers from another disk than before, and begins anew")
+            leader.restart_learner(peer, reply.disk, log.last_index, member.now)
         return False
     progress.disk = reply.disk
     return True
+
+
+def _shows_entries(reply: AppendEntriesReply | InstallSnapshotReply) -> bool:
+    """Whether a follower's first reply shows that its log was not empty."""
+    if not isinstance(reply, AppendEntriesReply):
+        return False
+    return bool(reply.match_index or reply.conflicting_term or reply.conflicting_index > 1)
+
+
+def _begin_anew(member: Member, leader: Leader, peer: int) -> None:
+    """Treat a follower that has lost entries as damaged: it may have forgotten votes, too."""
+    progress, last_index = leader.progress[peer], member.log.last_index
+    member.note(
+        f"node {peer} has lost entries: it had acknowledged entry {progress.match_index}, and lacks it now; its data "
+        "directory was damaged or put back to an older copy, so its answers do not count until it is repaired"
+    )
+    if peer in member.configuration.learners:
+        leader.restart_learner(peer, progress.disk, last_index, member.now)
+    else:
+        leader.distrust(peer, progress.disk, last_index)
+        use_configuration(member, leader)
 
 
 def _record_match(member: Member, leader: Leader, peer: int, match_index: int) -> None:
     """Record that the follower's durable log equals the leader's up to this index, and commit what a quorum has now."""
     if match_index > member.log.last_index:
         raise InvariantBroken(f"{peer} acknowledges entry {match_index}, which was never sent")
-    if leader.progress[peer].acknowledged(match_index, member.now) and match_index > member.log.committed_index:
-        commit_by_quorum(member, leader)
+    progress = leader.progress[peer]
+    if progress.acknowledged(match_index, member.now):
+        progress.matched_in_round = leader.rounds.current
+        if match_index > member.log.committed_index:
+            commit_by_quorum(member, leader)
     _send_commit(member, leader, peer)
 
 
@@ -259,7 +305,7 @@ def commit_by_quorum(member: Member, leader: Leader) -> None:
     log = member.log
     if member.now < leader.serve_from or log.committed_index == log.last_index:
         return
-    matches = {peer: progress.match_index for peer, progress in leader.progress.items()}
+    matches = {peer: progress.match_index for peer, progress in leader.progress.items() if progress.is_trusted}
     matches[member.id] = log.durable_index
     index = reached_by_quorum(log.configurations.latest.voters, matches)
     if index > log.committed_index and log.term(index) == member.hard_state.term:
@@ -312,6 +358,7 @@ def use_configuration(member: Member, leader: Leader) -> None:
     leader.track_members(member.configuration, member.id, member.log.last_index, member.now)
     leader.quorum_first.send_to_all()
     leader.has_quorum_until = -math.inf
+    leader.has_unsettled_disks = bool(member.disk) and len(member.configuration.members) > 1
     # End the lease that the previous voters granted, and compute it anew for the current ones. Otherwise it could still
     # be valid after one more change, when a quorum can elect another leader without any voter that granted the lease.
     member.lease = None

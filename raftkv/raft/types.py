@@ -115,6 +115,13 @@ class Leadership(NamedTuple):
     term: int
 
 
+NO_DISK: Final = bytes(16)
+"""Stands for the disk of a founding member that no leader has heard yet."""
+LOST_DISK: Final = b"\xff" * 16
+"""Stands for the disk of a member that is being repaired. Earlier versions take both values for the id of a disk that
+no member has, which has the right effect."""
+
+
 @dataclass(frozen=True, slots=True)
 class Configuration:
     """The members of the cluster. Learners receive the log, but have no vote and belong to no quorum."""
@@ -127,8 +134,7 @@ class Configuration:
     """Member -> index of the entry that added it; founding members are not listed. A member that is removed and added
     again counts as another member."""
     disks: Mapping[int, bytes] = field(default_factory=dict)
-    """Voter -> random id of its data directory; founding members are not listed. A voter that returns with another disk
-    has lost the entries that it acknowledged, so it has no vote."""
+    """Voter -> random id of the data directory that has its vote (disks.py)."""
 
     @property
     def members(self) -> frozenset[int]:
@@ -137,6 +143,10 @@ class Configuration:
     def disk_of(self, member: int) -> bytes:
         """The disk that a member's vote is bound to; empty: none."""
         return self.disks.get(member, b"")
+
+    def is_vacant(self, member: int) -> bool:
+        """Whether the member is a voter whose vote belongs to no disk at present."""
+        return self.disks.get(member) in (NO_DISK, LOST_DISK)
 
     def allows_disk(self, member: int, disk: bytes) -> bool:
         """Whether the member's vote may be used with this disk."""
@@ -173,6 +183,8 @@ class Config:
     max_apply_bytes: int = 1 << 18
     """The payload of the entries that one Ready returns to be applied. While a member applies them, it neither sends
     nor answers heartbeats. So this limit keeps the pause short if the member has many entries to apply."""
+    repairs: bool = True
+    """Whether a leader passes the vote of a member that has lost its data to the member's new disk."""
     term_settings: bytes = b""
     """The payload of this member's NO-OP when it becomes the leader."""
 

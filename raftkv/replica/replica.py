@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from raftkv.compiling import mypyc_attr
-from raftkv.raft import core
+from raftkv.raft import core, disks
 from raftkv.raft.configuration import ChangeRefused
-from raftkv.raft.log import InvariantBroken
+from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import ROLE_NAMES, Leader
 from raftkv.raft.messages import Message
 from raftkv.raft.transfer import TransferRefused
@@ -70,6 +70,8 @@ class Status:
     is_removed: bool = False
     belongs: bool = True
     """False if this member's id in `configuration` stands for an earlier member with the same id."""
+    wiped: frozenset[int] = frozenset()
+    """The voters that have lost their data, and have not got their votes back yet."""
     lease_wait_ms: int = 0
     """How long this leader still has to wait for the end of an earlier leader's lease, as of its last input."""
 
@@ -104,10 +106,19 @@ class Replica:
         if machine.applied_index != storage.commit_index:
             raise ValueError(f"applied index {machine.applied_index} differs from commit index {storage.commit_index}")
         self.machine = machine
-        durable = storage.hard_state, storage.commit_index
         identity = storage.identity
         self.raft = core.Raft(
-            config, me, configuration, storage, *durable, rng, now, identity.joined, identity.incarnation
+            config,
+            me,
+            configuration,
+            storage,
+            storage.hard_state,
+            storage.commit_index,
+            rng,
+            now,
+            identity.joined,
+            identity.incarnation,
+            knows_cluster=bool(identity.cluster_id),
         )
         self.deadline = self.raft.deadline
         """A function that returns when to call `run_round` next, if there is no input before."""
@@ -158,6 +169,7 @@ class Replica:
             configuration=raft.configuration,
             is_removed=raft.is_removed,
             belongs=raft.belongs_to(raft.configuration),
+            wiped=disks.wiped(raft),
             lease_wait_ms=math.ceil(lease_wait * 1000),
         )
 
@@ -197,6 +209,9 @@ class Replica:
                 answer_not_leader(item, error.leader_id)
 
     def _process_snapshot(self, item: SnapshotReceived, now: float) -> None:
+        log = self.raft.log
+        if item.state.contradicts(log.position(log.committed_index)):
+            raise Diverged(log.committed_index)
         self._received.append(item)
         self.raft.step(item.message, now)
 
@@ -247,6 +262,8 @@ class Replica:
         self.raft.advance(ready)
         for reply in ready.messages:
             self.send(reply)
+        if ready.committed:
+            self._storage.mark_committed(ready.committed[-1].index)
         for entry in ready.committed:
             self._apply(entry)
         if self._local_readers:

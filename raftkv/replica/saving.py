@@ -9,7 +9,7 @@ from typing import Protocol
 from raftkv.raft.types import SnapshotMeta
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode
-from raftkv.storage.interface import RESTORE, LogStorage, SnapshotWriter, StorageError
+from raftkv.storage.interface import Damaged, LogStorage, SnapshotWriter, StorageError
 
 
 @dataclass(eq=False, slots=True)
@@ -85,8 +85,6 @@ def load_snapshot(storage: LogStorage, machine: StateMachine) -> None:
         reader.close()
     if meta != storage.snapshot:
         last = meta.last
-        raise StorageError(
-            f"{reader.name}: does not match the file 'metadata' (this snapshot ends with entry {last.index} of term"
-            f" {last.term}); {RESTORE}"
-        )
+        what = f"this snapshot ends with entry {last.index} of term {last.term}"
+        raise Damaged(reader.name, f"does not match the file 'metadata' ({what})")
     machine.restore(state)

@@ -58,7 +58,7 @@ class ClusterCalls:
             applied_index=status.applied_index,
             last_log_index=status.last_log_index,
             cluster_id=membership.cluster_id,
-            members=members_to_wire(membership, status.configuration),
+            members=members_to_wire(membership, status.configuration, status.wiped),
             version=__version__,
             keys=counts.keys,
             revision=counts.revision,

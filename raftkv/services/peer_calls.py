@@ -1,4 +1,4 @@
-"""Answers the calls of other members: AppendEntries, RequestVote, TimeoutNow, InstallSnapshot and CompareState.
+"""Answers the calls of other members: those of Raft, CompareState and Identify.
 
 Each request of Raft is converted to a message for the algorithm, with a number. The algorithm's reply has the same
 number, which shows the call that it answers.
@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
+from raftkv.peers.addresses import AddressError, check_address
 from raftkv.peers.append_format import KnownLeader, decode_request, encode_reply
 from raftkv.peers.conversion import (
     STATE_VERSION,
@@ -26,7 +27,7 @@ from raftkv.peers.conversion import (
 )
 from raftkv.peers.hash_exchange import hash_request_from_wire
 from raftkv.peers.membership import MisdirectedRequest, sender_of
-from raftkv.peers.probe import seems_stopped
+from raftkv.peers.probe import process_at, seems_stopped
 from raftkv.peers.snapshot_protocol import offer_from_wire
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, Reply
@@ -91,6 +92,10 @@ class PeerCalls:
             if isinstance(outcome := caller.wait(time_to_wait(call, self._timeout)), Served):
                 return wire.CompareStateReply(index=outcome.value.index, hash=outcome.value.hash)
         return wire.CompareStateReply()
+    def identify(self, request: wire.IdentifyRequest, call: Call) -> wire.IdentifyReply:
+        """Tell a voter which process listens here."""
+        self._require_member(call)
+        return wire.IdentifyReply(process=self._host.membership.process)
 
     def admit_append(
         self, data: bytes, call: PeerCall, leader: KnownLeader | None
@@ -160,6 +165,8 @@ class PeerCalls:
         number, membership = next(self._numbers), self._host.membership
         try:
             membership.admit(request)
+            if isinstance(request, wire.RequestVoteRequest) and request.address:
+                self._require_original(request)
             return number, decode(request, membership.me, number)
         except Malformed as error:
             raise invalid(str(error)) from None
@@ -170,6 +177,18 @@ class PeerCalls:
     def _require_member(self, call: PeerCall) -> None:
         if self._needs_proof and not call.is_member:
             raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
+    def _require_original(self, request: wire.RequestVoteRequest) -> None:
+        """Raise MisdirectedRequest unless the candidate is the process at its member's address. A copy of its data
+        directory lacks what the member has acknowledged since, and a leader never gets to know of the copy."""
+        try:
+            check_address(request.address)
+        except AddressError as error:
+            raise Malformed(str(error)) from None
+        found = process_at(request.address, self._host.membership.tls, self._timeout / 2)
+        if not found or found != request.process:
+            where = f"the address of node {request.candidate_id}, {request.address}"
+            what = f"another process answers at {where}" if found else f"the voter gets no answer at {where}"
+            raise MisdirectedRequest(f"{what}; only the process there gets a vote, not a copy of its data directory")
 
     def _to_wire(self, reply: Reply) -> WireReply:
         assert not isinstance(reply, InstallSnapshotReply), "the receiver answers these"

@@ -198,6 +198,7 @@ class Server:
         unary("/RaftNode/RequestVote", wire.RequestVoteRequest, peers.answer, peer)
         unary("/RaftNode/TimeoutNow", wire.TimeoutNowRequest, peers.answer, peer)
         unary("/RaftNode/CompareState", wire.CompareStateRequest, peers.compare_state, peer)
+        unary("/RaftNode/Identify", wire.IdentifyRequest, peers.identify, peer)
         bidirectional("/RaftNode/AppendEntriesStream", lambda call: AppendStream(self, peers, call, self._entries_loop))
         install, installs = partial(self._submit, "install"), self._transfer_count()
         streaming(

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from raftkv.compiling import mypyc_attr
-from raftkv.raft.types import Entry, EntryKind
+from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.state.auth.auth import Auth
 from raftkv.state.auth.checked_batch import UNCHECKED, split_checked
 from raftkv.state.copy_on_write_dict import ShardedDict
@@ -48,6 +48,7 @@ _OUTDATED: Final = Result(Status.FAILED, RequestError.OLD_AUTH_REVISION.number)
 # Plain ints, because a comparison with a member of an Enum takes as long as looking up a key in the store.
 _OPEN_SESSION: Final = int(Code.OPEN_SESSION)
 _CLOSE_SESSION: Final = int(Code.CLOSE_SESSION)
+_KEPT_TERMS: Final = 1000
 _PUT: Final = int(Code.PUT)
 _REQUEST: Final = int(Code.REQUEST)
 _INCREMENT: Final = int(Code.INCREMENT)
@@ -76,6 +77,14 @@ class FrozenState:
     alarms: frozenset[Alarm]
     auth: Auth
     cluster_version: int = 0
+    term_starts: tuple[LogPosition, ...] = ()
+    """The first entry of each of the latest terms. Members that were upgraded at different times know different
+    numbers of them."""
+
+    def contradicts(self, position: LogPosition) -> bool:
+        """Whether this state is known to come from a log that has another entry in this place."""
+        terms = [start.term for start in self.term_starts if start.index <= position.index <= self.applied_index]
+        return bool(terms) and terms[-1] != position.term
 
 
 class Observer(Protocol):
@@ -98,6 +107,7 @@ class StateMachine(Store):
         super().__init__()
         self.applied_index = 0
         self.applied_term = 0
+        self._term_starts: tuple[LogPosition, ...] = ()
         self.cluster_id = b""
         """The cluster's id, from the first settings in the log; b"" until then."""
         self.cluster_version = 0
@@ -126,6 +136,8 @@ class StateMachine(Store):
         self._drop_sessions()
         results = self._apply_operations(entry)
         self._limit_history()
+        if entry.term != self.applied_term:
+            self._term_starts = (*self._term_starts[1 - _KEPT_TERMS :], entry.position)
         # Set these last: a thread that reads this index without the lock must also see all effects of the entry.
         self.applied_term = entry.term
         self.applied_index = entry.index
@@ -158,6 +170,7 @@ class StateMachine(Store):
             frozenset(self.alarms),
             self.auth,
             self.cluster_version,
+            self._term_starts,
         )
 
     def thaw(self) -> None:
@@ -177,6 +190,7 @@ class StateMachine(Store):
         self._sessions = OrderedDict(state.sessions)
         self._time_ms, self.cluster_id = state.time_ms, state.cluster_id
         self._use_settings(state.settings)
+        self._term_starts = state.term_starts
         self.applied_term = state.applied_term
         self.applied_index = state.applied_index
         for observer in self.observers.values():

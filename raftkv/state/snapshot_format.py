@@ -125,6 +125,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
     return _json(
         {
             "last": [state.applied_index, state.applied_term],
+            "term_starts": [[start.index, start.term] for start in state.term_starts],
             "time_ms": state.time_ms,
             "configuration": configuration.hex(),
             "revision": state.revision,
@@ -284,6 +285,7 @@ def _decode_header(body: bytes) -> dict[str, Any]:
     state = {
         "applied_index": number(fields["last"][0]),
         "applied_term": number(fields["last"][1]),
+        "term_starts": tuple(LogPosition(number(term), number(index)) for index, term in fields.get("term_starts", ())),
         "time_ms": number(fields["time_ms"]),
         "revision": number(fields["revision"]),
         "cluster_id": bytes.fromhex(fields["cluster_id"]),

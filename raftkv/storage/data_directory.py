@@ -5,10 +5,12 @@
     metadata    term and vote, and which snapshot and log segments are current (metadata.py)
     snapshot-<index>    the state up to that entry (snapshot_file.py)
     log-<n>     the log in segments (segmented_log.py)
+    committed   the last entry that is known to be committed (commit_mark.py)
+    damaged-<n>/        files that a repair has moved aside (quarantine.py)
 
 The first start writes the identity last. So a missing identity usually means that the first start was interrupted, and
 the next start writes all files again. But if another file shows that the member has run, the identity was lost, and the
-directory is refused.
+directory is damaged.
 """
 
 from __future__ import annotations
@@ -21,16 +23,19 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
 from raftkv.raft.types import HardState, SnapshotMeta
+from raftkv.storage.commit_mark import read_commit_mark
 from raftkv.storage.disk import OS_DISK, TEMPORARY_SUFFIX, Disk, Lock, disk_errors, read_file, replace_file
-from raftkv.storage.interface import RESTORE, Identity, StorageError
+from raftkv.storage.interface import Damaged, Identity, StorageError
 from raftkv.storage.metadata import Metadata, decode_identity, decode_metadata, encode_identity, encode_metadata
-from raftkv.storage.segment_format import HEADER_BYTES
-from raftkv.storage.segmented_log import SegmentedLog, segment_name
-from raftkv.storage.snapshot_file import SnapshotFile, snapshot_name
+from raftkv.storage.quarantine import is_quarantine, set_aside
+from raftkv.storage.segment_format import HEADER_BYTES, decode_segment_header
+from raftkv.storage.segmented_log import SegmentedLog, segment_name, segment_numbers
+from raftkv.storage.snapshot_file import SnapshotFile, is_snapshot, snapshot_name
 
 LOCK: Final = "lock"
 IDENTITY: Final = "identity"
 METADATA: Final = "metadata"
+COMMITTED: Final = "committed"
 LOST_AND_FOUND: Final = "lost+found"
 """An ext file system has this directory at its root. So a data directory that is a mount point contains it."""
 _BEFORE_IDENTITY: Final = {LOCK, METADATA, IDENTITY, segment_name(1), LOST_AND_FOUND}
@@ -71,6 +76,12 @@ class DataDirectory:
         replace_file(self._disk, self.path_of(name), data).close()
         self.written[name] = data
 
+    def read_commit_mark(self, identity: Identity) -> int:
+        """The last entry that the member knew to be committed; 0: not known."""
+        if COMMITTED not in self.names():
+            return 0
+        return read_commit_mark(self._disk, self.path_of(COMMITTED), identity.incarnation)
+
     def open_snapshot(self, snapshot: SnapshotMeta) -> SnapshotFile:
         return SnapshotFile.open(self._disk, self.path_of(snapshot_name(snapshot.last.index)))
 
@@ -104,10 +115,12 @@ class DataDirectory:
     def _refuse_foreign_files(self, names: Sequence[str]) -> None:
         """Called if the identity is missing. Raises if there is a file that an interrupted first start does not leave:
         it belongs to another program, or to a member that has lost its identity."""
-        for name in names:
-            if name.removesuffix(TEMPORARY_SUFFIX) not in _BEFORE_IDENTITY:
-                advice = f"name an empty directory, or {RESTORE}"
-                raise StorageError(f"{self.path}: holds {name!r}, but no identity of a node; {advice}")
+        found = [n for n in names if n.removesuffix(TEMPORARY_SUFFIX) not in _BEFORE_IDENTITY and not is_quarantine(n)]
+        for name in found:
+            if not _is_data(name):
+                raise StorageError(f"{self.path}: holds {name!r}, but no identity of a node; name an empty directory")
+        if found:
+            raise Damaged(self.path, f"holds {found[0]!r}, but no identity of a node")
 
     def open(self, member: Identity, joins: bool) -> Identity:
         """Check that the directory belongs to `member`, or write its files if it is new. Returns its identity. `joins`:
@@ -148,7 +161,36 @@ class DataDirectory:
         if segment_name(1) in names and len(read_file(self._disk, self.path_of(segment_name(1)))) > HEADER_BYTES:
             used = segment_name(1)
         if used:
-            raise StorageError(f"{self.path_of(IDENTITY)}: missing, though {used} shows that a node ran; {RESTORE}")
+            raise Damaged(self.path_of(IDENTITY), f"missing, though {used} shows that a node ran")
+
+    # Repair
+
+    def incarnations(self) -> set[bytes]:
+        """The incarnations that the readable segments name. They tell whose directory this is if its identity is
+        lost."""
+        found = set()
+        for number in segment_numbers(self.names()):
+            with suppress(StorageError):
+                path = self.path_of(segment_name(number))
+                found.add(decode_segment_header(read_file(self._disk, path), path).incarnation)
+        return found
+
+    def clear(self) -> str:
+        """Move the member's files aside, so that the next start makes a new incarnation. Returns their folder. A crash
+        leaves a directory that is still damaged or already empty, since the metadata go first."""
+        with disk_errors(self.path):
+            lock = self._disk.lock(self.path_of(LOCK))
+        try:
+            names = sorted(filter(_is_data, self.names()), key=lambda name: (name != METADATA, name == IDENTITY, name))
+            return set_aside(self._disk, self.path, names)
+        finally:
+            lock.release()
+
+
+def _is_data(name: str) -> bool:
+    """Whether a running node writes a file of this name, other than the lock."""
+    name = name.removesuffix(TEMPORARY_SUFFIX).removeprefix("new-")
+    return name in (IDENTITY, METADATA, COMMITTED) or is_snapshot(name) or bool(segment_numbers([name]))
 
 
 def read_identity(path: str | os.PathLike[str], disk: Disk = OS_DISK) -> Identity | None:

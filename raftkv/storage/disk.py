@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
-from raftkv.storage.interface import RESTORE, StorageError
+from raftkv.storage.interface import Damaged, StorageError
 
 try:
     import fcntl
@@ -36,7 +36,7 @@ class File(Protocol):
         """Write all of `data` at `offset`. After a failure, any part may have been written."""
 
     def truncate(self, length: int) -> None:
-        """Keep only the first `length` bytes."""
+        """Keep only the first `length` bytes, or add zeros up to there, which take no space yet."""
 
     def sync(self) -> None:
         """Make content and length durable (fdatasync; on macOS, F_FULLFSYNC)."""
@@ -258,7 +258,6 @@ TEMPORARY_SUFFIX: Final = ".tmp"
 """The suffix of a new file's name until the file is complete and replaces the old one."""
 
 _ADVICE: Final = {
-    errno.ENOENT: RESTORE,
     errno.ENOSPC: "free some space, then start the node again",
     errno.EDQUOT: "raise the quota or free some space, then start the node again",
     errno.EACCES: "let the user who runs the node own the directory and what is in it",
@@ -271,6 +270,8 @@ _ADVICE: Final = {
 
 
 def disk_error(error: OSError, path: str) -> StorageError:
+    if error.errno == errno.ENOENT:
+        return Damaged(error.filename or path, str(error.strerror))
     advice = _ADVICE.get(error.errno or 0, "check the disk (the kernel's log says more), then start the node again")
     return StorageError(f"{error.filename or path}: {error.strerror or error}; {advice}")
 

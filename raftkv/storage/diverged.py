@@ -1,4 +1,4 @@
-"""The file `diverged`, which marks the directory of a member whose state differs from that of the majority.
+"""The file `diverged`, which marks the directory of a member whose state or log differs from the majority's.
 
 No node starts in such a directory, and none repairs it: it may hold the only copy of a write.
 """
@@ -22,7 +22,7 @@ class Diverged(StorageError):
     def __init__(self, directory: str, reason: str) -> None:
         super().__init__(
             f"{directory}: {reason}; the directory is kept, since it may hold the only copy of a write, and "
-            f"`python -m raftkv.cli.dump {shlex.quote(directory)}` shows its data; to have this member repaired, "
+            f"`python -m raftkv.admin dump {shlex.quote(directory)}` shows its data; to have this member repaired, "
             "move the directory away while the node is stopped, and start the node with its usual command"
         )
 

@@ -20,16 +20,21 @@ from raftkv.raft.log import LogStore
 from raftkv.raft.types import Entry, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.durations import Durations
 
-RESTORE: Final = (
-    "start this node from a copy of its directory made since it last stopped; if there is none, leave it stopped, or "
-    "remove the member, add it again (REMOVE, ADD), and start it with an empty directory"
-)
-"""The advice in errors about a damaged or incomplete directory. A copy from before the last stop would lack votes and
-entries that this member has acknowledged, and so the cluster could lose acknowledged writes."""
+REPAIR: Final = "start the node while the other members have a leader, which repairs it; or restore a backup"
+"""The advice in errors about a damaged or incomplete directory."""
 
 
 class StorageError(Exception):
     """The disk failed, or its data are invalid. The message is one line: the file, the problem, and what to do."""
+
+
+class Damaged(StorageError):
+    """A file is missing, or does not have what was written to it. The member may have lost something that it had
+    acknowledged."""
+
+    def __init__(self, path: str, what: str) -> None:
+        self.problem = f"{path}: {what}"
+        super().__init__(f"{self.problem}; {REPAIR}")
 
 
 class OtherVersion(StorageError):
@@ -61,8 +66,8 @@ class Identity:
     """The members' new addresses, after all members have moved at the same time. Empty once a committed configuration
     has them."""
     peers: Mapping[int, tuple[int, bytes]] = field(default_factory=dict)
-    """Founding member -> (0, its incarnation). If it returns with another incarnation, it has lost its disk. Earlier
-    versions also stored other members, with the index of the entry that added them instead of 0."""
+    """Member -> (the index of the entry that added it, its incarnation), as earlier versions stored them. They matter
+    only until the log names the members' incarnations."""
 
     def at_new_addresses(self, addresses: Mapping[int, str]) -> Identity:
         """Return the identity after all members have moved to these addresses."""
@@ -171,6 +176,10 @@ class LogStorage(LogStore, Protocol):
         new one on. Committed entries must not be replaced. `commit_index` is stored only together with entries, and
         limited to the last one. Raises StorageError. After such an error, all calls that read or write files raise it.
         """
+
+    def mark_committed(self, index: int) -> None:
+        """Note for the next start that the durable entries up to `index` are committed. A power cut may lose the note.
+        Raises StorageError like `persist`."""
 
     def change_identity(self, identity: Identity) -> None:
         """Make the changed identity durable. The cluster's id can't be changed once it is known. Raises StorageError

@@ -1,7 +1,7 @@
 """The two small files of a data directory, `identity` and `metadata`.
 
 Each is replaced as a whole (`disk.replace_file`). So a crash or a full disk never leaves half a file, nor a new term
-with an old vote. A damaged file is never repaired: a member that guesses its vote may vote twice. Both files are text;
+with an old vote. A damaged file is never guessed at: the member could vote twice. Both files are text;
 docs/formats.md has the format.
 
 `metadata` also names the snapshot and the segments that a restart loads. So a new snapshot becomes valid, and the files
@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import google_crc32c
 
 from raftkv.raft.types import ORIGIN, HardState, LogPosition, SnapshotMeta
-from raftkv.storage.interface import RESTORE, Identity, OtherVersion, StorageError
+from raftkv.storage.interface import Damaged, Identity, OtherVersion
 from raftkv.storage.json_fields import MALFORMED, number, text
 
 T = TypeVar("T")
@@ -45,6 +45,9 @@ class Metadata:
     """The size of the snapshot's file."""
     snapshot_checksum: int = 0
     """The CRC32C of the snapshot's file."""
+    padded_segment: int = 0
+    """The number of a segment whose file is always longer than its batches; 0: none. Earlier versions ignore this
+    field, and drop it before they write to the log."""
 
 
 def encode_metadata(metadata: Metadata) -> bytes:
@@ -53,6 +56,7 @@ def encode_metadata(metadata: Metadata) -> bytes:
         **asdict(metadata.hard_state),
         "first_segment": metadata.first_segment,
         "segments": metadata.segments,
+        "padded_segment": metadata.padded_segment,
         "previous": [previous.index, previous.term],
         "snapshot": snapshot
         and {
@@ -84,6 +88,7 @@ def _metadata(fields: dict[str, Any]) -> Metadata:
         None if snapshot is None else _snapshot(snapshot),
         number(snapshot["bytes"]) if snapshot else 0,
         number(snapshot["crc32c"]) if snapshot else 0,
+        number(fields.get("padded_segment", 0)),
     )
 
 
@@ -143,11 +148,11 @@ def _checksum_line(content: bytes) -> bytes:
 def _decode(kind: str, data: bytes, path: str, convert: Callable[[dict[str, Any]], T]) -> T:
     content, last_line = data[: -len(_checksum_line(b""))], data[-len(_checksum_line(b"")) :]
     if last_line != _checksum_line(content):
-        raise StorageError(f"{path}: damaged (its checksum does not fit its {len(data)} bytes); {RESTORE}")
+        raise Damaged(path, f"damaged (its checksum does not fit its {len(data)} bytes)")
     title, _, fields = content.partition(b"\n")
     if title not in [f"raftkv {kind} {version}".encode() for version in range(1, FORMAT_VERSION + 1)]:
         raise OtherVersion(path, f"{title.decode(errors='replace')!r}, known here are formats 1 to {FORMAT_VERSION}")
     try:
         return convert(json.loads(fields))
     except MALFORMED:
-        raise StorageError(f"{path}: damaged (its fields can't be decoded); {RESTORE}") from None
+        raise Damaged(path, "damaged (its fields can't be decoded)") from None

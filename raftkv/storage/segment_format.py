@@ -6,9 +6,8 @@ of the frame, that is, its segment and offset. So a frame is valid only where it
 file or inside a client's value is not.
 
 A batch is written only after the one before it is durable. So if the header of a *later* batch follows an unreadable
-frame, that frame had been durable and is damaged now. Otherwise a crash has probably interrupted its write, and the
-node removes the frame when it starts. Headers have a checksum of their own so that one can be recognised even if its
-body is missing.
+frame, that frame had been durable and is damaged now. Otherwise a crash may have interrupted its write
+(torn_write.py). Headers have a checksum of their own so that one can be recognised even if its body is missing.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from google_crc32c import value as checksum_of
 
 from raftkv.compiling import dataclass
 from raftkv.raft.types import Entry, EntryKind, LogPosition
-from raftkv.storage.interface import RESTORE, OtherVersion, StorageError
+from raftkv.storage.interface import Damaged, OtherVersion, StorageError
 
 FORMAT_VERSION: Final = 5
 """Each new kind of entry needs a new version: 2 added EntryKind.CONFIGURATION, 3 EntryKind.SETTINGS,
@@ -39,7 +38,7 @@ _FRAME_MAGIC: Final = b"\xf5RKV"
 _FRAME_START: Final = struct.Struct("<4sI")
 _FRAME: Final = struct.Struct("<IIIQQQ")
 _START_BYTES: Final = _FRAME_START.size
-_FRAME_BYTES: Final = _START_BYTES + _FRAME.size
+FRAME_BYTES: Final = _START_BYTES + _FRAME.size
 _ENTRY: Final = struct.Struct("<QQIB")
 _ENTRY_BYTES: Final = _ENTRY.size
 _KIND_AT: Final = _ENTRY_BYTES - 1
@@ -49,7 +48,7 @@ _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 def damaged(path: str, offset: int, what: str) -> StorageError:
-    return StorageError(f"{path}: damaged at byte {offset}: {what}; {RESTORE}")
+    return Damaged(path, f"damaged at byte {offset}: {what}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +115,7 @@ class FrameHeader:
 
     @property
     def frame_bytes(self) -> int:
-        return _FRAME_BYTES + self.body_bytes
+        return FRAME_BYTES + self.body_bytes
 
 
 def _header_checksum(segment: SegmentHeader, offset: int, fields: bytes) -> int:
@@ -138,7 +137,7 @@ def encode_frame(
 
 def decode_frame_header(data: bytes, segment: SegmentHeader, offset: int, at: int) -> FrameHeader | None:
     """Decode the header at `data[at:]`, which was read from `offset` of that segment. None if it is not valid."""
-    start, fields = data[at : (fields_at := at + _START_BYTES)], data[fields_at : at + _FRAME_BYTES]
+    start, fields = data[at : (fields_at := at + _START_BYTES)], data[fields_at : at + FRAME_BYTES]
     checksum = _header_checksum(segment, offset, fields)
     if start != _FRAME_START.pack(_FRAME_MAGIC, checksum) or len(fields) < _FRAME.size:
         return None
@@ -151,7 +150,7 @@ def decode_frame(data: bytes, segment: SegmentHeader, offset: int, at: int) -> t
     header = decode_frame_header(data, segment, offset, at)
     if header is None:
         return None
-    body = data[(body_at := at + _FRAME_BYTES) : body_at + header.body_bytes]
+    body = data[(body_at := at + FRAME_BYTES) : body_at + header.body_bytes]
     if len(body) != header.body_bytes or checksum_of(body) != header.body_checksum:
         return None
     return header, body

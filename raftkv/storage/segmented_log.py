@@ -12,7 +12,9 @@ unfinished batch off. It also writes the last batch again and syncs it: the prev
 and the kernel does not write a page again after a failed sync. All earlier batches have been synced.
 
 A sync takes nearly twice as long if the length of the file has changed. So files are preallocated with zeros, which
-later batches overwrite. Zeros after the last batch are normal, not an unfinished batch.
+later batches overwrite. Zeros after the last batch are normal, not an unfinished batch. The last segment is also
+*padded*: its length is durable before a batch is written, and leaves zeros after that batch. So a crash never leaves a
+file that ends within or right after a batch, and such a file has lost its end.
 
 After a snapshot, whole segments at the front are dropped. The log then begins with segment `first_segment`, after the
 entry `previous`.
@@ -30,9 +32,10 @@ from typing import Final
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, LogPosition
 from raftkv.storage.disk import READ_BYTES, Disk, File, disk_error, disk_errors, read_file, replace_file
 from raftkv.storage.durations import Durations
-from raftkv.storage.interface import RESTORE, StorageError
+from raftkv.storage.interface import Damaged, StorageError
 from raftkv.storage.log_index import LogIndex, Place
 from raftkv.storage.segment_format import (
+    FRAME_BYTES,
     HEADER_BYTES,
     FrameHeader,
     SegmentHeader,
@@ -40,6 +43,7 @@ from raftkv.storage.segment_format import (
     damaged,
     decode_entries,
     decode_frame,
+    decode_frame_header,
     decode_segment_header,
     encode_frame,
     find_later_batch,
@@ -47,10 +51,14 @@ from raftkv.storage.segment_format import (
     terms_of,
     version_for,
 )
+from raftkv.storage.torn_write import is_torn
 
 _MAX_PREALLOCATING_BATCH: Final = 1 << 14
 """The largest batch, in bytes, for which the file is preallocated. For larger ones, preallocation would save little
 time, but double the bytes that a busy log writes. With 1,000 writes in flight, the throughput would fall by a third."""
+
+_FILLS_PER_PADDING: Final = 16
+"""Padding takes a sync of its own but no space, so it grows in larger steps than the zeros that are written."""
 
 _NAME: Final = re.compile(r"log-([1-9][0-9]*)")
 
@@ -68,7 +76,7 @@ class SegmentedLog:
     """The log of one directory. Every method raises StorageError if the disk fails or a file is damaged."""
 
     def __init__(self, disk: Disk, directory: str, incarnation: bytes, fill_bytes: int = 0) -> None:
-        """Files are preallocated in steps of `fill_bytes`; 0: not at all."""
+        """Files are preallocated in steps of `fill_bytes`; 0: they are neither preallocated nor padded."""
         self._disk = disk
         self._directory = directory
         self._incarnation = incarnation
@@ -84,8 +92,12 @@ class SegmentedLog:
         self._last_batch = 0
         self._end = 0
         """Offset of the next batch in the last segment."""
+        self._filled = 0
+        """Zeros have been written from `_end` up to here."""
         self._file_size = 0
-        """Size of that segment's file; there are zeros from `_end` on."""
+        self._torn_bytes = 0
+        self.padded_segment = 0
+        """The last segment, once it is padded."""
         self._last_frame = b""
         """The encoded last batch of the last segment. Set only from `recover` until `repair`."""
         self._writer: File | None = None
@@ -117,9 +129,9 @@ class SegmentedLog:
 
     # Recovery
 
-    def recover(self, required: int, first_segment: int = 1, previous: LogPosition = ORIGIN) -> None:
+    def recover(self, required: int, first_segment: int = 1, previous: LogPosition = ORIGIN, padded: int = 0) -> None:
         """Read the segments from number `first_segment` on. All up to number `required` must exist. The log begins
-        after the entry `previous`. Changes no file.
+        after the entry `previous`. `padded` is the number of a padded segment. Changes no file.
 
         If it raises, the index has the entries before the damage.
         """
@@ -130,8 +142,8 @@ class SegmentedLog:
         try:
             for number in range(first_segment, max([required, *numbers]) + 1):
                 if number not in numbers:
-                    raise StorageError(f"{self.path(number)}: missing; {RESTORE}")
-                self._recover_segment(number, is_last=number == numbers[-1])
+                    raise Damaged(self.path(number), "missing")
+                self._recover_segment(number, is_last=number == numbers[-1], is_padded=number == padded)
             # The oldest segment may begin after the first entry, but only if later batches have replaced the entries
             # before it (`_add_replaced_entries`).
             if self.index.batches and not self.index.first_segment:
@@ -146,7 +158,7 @@ class SegmentedLog:
         self.index = LogIndex(previous)
         self.commit_index = previous.index  # only committed entries are ever dropped
 
-    def _recover_segment(self, number: int, is_last: bool) -> None:
+    def _recover_segment(self, number: int, is_last: bool, is_padded: bool) -> None:
         path = self.path(number)
         data = read_file(self._disk, path)
         segment = decode_segment_header(data, path)
@@ -164,12 +176,13 @@ class SegmentedLog:
             last_offset = self._end
             self._recover_frame(path, *frame)
         self._last_frame = data[last_offset : self._end]
-        self._file_size = len(data)
-        unfinished = len(data[self._end :].rstrip(b"\0"))
-        if unfinished:
+        self._filled, self._file_size = self._end, len(data)
+        if is_padded and len(data) < self._end + FRAME_BYTES + _announced_bytes(data, segment, self._end):
+            raise damaged(path, self._end, f"the file has lost its end, and has only {len(data)} bytes")
+        self._torn_bytes = len(data[self._end :].rstrip(b"\0"))
+        if self._torn_bytes:
             self._refuse_damage(path, data, is_last)
-            self._file_size = self._end
-            self.torn_tail = f"{unfinished} bytes of an unfinished batch at byte {self._end} of {path}"
+            self.torn_tail = f"{self._torn_bytes} bytes of an unfinished batch at byte {self._end} of {path}"
 
     def _add_replaced_entries(self, previous: LogPosition) -> None:
         """Add placeholders, with segment 0, for missing entries up to `previous`, the entry before the oldest segment.
@@ -200,23 +213,41 @@ class SegmentedLog:
         if later is not None:
             what = f"batch {batch} can't be read, and batch {later[0]} follows at byte {later[1]}"
             raise damaged(path, self._end, what)
+        if not is_torn(data, self._segments[-1], self._end):
+            raise damaged(path, self._end, f"batch {batch} was written whole, and can't be read any more")
 
     def repair(self) -> None:
         """After `recover`: cut off an unfinished batch, and make the rest durable."""
         path = self.path(self.last_segment)
         if not self._last_frame:
-            # No batch yet: the previous process may have ended before it synced the directory. `replace_file` syncs it.
-            self._writer = replace_file(self._disk, path, self._segments[-1].encode())
-            self._file_size = HEADER_BYTES
+            # No batch yet: the previous process may have ended before it synced the directory. `_create` syncs it.
+            self._writer = self._create(self._segments[-1])
             return
         with disk_errors(path):
             self._writer = self._disk.open(path, writable=True)
-            if self.torn_tail:
-                self._writer.truncate(self._end)
-            self._writer.write(self._end - len(self._last_frame), self._last_frame)
-            self._writer.sync()
+            # Overwrite the unfinished batch: if the file were shortened, it would seem to have lost its end.
+            self._writer.write(self._end - len(self._last_frame), self._last_frame + bytes(self._torn_bytes))
+            self._pad(self._writer, self.last_segment, self._end)
             self._disk.sync_directory(self._directory)
         self._last_frame = b""
+
+    def _create(self, segment: SegmentHeader) -> File:
+        self._filled = self._file_size = HEADER_BYTES
+        path, padding = self.path(segment.number), bytes(FRAME_BYTES if self._fill_bytes else 0)
+        writer = replace_file(self._disk, path, segment.encode() + padding)
+        self._file_size += len(padding)
+        self.padded_segment = segment.number if padding else 0
+        return writer
+
+    def _pad(self, writer: File, number: int, end: int) -> None:
+        """Sync the file, with room for a frame's header after `end`. Raises OSError."""
+        if self._fill_bytes:
+            step = self._fill_bytes * _FILLS_PER_PADDING
+            self._file_size = max(self._file_size, end + FRAME_BYTES + -(end + FRAME_BYTES) % step)
+            # Also if the file seems long enough: after a failed sync, its length may not be durable.
+            writer.truncate(self._file_size)
+            self.padded_segment = number
+        writer.sync()
 
     # Writing
 
@@ -228,27 +259,30 @@ class SegmentedLog:
         """Start a new segment, in which these entries can be written."""
         version = max([version_for(entries), *[segment.version for segment in self._segments[-1:]]])
         segment = replace(self._next_segment(), version=version)
-        writer = replace_file(self._disk, self.path(segment.number), segment.encode())
+        writer = self._create(segment)
         self.close()
         self._writer = writer
         self._segments.append(segment)
-        self._end = self._file_size = HEADER_BYTES
+        self._end = HEADER_BYTES
 
     def append(self, entries: Sequence[Entry], commit_index: int) -> None:
         """Make a batch of consecutive entries durable. It replaces all entries from the first one's index on."""
         assert self._writer is not None, "the log is not open"
         segment = self._segments[-1]
         header, frame = encode_frame(segment, self._end, self._last_batch + 1, commit_index, entries)
-        filled = max(self._file_size, self._end + len(frame))
-        if filled > self._file_size and self._fill_bytes and len(frame) <= _MAX_PREALLOCATING_BATCH:
+        end = self._end + len(frame)
+        filled = max(self._filled, end)
+        if filled > self._filled and self._fill_bytes and len(frame) <= _MAX_PREALLOCATING_BATCH:
             filled += -filled % self._fill_bytes
-            frame += bytes(filled - self._end - len(frame))
+            frame += bytes(filled - end)
         configurations = [entry.index for entry in entries if entry.kind is EntryKind.CONFIGURATION]
         try:
+            if self._fill_bytes and end + FRAME_BYTES > self._file_size:
+                self._pad(self._writer, segment.number, end)
             self._writer.write(self._end, frame)
             # It is safe that the index gets these entries before they are durable: after a failed sync, the storage
             # refuses all reads and writes.
-            self._file_size = filled
+            self._filled = filled
             self._add_to_index(header, [entry.term for entry in entries], configurations)
             began = perf_counter()
             self._writer.sync()
@@ -326,6 +360,12 @@ class SegmentedLog:
         if self._writer is not None:
             self._writer.close()
             self._writer = None
+
+
+def _announced_bytes(data: bytes, segment: SegmentHeader, offset: int) -> int:
+    """The size of the frame at this offset, according to its header; 0 if there is no valid header."""
+    header = decode_frame_header(data, segment, offset, offset)
+    return 0 if header is None else header.frame_bytes
 
 
 def _chunks(places: Iterable[Place], chunk_bytes: int) -> Iterator[list[Place]]:

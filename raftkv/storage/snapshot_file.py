@@ -18,7 +18,7 @@ from typing import Final
 import google_crc32c
 
 from raftkv.storage.disk import READ_BYTES, TEMPORARY_SUFFIX, Disk, File, disk_errors
-from raftkv.storage.interface import RESTORE, SnapshotContent, StorageError
+from raftkv.storage.interface import Damaged, SnapshotContent
 
 _SYNC_BYTES: Final = 512 << 10
 """Each time this many bytes are written, they are sent to the disk. More pending data would delay syncs of the log."""
@@ -127,8 +127,8 @@ def check_snapshot(disk: Disk, path: str, size: int, checksum: int) -> None:
     file = SnapshotFile.open(disk, path)
     try:
         if file.size != size:
-            raise StorageError(f"{path}: damaged: it has {file.size} bytes and should have {size}; {RESTORE}")
+            raise Damaged(path, f"damaged: it has {file.size} bytes and should have {size}")
         if checksum_of(file) != checksum:
-            raise StorageError(f"{path}: damaged (its checksum does not fit its {size} bytes); {RESTORE}")
+            raise Damaged(path, f"damaged (its checksum does not fit its {size} bytes)")
     finally:
         file.close()

@@ -8,7 +8,7 @@ The order of the writes makes a crash at any moment harmless:
 * A new snapshot is durable before the metadata name it, and the files that it replaces are removed after that. So there
   is always one valid snapshot with all of the log after it.
 
-Nothing is repaired except the unfinished end of the log: all other damage raises StorageError.
+Nothing is repaired here except the unfinished end of the log: all other damage raises Damaged.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ from raftkv.compiling import mypyc_attr
 from raftkv.raft.log import Compacted, limit_size
 from raftkv.raft.types import Entry, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.damage import DamagedFiles, StoredFile
-from raftkv.storage.data_directory import METADATA, DataDirectory
+from raftkv.storage.commit_mark import CommitMark
+from raftkv.storage.data_directory import COMMITTED, METADATA, DataDirectory
 from raftkv.storage.disk import OS_DISK, READ_BYTES, TEMPORARY_SUFFIX, Disk, disk_errors
 from raftkv.storage.diverged import mark_diverged
 from raftkv.storage.durations import Durations
 from raftkv.storage.entry_cache import EntryCache
 from raftkv.storage.file_remover import FileRemover
 from raftkv.storage.interface import (
-    RESTORE,
+    Damaged,
     Identity,
     SnapshotReader,
     SnapshotWriter,
@@ -98,6 +99,8 @@ class Storage:
         self.snapshot_bytes = 0
         self._snapshot_checksum = 0
         self._snapshot_numbers = count(1)
+        self._marked_index = 0
+        """The commit mark that the start has found."""
         self._file_remover = FileRemover(disk, piece_bytes)
         member = Identity(member_id, dict(members or {}), incarnation or os.urandom(16), cluster_id, address, joined)
         with ExitStack() as opened:
@@ -108,6 +111,9 @@ class Storage:
             opened.callback(self._log.close)
             self.damage = DamagedFiles(self._directory, disk, self._log, self._snapshot_file, self._end_segment)
             self._recover()
+            path, incarnation = self._directory.path_of(COMMITTED), self.identity.incarnation
+            self._commit_mark = CommitMark(disk, path, incarnation, self.commit_index)
+            opened.callback(self._commit_mark.close)
             self._opened = opened.pop_all()
 
     @property
@@ -131,13 +137,14 @@ class Storage:
         # If the last segment is empty, its name may not be durable: the last run may have ended before it synced the
         # directory. So the metadata must not require the segment until `repair` has written it again.
         required = self._log.last_segment - self._log.is_last_empty
+        self._log.padded_segment = metadata.padded_segment
         self._write_metadata(metadata.hard_state, required)
         if self._log.torn_tail:
             self.notes.append(f"cut off: {self._log.torn_tail}")
         self._remove_obsolete_files()
         if self._log.segment_count:
             self._log.repair()
-            if required < self._log.last_segment:
+            if required < self._log.last_segment or metadata.padded_segment != self._log.padded_segment:
                 self._write_metadata(self.hard_state)
         else:  # a crash came between the installation of a snapshot and the first segment after it
             self._start_segment()
@@ -148,14 +155,18 @@ class Storage:
         self._snapshot_checksum = metadata.snapshot_checksum
         if self.snapshot is not None:
             check_snapshot(self._disk, self._snapshot_path(self.snapshot), self.snapshot_bytes, self._snapshot_checksum)
-        self._log.recover(metadata.segments, metadata.first_segment, metadata.previous)
+        self._log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
         if self.snapshot is not None and not contains(self, self.snapshot.last):
             what = f"the snapshot ends with entry {self.snapshot.last.index}, which {self._log.index} does not hold"
-            raise StorageError(f"{self._directory.path}: {what}; {RESTORE}")
+            raise Damaged(self._directory.path, what)
+        self._marked_index = self._directory.read_commit_mark(self.identity)
+        if self._marked_index > self.last_index():
+            what = f"the log ends with entry {self.last_index()}, though it had entry {self._marked_index}"
+            raise Damaged(self._log.path(self._log.last_segment), what)
         term, last_term = metadata.hard_state.term, self._log.index.last_term
         if last_term > term:
             what = f"says term {term}, though the log has entries of term {last_term}"
-            raise StorageError(f"{self._directory.path_of(METADATA)}: {what}; {RESTORE}")
+            raise Damaged(self._directory.path_of(METADATA), what)
 
     def _remove_obsolete_files(self) -> None:
         """Remove the segments that the valid snapshot has replaced, and all other snapshots."""
@@ -185,7 +196,7 @@ class Storage:
 
     @property
     def commit_index(self) -> int:
-        return max(self._log.commit_index, self.snapshot.last.index if self.snapshot else 0)
+        return max(self._log.commit_index, self._marked_index, self.snapshot.last.index if self.snapshot else 0)
 
     def entries(self, first: int, last: int, max_bytes: int) -> list[Entry]:
         self._refuse_if_unusable()
@@ -230,6 +241,11 @@ class Storage:
         self._cache.append(entries)
         self._log.append(entries, commit_index)
 
+    def mark_committed(self, index: int) -> None:
+        if index > self._log.commit_index:
+            with self._writing:
+                self._commit_mark.write(index)
+
     def _start_segment(self, entries: Sequence[Entry] = ()) -> None:
         self._log.start_segment(entries)
         self._write_metadata(self.hard_state)
@@ -240,7 +256,8 @@ class Storage:
         log = self._log
         required = log.last_segment if required is None else required
         snapshot = self.snapshot, self.snapshot_bytes, self._snapshot_checksum
-        self._directory.write_metadata(Metadata(hard_state, required, log.first_segment, log.index.previous, *snapshot))
+        metadata = Metadata(hard_state, required, log.first_segment, log.index.previous, *snapshot, log.padded_segment)
+        self._directory.write_metadata(metadata)
         self.hard_state = hard_state
 
     def change_identity(self, identity: Identity) -> None:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from raftkv.client.access.access import Access, make_access
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client
+from raftkv.raft.types import NO_DISK
 from raftkv.testing.calls import NoAnswer
 from raftkv.testing.certificates import make_certificate, tls_settings
 from raftkv.testing.launcher import node_launcher
@@ -21,6 +22,7 @@ from raftkv.testing.member import START_SECONDS, Node
 from raftkv.testing.ports import Port
 from raftkv.testing.process import wait_until
 from raftkv.wire.etcd import rpc_pb2 as etcd
+from raftkv.wire.raft_pb2 import StatusReply
 
 SETTINGS: Final = {"ELECTION_TIMEOUT": 0.25, "HEARTBEAT_INTERVAL": 0.05, "LEASE_DURATION": 0.2, "PEER_BACKOFF": 0.2}
 """These settings are shorter than the defaults, so that tests need not wait long for a new leader."""
@@ -273,14 +275,13 @@ class RaftCluster:
         wait_until(self._serves, "the cluster serves", START_SECONDS)
 
     def _serves(self) -> bool:
-        """Whether there is a leader in the latest term, and all nodes have applied two entries. In a new cluster, the
-        first is the leader's NO-OP. The second is the SETTINGS entry, which etcd's API needs for writes and watches, or
-        rarely the NO-OP of another leader. Raises RuntimeError if a node has ended, for example because the disk is
-        full."""
+        """Whether there is a leader in the latest term, and all nodes have their votes, and have applied the entry
+        that etcd's API needs for writes and watches. Raises RuntimeError if a node has ended, for example because the
+        disk is full."""
         for node in self.nodes:
             if not node.is_running:
                 raise node.ended()
-        replies = [reply for node in self.nodes if (reply := node.status()) and reply.applied_index >= 2]
+        replies = [reply for node in self.nodes if (reply := node.status()) and _is_settled(reply)]
         # A leader of an earlier term may not know yet that an election is going on.
         return len(replies) == len(self.nodes) and max((reply.term, reply.serving) for reply in replies)[1]
 
@@ -307,3 +308,8 @@ class RaftCluster:
         """The ends of the nodes' logs."""
         parts = [f"--- log of node {node.id}\n" + "\n".join(node.log.splitlines()[-_LOG_LINES:]) for node in self.nodes]
         return "\n".join(parts)
+
+
+def _is_settled(reply: StatusReply) -> bool:
+    has_all_votes = all(member.disk != NO_DISK for member in reply.members)
+    return reply.serves_requests and has_all_votes

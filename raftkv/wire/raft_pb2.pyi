@@ -86,7 +86,7 @@ class AppendEntriesReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
-    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term")
+    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process")
     TERM_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -95,6 +95,9 @@ class RequestVoteRequest(_message.Message):
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     RELEASED_LEADER_FIELD_NUMBER: _ClassVar[int]
     RELEASED_TERM_FIELD_NUMBER: _ClassVar[int]
+    VOTER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
     term: int
     candidate_id: int
     last_log_index: int
@@ -103,7 +106,20 @@ class RequestVoteRequest(_message.Message):
     identity: Identity
     released_leader: int
     released_term: int
-    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ...) -> None: ...
+    voter_incarnation: bytes
+    address: str
+    process: bytes
+    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ...) -> None: ...
+
+class IdentifyRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class IdentifyReply(_message.Message):
+    __slots__ = ("process",)
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    process: bytes
+    def __init__(self, process: _Optional[bytes] = ...) -> None: ...
 
 class RequestVoteReply(_message.Message):
     __slots__ = ("term", "vote_granted", "remaining_lease", "pre_vote", "incarnation", "joined")

@@ -89,6 +89,11 @@ class RaftNodeStub(object):
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.CompareStateRequest.SerializeToString,
                 response_deserializer=raftkv_dot_wire_dot_raft__pb2.CompareStateReply.FromString,
                 _registered_method=True)
+        self.Identify = channel.unary_unary(
+                '/RaftNode/Identify',
+                request_serializer=raftkv_dot_wire_dot_raft__pb2.IdentifyRequest.SerializeToString,
+                response_deserializer=raftkv_dot_wire_dot_raft__pb2.IdentifyReply.FromString,
+                _registered_method=True)
         self.TransferLeadership = channel.unary_unary(
                 '/RaftNode/TransferLeadership',
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.TransferLeadershipRequest.SerializeToString,
@@ -180,6 +185,13 @@ class RaftNodeServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Identify(self, request, context):
+        """Between members: a voter checks that a candidate is the process at its member's address, and not a copy.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def TransferLeadership(self, request, context):
         """For operators: make another member the leader. The reply comes once it leads. FAILED_PRECONDITION: the transfer was
         refused, and nothing has changed. ABORTED: the target was not elected in time, and the old leader continues.
@@ -249,6 +261,11 @@ def add_RaftNodeServicer_to_server(servicer, server):
                     servicer.CompareState,
                     request_deserializer=raftkv_dot_wire_dot_raft__pb2.CompareStateRequest.FromString,
                     response_serializer=raftkv_dot_wire_dot_raft__pb2.CompareStateReply.SerializeToString,
+            ),
+            'Identify': grpc.unary_unary_rpc_method_handler(
+                    servicer.Identify,
+                    request_deserializer=raftkv_dot_wire_dot_raft__pb2.IdentifyRequest.FromString,
+                    response_serializer=raftkv_dot_wire_dot_raft__pb2.IdentifyReply.SerializeToString,
             ),
             'TransferLeadership': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeadership,
@@ -531,6 +548,33 @@ class RaftNode(object):
             '/RaftNode/CompareState',
             raftkv_dot_wire_dot_raft__pb2.CompareStateRequest.SerializeToString,
             raftkv_dot_wire_dot_raft__pb2.CompareStateReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Identify(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/RaftNode/Identify',
+            raftkv_dot_wire_dot_raft__pb2.IdentifyRequest.SerializeToString,
+            raftkv_dot_wire_dot_raft__pb2.IdentifyReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -95,6 +95,12 @@ class RaftNodeStub:
     ]
     """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
 
+    Identify: grpc.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.IdentifyRequest,
+        raftkv.wire.raft_pb2.IdentifyReply,
+    ]
+    """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
+
     TransferLeadership: grpc.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
         raftkv.wire.raft_pb2.TransferLeadershipReply,
@@ -183,6 +189,12 @@ class RaftNodeAsyncStub:
         raftkv.wire.raft_pb2.CompareStateReply,
     ]
     """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
+
+    Identify: grpc.aio.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.IdentifyRequest,
+        raftkv.wire.raft_pb2.IdentifyReply,
+    ]
+    """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
 
     TransferLeadership: grpc.aio.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
@@ -292,6 +304,14 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[raftkv.wire.raft_pb2.CompareStateReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.CompareStateReply]]:
         """Between members: asks for the hash of the recipient's state at a log index (raftkv/replica/comparison.py)."""
+
+    @abc.abstractmethod
+    def Identify(
+        self,
+        request: raftkv.wire.raft_pb2.IdentifyRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[raftkv.wire.raft_pb2.IdentifyReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.IdentifyReply]]:
+        """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
 
     @abc.abstractmethod
     def TransferLeadership(

@@ -7,9 +7,11 @@ from dataclasses import replace
 import pytest
 
 from raftkv import Client
-from raftkv.node.discovery import find_id, has_to_join
+from raftkv.node.discovery import find_id
+from raftkv.node.joining import CannotJoin, place_of_founder
 from raftkv.peers.addresses import AddressError, parse_members
 from tests.support.nodes import QUICK, STEADY, Members
+from tests.support.processes import wait_until
 
 STATEFUL_SET = ["kv-{0..2}.kv.default.svc:50051"]
 
@@ -51,42 +53,50 @@ def test_uncertain_id_is_refused(host_name, words, says):
         find_id(host_name, words, parse_members(words))
 
 
+def place_of(id, members):
+    return place_of_founder(id, members.addresses, None, repairs=True)
+
+
 def test_member_that_was_added_later_joins(tmp_path):
     """All have the arguments of the founding members."""
     members = Members(tmp_path, 3, replace(STEADY, bcrypt_cost=4))
-    assert not has_to_join(3, None, members.addresses), "there is no cluster yet"
+    assert (place_of(3, members).founders, place_of(3, members).cluster_id) == (members.addresses, b"")
     members.start(1, 2)
     first = members.elect(1)
     try:
-        assert not has_to_join(3, None, members.addresses), "it is only late"
-        assert not has_to_join(1, first._storage.identity, members.addresses)
-        assert has_to_join(4, None, members.addresses)
+        wait_until(lambda: first.membership.cluster_id, "the cluster has its id")
+        late = place_of(3, members)
+        assert (late.founders, late.cluster_id, late.joined) == (members.addresses, first.membership.cluster_id, 0)
         with Client([members.addresses[1]]) as client:
             client.remove_member(3)
-            assert has_to_join(3, None, members.addresses)
+            with pytest.raises(CannotJoin, match="node 3 is not one of its members"):
+                place_of(3, members)
             client.users.add("root", "p")
             client.users.grant("root", "root")
             client.users.enable()
         with Client([members.addresses[1]], user="root", password="p") as client:
             client.add_member(3, members.addresses[3])
-        assert has_to_join(3, None, members.addresses), "a node needs no user to find this out"
+        assert place_of(3, members).founders is None, "a node needs no user to find this out"
     finally:
         members.close()
 
 
-def test_members_without_a_leader_know_who_was_added_again(tmp_path):
+def test_members_without_a_leader_know_who_was_added_again(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftkv.node.joining.FIRST_TIME_S", 0.5)
     members = Members(tmp_path, 3, QUICK)
     members.start(1, 2)
     try:
         leader = members.leader().membership.me
+        wait_until(lambda: members.nodes[3 - leader].membership.cluster_id, "the follower knows the cluster")
         members.stop(leader)
-        assert not has_to_join(3, None, members.addresses), "the other one needs its vote"
+        assert place_of(3, members).cluster_id
         members.start(leader)
         members.leader()
         with Client([members.addresses[1], members.addresses[2]]) as client:
             client.remove_member(3)
             client.add_member(3, members.addresses[3])
         members.stop(members.leader().membership.me)
-        assert has_to_join(3, None, members.addresses)
+        with pytest.raises(CannotJoin, match="cannot join the cluster"):
+            place_of(3, members)
     finally:
         members.close()

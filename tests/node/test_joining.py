@@ -29,8 +29,9 @@ def test_leader_tells_a_joining_node_its_address():
     with FakeCluster() as cluster:
         cluster.learners = {3}
         (asked,) = (member.address for member in cluster.members.values() if member.id == 2)
-        assert find_place(3, None, [asked]) == Place(cluster.members[3].address, CLUSTER, is_current=True)
-        assert find_place(3, known(3, "old:1"), [asked]) == Place(cluster.members[3].address, CLUSTER, is_current=True)
+        place = Place(cluster.members[3].address, CLUSTER, is_current=True, others=tuple(cluster.addresses))
+        assert find_place(3, None, [asked]) == place
+        assert find_place(3, known(3, "old:1"), [asked]) == place
 
 
 def test_new_node_learns_which_entry_added_it():
@@ -57,28 +58,31 @@ def test_uncommitted_addition_does_not_count():
             find_place(3, None, cluster.addresses)
 
 
-def test_empty_directory_is_refused_for_a_member_with_a_vote():
+def test_empty_directory_is_refused_for_a_member_with_a_vote_without_repair():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.joined = {3: 1}
         with pytest.raises(CannotJoin, match=r"node 3 has a vote.*\(REMOVE 3, ADD 3=<address>\)$"):
-            find_place(3, None, cluster.addresses)
+            find_place(3, None, cluster.addresses, repairs=False)
+        assert find_place(3, None, cluster.addresses)
         assert find_place(3, known(3), cluster.addresses)
 
 
-def test_empty_directory_is_refused_for_a_founding_member():
+def test_empty_directory_is_refused_for_a_founding_member_without_repair():
     with FakeCluster() as cluster:
-        says = r"node 3 has a vote.*\(REMOVE 3, ADD 3=<address>\); if it has never run, start it with the founding"
+        says = r"node 3 has a vote.*\(REMOVE 3, ADD 3=<address>\)$"
         with pytest.raises(CannotJoin, match=says):
-            find_place(3, None, cluster.addresses)
+            find_place(3, None, cluster.addresses, repairs=False)
+        assert find_place(3, None, cluster.addresses)
 
 
-def test_empty_directory_is_refused_for_a_learner_that_has_lost_one():
+def test_empty_directory_is_refused_for_a_learner_that_has_lost_one_without_repair():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.learners, cluster.joined, cluster.wiped = {3}, {3: 1}, {3}
         with pytest.raises(CannotJoin, match=r"node 3 has lost its directory already.*\(REMOVE 3, ADD 3=<address>\)$"):
-            find_place(3, None, cluster.addresses)
+            find_place(3, None, cluster.addresses, repairs=False)
+        assert find_place(3, None, cluster.addresses)
 
 
 def test_unused_directory_of_a_founding_member_can_not_join():
@@ -91,7 +95,7 @@ def test_unused_directory_of_a_founding_member_can_not_join():
             find_place(3, founder, cluster.addresses)
 
 
-def test_earlier_directory_of_a_member_can_not_join():
+def test_earlier_directory_of_a_member_can_not_join_without_repair():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.joined, cluster.disks = {3: 1}, {3: b"i" * 16}
@@ -100,7 +104,8 @@ def test_earlier_directory_of_a_member_can_not_join():
         with pytest.raises(
             CannotJoin, match=r"vote of node 3 belongs to another data directory.*\(REMOVE 3, ADD 3=<address>"
         ):
-            find_place(3, known(3), cluster.addresses)
+            find_place(3, known(3), cluster.addresses, repairs=False)
+        assert find_place(3, known(3), cluster.addresses)
 
 
 def test_outdated_leader_can_not_refuse_a_directory():
@@ -108,7 +113,7 @@ def test_outdated_leader_can_not_refuse_a_directory():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.joined, cluster.disks = {3: 1}, {3: b"another one's..."}
-        assert find_place(3, replace(known(3), joined=2), cluster.addresses)
+        assert find_place(3, replace(known(3), joined=2), cluster.addresses, repairs=False)
 
 
 def test_new_node_needs_a_leader():
@@ -117,9 +122,10 @@ def test_new_node_needs_a_leader():
 
 
 def test_node_that_has_joined_before_starts_without_a_leader():
-    assert find_place(3, known(3, "here:1"), free_addresses(1)) == Place("here:1", CLUSTER)
+    nobody = tuple(free_addresses(1))
+    assert find_place(3, known(3, "here:1"), nobody) == Place("here:1", CLUSTER, others=nobody)
     founder = Identity(3, {1: "a:1", 3: "c:1"}, b"i" * 16, CLUSTER)
-    assert find_place(3, founder, free_addresses(1)) == Place("c:1", CLUSTER)
+    assert find_place(3, founder, nobody) == Place("c:1", CLUSTER, others=nobody)
 
 
 def test_node_that_was_not_added_can_not_join():

@@ -61,16 +61,13 @@ def test_refusal_names_the_list_of_founding_members() -> None:
         grown.admit(request_from(Membership(4, {1: "h:1", 2: "h:2", 4: "h:4"})))
 
 
-def test_peer_of_another_cluster_is_not_taken_for_a_member_with_a_lost_disk() -> None:
-    """The advice for a lost disk would be to remove the member with its id."""
-    mine = Membership(1, MEMBERS.addresses, ONE, peers={2: (0, b"a" * 16)})
+def test_peer_of_another_cluster_is_refused_whatever_its_disk() -> None:
+    mine = Membership(1, MEMBERS.addresses, ONE)
     theirs = {1: "h:1", 2: "elsewhere:2", 3: "h:3"}
     with pytest.raises(MisdirectedRequest, match="another list of members"):
         mine.admit(request_from(Membership(2, theirs, b"", b"b" * 16)))
     with pytest.raises(MisdirectedRequest, match="another cluster"):
         mine.admit(request_from(Membership(2, theirs, OTHER, b"b" * 16)))
-    with pytest.raises(MisdirectedRequest, match="another disk"):
-        mine.admit(request_from(Membership(2, MEMBERS.addresses, b"", b"b" * 16)))
 
 
 def test_unknown_member_of_the_same_cluster_is_admitted() -> None:
@@ -145,40 +142,25 @@ def test_request_of_a_later_version_is_refused() -> None:
 
 # ---- lost disks ------------------------------------------------------------------------------------------------------
 
-OLD, NEW = b"o" * 16, b"n" * 16
-KNOWS_2 = Membership(1, {1: "h:1", 2: "h:2", 3: "h:3"}, ONE, peers={2: (0, OLD)})
-"""Node 1, which knows the disk of node 2."""
+OLD = b"o" * 16
+KNOWS_2 = Membership(1, {1: "h:1", 2: "h:2", 3: "h:3"}, ONE)
 
 
-def request_from_disk(incarnation: bytes, sender: int = 2, joined: int = 0) -> wire.RequestVoteRequest:
-    return request_from(Membership(sender, KNOWS_2.addresses, KNOWS_2.cluster_id, incarnation, joined))
+def test_member_without_data_admits_a_leader_that_joined_later():
+    leader = Membership(4, {**KNOWS_2.addresses, 4: "h:4"}, ONE, OLD, directory_joined=57, founders={})
+    replace(KNOWS_2, cluster_id=b"").admit(request_from(leader))
+    with pytest.raises(MisdirectedRequest, match="no peer with id 4"):
+        replace(KNOWS_2, cluster_id=OTHER).admit(request_from(leader))
 
 
-def test_request_from_another_disk_is_refused_with_advice() -> None:
-    KNOWS_2.admit(request_from_disk(OLD))
-    with pytest.raises(MisdirectedRequest, match=r"knows node 2 with another disk.*\(REMOVE 2, ADD 2=<address>\)"):
-        KNOWS_2.admit(request_from_disk(NEW))
-
-
-def test_unknown_disk_is_admitted() -> None:
-    KNOWS_2.admit(request_from_disk(NEW, sender=3))
-    KNOWS_2.admit(request_from_disk(b""))
-
-
-def test_member_that_was_added_again_may_have_another_disk() -> None:
-    """The algorithm judges its requests by the log, and also those of the former member."""
-    replace(KNOWS_2, joined={2: 57}).admit(request_from_disk(NEW, joined=57))
-    replace(KNOWS_2, joined={2: 57}).admit(request_from_disk(OLD))
-
-
-def test_member_that_was_added_again_is_admitted_before_the_log_names_it() -> None:
-    """It may be the leader, from which this member has yet to get that entry."""
-    KNOWS_2.admit(request_from_disk(NEW, joined=57))
+def test_voter_that_was_added_again_is_repaired_also_as_a_founding_member():
+    leader = Membership(2, KNOWS_2.addresses, ONE, OLD, joined={1: 57})
+    replace(KNOWS_2, cluster_id=b"").admit(request_from(leader))
 
 
 def test_member_that_was_added_later_must_not_start_as_a_founding_member() -> None:
     """With the command line of the founding member that had its id, it would take itself for that one."""
-    leader = Membership(2, KNOWS_2.addresses, KNOWS_2.cluster_id, OLD, joined={1: 57})
+    leader = Membership(2, KNOWS_2.addresses, KNOWS_2.cluster_id, OLD, joined={1: 57}, learners=frozenset({1}))
     message = request_from(leader)
 
     with pytest.raises(MisdirectedRequest, match=r"node 1 .*was started as a founding member.*start it with --join"):

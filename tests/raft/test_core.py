@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.raft.core import NotLeader, Raft, Ready
-from raftkv.raft.log import InvariantBroken
+from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import Follower, PreCandidate
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
 from raftkv.raft.types import ORIGIN, Config, Entry, EntryKind
@@ -273,7 +273,7 @@ def test_acknowledgement_of_an_entry_that_was_never_sent_stops_the_member() -> N
 def test_request_that_replaces_committed_entries_stops_the_member() -> None:
     lone = LoneMember([1, 1], committed=2)
 
-    with pytest.raises(InvariantBroken, match="entry 2 is committed"):
+    with pytest.raises(Diverged, match="committed entries, up to entry 2"):
         lone.raft.step(lone.append(2, at(1, 1), [2], term=2), lone.now)
 
 

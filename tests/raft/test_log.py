@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.raft.log import Compacted, InvariantBroken, Log
+from raftkv.raft.log import Compacted, Diverged, InvariantBroken, Log
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.storage.interface import StorageError
 from tests.support.lone_member import at, entries
@@ -174,7 +174,7 @@ def test_conflict_in_entries_that_are_not_written_keeps_those_before_it() -> Non
 
 
 def test_committed_entry_is_never_replaced() -> None:
-    with pytest.raises(InvariantBroken, match="entry 2 is committed"):
+    with pytest.raises(Diverged, match="committed entries, up to entry 2"):
         log_of(1, 1, 1, committed=2).merge(entries([2], first=2))
 
 

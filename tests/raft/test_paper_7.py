@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from raftkv.raft.log import Diverged
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -35,13 +36,12 @@ def test_log_after_a_snapshot_continues_from_its_last_entry() -> None:
     entry needs a previous log index and term.'"""
     lone = LoneMember([1, 1, 2], compacted=3)
 
-    [wrong] = lone.step(lone.append(2, prev=at(3, 1), terms=[2]))
     [right] = lone.step(lone.append(2, prev=at(3, 2), terms=[2]))
 
-    assert isinstance(wrong, AppendEntriesReply)
     assert isinstance(right, AppendEntriesReply)
-    assert not wrong.success
     assert (right.success, right.match_index) == (True, 4)
+    with pytest.raises(Diverged):  # the entry is committed, so no leader may have another one
+        lone.step(lone.append(2, prev=at(3, 1), terms=[2]))
 
 
 def test_empty_log_after_a_snapshot_has_a_last_term() -> None:

@@ -61,9 +61,11 @@ def test_clock_that_goes_backwards_does_not_restore_a_lease() -> None:
 def test_rejection_confirms_a_read() -> None:
     """A follower that rejects entries has still recognized the leader of the term."""
     lone = without_lease()
+    lone.propose("SET k v")
+    lone.propose("SET k w")
     lone.read(7)
 
-    lone.step(lone.rejection(2, 1, 0, 1, round=lone.leader.rounds.current))
+    lone.step(lone.rejection(2, 2, 0, 2, round=lone.leader.rounds.current))
 
     assert lone.served == [7]
 

@@ -269,7 +269,9 @@ def test_hash_of_a_state_that_a_snapshot_has_replaced_is_not_used():
     member.hash_seconds = 3.0
     while not member.jobs:
         cluster.run(TICK)
-    meta, data = encoded(machine_after([9] * 20))
+    meta, data = encoded(
+        machine_after([*map(member.storage.term, range(1, member.storage.last_index() + 1)), *[9] * 20][:20])
+    )
     state = decode(BytesSource(data))[1]
     member.run(SnapshotReceived(InstallSnapshot(2, 1, 9, meta), file_with(member.storage, data), state))
     cluster.events.clear()

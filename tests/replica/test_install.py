@@ -79,9 +79,9 @@ class Follower:
         while self.replica.run_round(inputs, 0.0):
             inputs = ()
 
-    def received(self, last: int, term: int = 3, last_term: int = 2) -> SnapshotReceived:
+    def received(self, last: int, term: int = 3, last_term: int = 2, terms: Sequence[int] = ()) -> SnapshotReceived:
         """A complete snapshot from the leader, member 2."""
-        machine = machine_after([1] * (last - 1) + [last_term])
+        machine = machine_after(terms or [1] * (last - 1) + [last_term])
         meta, data = encoded(machine)
         writer = file_with(self.storage, data)
         discard = writer.discard
@@ -162,9 +162,9 @@ def test_snapshot_of_known_entries_is_discarded(last: int) -> None:
 
 def test_later_of_two_snapshots_is_installed() -> None:
     follower = Follower()
-    longer, shorter = follower.received(9), follower.received(5)
+    longer, shorter, shortest = (follower.received(last, terms=[1, 1] + [2] * (last - 2)) for last in (9, 5, 4))
 
-    follower.run_round(shorter, longer, follower.received(4))
+    follower.run_round(shorter, longer, shortest)
 
     assert follower.machine.applied_index == 9
     assert follower.storage.snapshot == longer.message.snapshot

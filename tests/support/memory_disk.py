@@ -56,6 +56,7 @@ class _Truncate:
 
     def apply(self, content: bytearray) -> None:
         del content[self.length :]
+        content.extend(bytes(self.length - len(content)))
 
     def survivors(self, rng: random.Random) -> Iterator[_Write | _Truncate]:
         if rng.random() < 0.5:

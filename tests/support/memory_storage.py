@@ -31,7 +31,7 @@ class MemoryStorage:
     has_damage = False
 
     def __init__(self, member_id: int = 1, members: Mapping[int, str] | None = None, joined: int = 0) -> None:
-        self.identity = Identity(member_id, dict(members or {member_id: "memory"}), bytes(16), joined=joined)
+        self.identity = Identity(member_id, dict(members or {member_id: "memory"}), b"", joined=joined)
         self.hard_state = HardState()
         self.commit_index = 0
         self.snapshot: SnapshotMeta | None = None
@@ -84,6 +84,9 @@ class MemoryStorage:
         if entries:
             self._entries[self._row(entries[0].index) :] = entries
             self.commit_index = max(self.commit_index, min(commit_index, self.last_index()))
+
+    def mark_committed(self, index: int) -> None:
+        assert index <= self.last_index()
 
     def change_identity(self, identity: Identity) -> None:
         assert self.identity.cluster_id in (b"", identity.cluster_id), "a directory never changes its cluster"

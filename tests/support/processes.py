@@ -25,6 +25,7 @@ from typing import Final, TypeVar
 import grpc
 
 from raftkv import Client
+from raftkv.raft.types import NO_DISK
 from raftkv.testing.process import NodeProcess
 from raftkv.wire import raft_pb2 as wire
 from tests.support import forks
@@ -319,7 +320,9 @@ class Cluster:
     def _has_applied_settings(self) -> bool:
         """Whether each member of a new cluster has. The leader proposes them once it has heard from all."""
         replies = [node.status() for node in self.nodes]
-        return all(reply is not None and reply.applied_index >= 2 for reply in replies)
+        return all(
+            reply and reply.serves_requests and NO_DISK not in [m.disk for m in reply.members] for reply in replies
+        )
 
     def leader_first(self) -> list[Node]:
         """The present leader, and all others. On a busy machine another one may lead a moment later."""

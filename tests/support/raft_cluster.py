@@ -75,9 +75,13 @@ class Cluster:
         rates: Mapping[int, float] | None = None,
         network: Network = on_time,
         seed: int = 0,
+        has_disks: bool = False,
     ) -> None:
         """Members 1..size, started at time 0. `logs`: the terms of each member's entries. `term`: the least current
-        term. `patience`: member -> its election timeout, from 0.0 (shortest) to 1.0; others are random."""
+        term. `patience`: member -> its election timeout, from 0.0 (shortest) to 1.0; others are random.
+        `has_disks`: whether the members' disks have ids; in the paper they have none."""
+        self._has_disks = has_disks
+        self._disks = 0
         self.now = 0.0
         self.configuration = Configuration(frozenset(range(1, size + 1)))
         self.network = network
@@ -98,7 +102,7 @@ class Cluster:
         """A heap of (time, a number that keeps the order, what, recipient)."""
         self._sent = 0
         self.members = {
-            i: Member(i, MemoryStorage(i), (rates or {}).get(i, 1.0), self.configuration)
+            i: Member(i, self.new_disk(i), (rates or {}).get(i, 1.0), self.configuration)
             for i in sorted(self.configuration.voters)
         }
         for i, member in self.members.items():
@@ -138,9 +142,15 @@ class Cluster:
     def join(self, id: int, joined: int = 0) -> Member:
         """Start a new member, or an old one with an empty disk. It has no configuration yet. `joined`: the index of the
         entry that added it."""
-        self.members[id] = Member(id, MemoryStorage(id, joined=joined))
+        self.members[id] = Member(id, self.new_disk(id, joined))
         self.start(id)
         return self.members[id]
+
+    def new_disk(self, id: int, joined: int = 0) -> MemoryStorage:
+        storage = MemoryStorage(id, joined=joined)
+        self._disks += 1
+        storage.identity = replace(storage.identity, incarnation=b"disk %d" % self._disks if self._has_disks else b"")
+        return storage
 
     def crash(self, id: int) -> None:
         """Stop a member at once. Its storage keeps what has been persisted."""
@@ -188,6 +198,7 @@ class Cluster:
 
     def _send(self, message: Message) -> None:
         link = (message.sender, message.recipient)
+        message = replace(message, disk=self.members[message.sender].storage.identity.incarnation)
         delays = () if link in self.cut else self.network(message)
         self._story.append((self.now, message, not delays))
         item = self._packed(message) if isinstance(message, InstallSnapshot) else message

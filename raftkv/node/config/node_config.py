@@ -62,6 +62,7 @@ class NodeConfig:
     patience: float = seconds(0.01, 0, 60, "how long to wait for a majority before a write goes to all")
     peer_timeout: float = seconds(1.0, 0.01, 3600, "a request to another member counts as lost after this time")
     peer_backoff: float = seconds(1.0, 0.001, 60, "the longest pause before an unreachable member is tried again")
+    repair: bool = switch(True, "whether the leader repairs a member that has lost its data")
 
     # Waiting clients
     max_waiting_calls: int = number(1000, 1, 1_000_000, "client calls that are worked on at a time", "calls")

@@ -100,6 +100,11 @@ class Rounds:
         self._answered_at[voter] = now
         return True
 
+    def forget(self, voter: int) -> None:
+        """Let the voter's replies so far count for nothing."""
+        self._acknowledged.pop(voter, None)
+        self._answered_at[voter] = -math.inf
+
     def has_acknowledged(self, voter: int, round: int) -> bool:
         return self._acknowledged.get(voter, 0) >= round
 

@@ -28,7 +28,10 @@ class Progress:
     next_index: int
     """The next entry to send; greater than `match_index`."""
     match_index: int = 0
-    """The last index up to which the follower's *durable* log is known to equal the leader's. It never decreases."""
+    """The last index up to which the follower's *durable* log is known to equal the leader's. It never decreases: if
+    the follower loses entries, the leader replaces this whole object."""
+    matched_in_round: int = 0
+    """The leader's round when `match_index` last increased."""
     state: ProgressState = ProgressState.PROBE
     probe_sent: bool = False
     """PROBE only: no more entries are sent until the follower answers the last request or a heartbeat."""
@@ -49,6 +52,10 @@ class Progress:
     """The commit index that the follower knows once it has received the last request."""
     disk: bytes = b""
     """The id of the disk on which the entries up to `match_index` are durable. Replies from other disks are ignored."""
+    is_replaced: bool = False
+    """Whether the follower's last reply came from another disk than the one that has its vote."""
+    is_trusted: bool = True
+    """Whether its replies count for a quorum. False while its vote is vacant, and once it has lost entries."""
 
     def can_send(self, max_in_flight: int) -> bool:
         """Whether a request with entries may be sent now."""
@@ -80,6 +87,11 @@ class Progress:
         while self.in_flight and self.in_flight[0][0] <= self.match_index:
             self.last_response_time = now - self.in_flight.popleft()[1]
         return is_new
+
+    def has_lost_entries(self, rejected_index: int, round: int) -> bool:
+        """Whether a rejection shows that the follower lacks an entry that it had acknowledged before the request was
+        sent."""
+        return rejected_index <= self.match_index and round > self.matched_in_round
 
     def is_stale_rejection(self, rejected_index: int) -> bool:
         """Whether a rejection answers an old request, so that it no longer matters."""
@@ -114,8 +126,9 @@ class Progress:
         return 1 + (self.snapshot_index if self.state is ProgressState.SNAPSHOT else self.match_index)
 
     def response_time(self, now: float) -> float:
-        """How long the follower takes to answer a request with entries, in seconds; inf unless it is in REPLICATE."""
-        if self.state is not ProgressState.REPLICATE:
+        """How long the follower takes to answer a request with entries, in seconds; inf unless it is in REPLICATE,
+        and its answers count."""
+        if self.state is not ProgressState.REPLICATE or not self.is_trusted:
             return math.inf
         return max(self.last_response_time, now - self.in_flight[0][1]) if self.in_flight else self.last_response_time
 

@@ -26,7 +26,9 @@ class Need(Enum):
 
 
 _GROUPS: Final = {
-    ("RaftNode", Need.MEMBER): "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSnapshot CompareState",
+    ("RaftNode", Need.MEMBER): (
+        "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSnapshot CompareState Identify"
+    ),
     ("RaftNode", Need.RIGHTS): "ServeClient ServeClientStream",
     ("RaftNode", Need.USER): "Status",
     ("RaftNode", Need.ROOT): "TransferLeadership ChangeMembership Backup",

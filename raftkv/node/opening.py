@@ -1,0 +1,124 @@
+"""Builds a node from its data directory, and prepares the repair of a directory that is empty or damaged.
+
+The leader does the repair (raftkv/raft/disks.py). Here a damaged directory is only emptied, which gives it a new
+incarnation. That is done only if a leader knows this member, so a directory that nobody can repair stays as it is.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from typing import Final
+
+from raftkv.node.config import NodeConfig
+from raftkv.node.joining import CannotJoin, Place, find_place, find_repair, place_of_founder
+from raftkv.node.member_addresses import MemberAddresses
+from raftkv.node.node import Fail, RaftNode, recover
+from raftkv.node.settings import server_limits
+from raftkv.node.tls import check_own_certificate
+from raftkv.rpc.tls.client import Connector
+from raftkv.rpc.tls.server import ServerTls
+from raftkv.services.server import Server
+from raftkv.state.machine import StateMachine
+from raftkv.storage import Storage
+from raftkv.storage.data_directory import DataDirectory
+from raftkv.storage.diverged import refuse_diverged
+from raftkv.storage.interface import Damaged, Identity
+
+_ALONE: Final = "start the node with --join and the addresses of other members, or restore a backup"
+_BY_HAND: Final = "switch it on, or REMOVE and ADD the member, and start it with --join and an empty directory"
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """How a node is started."""
+
+    id: int
+    directory: str | os.PathLike[str]
+    known: Identity | None
+    """The identity in the directory; None if there is none, or it can't be read."""
+    founders: Mapping[int, str] | None
+    """None: the node joins a running cluster."""
+    addresses: Collection[str]
+    """The addresses on the command line."""
+    config: NodeConfig
+    tls: ServerTls | None
+
+    @property
+    def connector(self) -> Connector | None:
+        return None if self.tls is None else self.tls.members
+
+
+def locate(start: Start) -> Place:
+    """Find out where the node has to listen, and whether its cluster runs already. Raises CannotJoin or
+    StorageError."""
+    refuse_diverged(os.path.abspath(start.directory))
+    known, founders = start.known, start.founders
+    if founders is not None and known is None:
+        return place_of_founder(start.id, founders, start.connector, start.config.transport, start.config.repair)
+    if founders is not None and known is not None and known.members:
+        return Place(known.address or founders[start.id], founders=founders)
+    return find_place(start.id, known, start.addresses, start.connector, start.config.transport, start.config.repair)
+
+
+def build_node(
+    start: Start, place: Place, fail: Fail, progress: Callable[[int, int], None]
+) -> tuple[RaftNode, Server, list[str]]:
+    """Return a node that has yet to be started, its server, and warnings for its log. `fail` is as for `RaftNode`, and
+    `progress` as for `recover`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
+    config, tls = start.config, start.tls
+    if len(place.founders or ()) != 1:
+        check_own_certificate(tls, place.address)
+    with ExitStack() as undo:
+        server = Server(server_limits(config), len(place.founders or ()) - 1, fail, tls)
+        undo.callback(server.stop)
+        undo.callback(server.drain, 0)
+        server.listen(config.listen or place.address)
+        storage, machine = _open_or_clear(start, place, progress)
+        undo.callback(storage.close)
+        is_new = start.known is None and place.founders is not None
+        node = RaftNode(config, storage, machine, server, fail, is_placed=place.is_current, is_new=is_new)
+        if tls is not None and tls.members is not None:
+            tls.members.members = MemberAddresses(lambda: node.membership, place.others)
+        undo.pop_all()
+    return node, server, storage.notes
+
+
+def _open_or_clear(start: Start, place: Place, progress: Callable[[int, int], None]) -> tuple[Storage, StateMachine]:
+    try:
+        return _open(start, place, progress)
+    except Damaged as damage:
+        others = [address for address in start.addresses if address != place.address]
+        if not others:
+            raise CannotJoin(f"{damage.problem}; no other member is named that could repair it: {_ALONE}") from None
+        if not start.config.repair:
+            raise CannotJoin(f"{damage.problem}; REPAIR is off: {_BY_HAND}") from None
+        directory = DataDirectory(os.path.abspath(start.directory))
+        try:
+            how = start.connector, start.config.transport
+            found = find_repair(start.id, start.known, directory.incarnations(), place.address, others, *how)
+        except CannotJoin as error:
+            raise CannotJoin(f"{damage.problem}; {error}") from None
+        folder = directory.clear()
+        storage, machine = _open(start, replace(found, founders=place.founders), progress)
+        storage.notes.append(f"{damage.problem}; its files are in {folder} now, and the leader repairs this member")
+        return storage, machine
+
+
+def _open(start: Start, place: Place, progress: Callable[[int, int], None]) -> tuple[Storage, StateMachine]:
+    with ExitStack() as opened:
+        storage = Storage(
+            start.directory,
+            member_id=start.id,
+            members=place.founders,
+            segment_bytes=start.config.segment_bytes,
+            cluster_id=place.cluster_id,
+            address=place.address if place.founders is None or place.is_current else "",
+            joined=place.joined,
+        )
+        opened.callback(storage.close)
+        machine = recover(storage, progress)
+        opened.pop_all()
+    return storage, machine
