@@ -21,6 +21,8 @@ _ALL_ONES: Final = 0xFFFFFFFF
 def is_torn(data: bytes, segment: SegmentHeader, offset: int) -> bool:
     """Whether the invalid frame at `offset` of a whole segment's `data` can be an interrupted write. Bytes beyond the
     end of the file count as not written."""
+    if offset + FRAME_BYTES > len(data):
+        return True
     header = decode_frame_header(data, segment, offset, offset)
     if header is None:
         # A header's last bytes are zeros anyway, so look at the beginning of the body, too: a term is never 0.

@@ -193,11 +193,13 @@ def test_torn_tail_is_reported_and_not_cut(node: Path):
     filled = (node / "log-1").read_bytes()
     whole = filled.rstrip(b"\0")
     end = len(whole)
-    (node / "log-1").write_bytes((whole + b"xyz").ljust(len(filled), b"\0"))
+    unwritten = bytes(-end % 512 + 512)
+    (node / "log-1").write_bytes((whole + unwritten + b"xyz").ljust(len(filled), b"\0"))
     before = contents(node)
     status, out, err = run(node)
     assert (status, err) == (0, "")
-    assert f"3 bytes of an unfinished batch at byte {end} of {node}/log-1, which the node will cut off" in out
+    torn = len(unwritten) + 3
+    assert f"{torn} bytes of an unfinished batch at byte {end} of {node}/log-1, which the node will cut off" in out
     assert contents(node) == before
 
 

@@ -41,7 +41,7 @@ DURABILITY = [
     ),
     Mutant(
         "the metadata never require a segment that was empty at the start",
-        (Patch(_STORAGE, "Storage._recover", "if required < self._log.last_segment:", "if False:"),),
+        (Patch(_STORAGE, "Storage._recover", "required < self._log.last_segment or", "False or"),),
         ("tests/storage",),
     ),
     # Term and vote
@@ -233,17 +233,17 @@ DURABILITY = [
     ),
     Mutant(
         "a node refuses the temporary files of its interrupted first start",
-        (Patch(_DIRECTORY, "DataDirectory._refuse_foreign_files", "name.removesuffix(TEMPORARY_SUFFIX)", "name"),),
+        (Patch(_DIRECTORY, "DataDirectory._refuse_foreign_files", "n.removesuffix(TEMPORARY_SUFFIX)", "n"),),
         ("tests/storage",),
     ),
     Mutant(
         "new batches are appended after a torn tail",
-        (Patch(_LOG, "SegmentedLog.repair", "self._writer.truncate(self._end)", "self._end = self._writer.size()"),),
+        (Patch(_LOG, "SegmentedLog.repair", "self._pad(", "self._end += self._torn_bytes\nself._pad("),),
         _RECOVERY,
     ),
     Mutant(
         "a torn tail is not cut off",
-        (Patch(_LOG, "SegmentedLog.repair", "self._writer.truncate(self._end)", "pass"),),
+        (Patch(_LOG, "SegmentedLog.repair", " + bytes(self._torn_bytes)", ""),),
         _RECOVERY,
     ),
     Mutant(

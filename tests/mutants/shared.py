@@ -359,7 +359,7 @@ SHARED = [
     # What a restart finds
     Mutant(
         "a restart does not sync the last batch that it has read",
-        (Patch(_LOG, "SegmentedLog.repair", "self._writer.sync()", "pass"),),
+        (Patch(_LOG, "SegmentedLog._pad", "writer.sync()", "pass"),),
         ("tests/storage",),
     ),
     Mutant(
@@ -368,8 +368,8 @@ SHARED = [
             Patch(
                 _LOG,
                 "SegmentedLog.repair",
-                "self._writer.write(self._end - len(self._last_frame), self._last_frame)",
-                "pass",
+                "self._writer.write(self._end - len(self._last_frame), self._last_frame + ",
+                "self._writer.write(self._end, ",
             ),
         ),
         ("tests/storage",),

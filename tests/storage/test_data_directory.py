@@ -108,7 +108,7 @@ def test_directory_of_another_member_or_cluster_is_refused(disk):
 
 def test_directory_with_other_files_is_refused(tmp_path):
     (tmp_path / "thesis.tex").write_text("...")
-    message = "holds 'thesis.tex', but no identity of a node; name an empty directory, or start this node from a copy"
+    message = "holds 'thesis.tex', but no identity of a node; name an empty directory$"
     with pytest.raises(StorageError, match=message):
         open_files(tmp_path)
     assert os.listdir(tmp_path) == ["thesis.tex"]
@@ -117,9 +117,9 @@ def test_directory_with_other_files_is_refused(tmp_path):
 @pytest.mark.parametrize("left", ["metadata", "log-1"])
 def test_used_directory_without_an_identity_is_refused(disk, left):
     open_storage(disk).persist(HardState(1, 1), entries(1, 1), 0)
-    for name in {"identity", "metadata", "log-1"} - {left}:
+    for name in {"identity", "metadata", "log-1", "committed"} - {left}:
         disk.delete(f"{DIRECTORY}/{name}")
-    assert refusal(disk).startswith(f"/node/identity: missing, though {left} shows that a node ran; start this node ")
+    assert refusal(disk).startswith(f"/node/identity: missing, though {left} shows that a node ran; start the node ")
 
 
 @pytest.mark.parametrize("name", ["metadata", "log-1"])
@@ -293,5 +293,5 @@ def test_temporary_files_are_deleted_at_a_start(disk):
     for name in ("metadata.tmp", "identity.tmp", "log-2.tmp"):
         disk.overwrite(f"{DIRECTORY}/{name}", b"half of")
     open_storage(disk)
-    assert set(disk.names(DIRECTORY)) == {"lock", "identity", "metadata", "log-1"}
+    assert set(disk.names(DIRECTORY)) == {"lock", "identity", "metadata", "log-1", "committed"}
     assert disk.unsynced() == []

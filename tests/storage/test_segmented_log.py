@@ -11,9 +11,9 @@ import pytest
 
 from raftkv.raft.types import Entry, EntryKind, HardState, LogPosition
 from raftkv.storage.interface import StorageError
-from raftkv.storage.segment_format import HEADER_BYTES, SegmentHeader, encode_frame
+from raftkv.storage.segment_format import FRAME_BYTES, HEADER_BYTES, SegmentHeader, encode_frame
 from tests.support.long_tests import LONG
-from tests.support.memory_disk import MemoryDisk
+from tests.support.memory_disk import SECTOR_BYTES, MemoryDisk
 from tests.support.storages import (
     DIRECTORY,
     INCARNATION,
@@ -37,7 +37,7 @@ EVERY = 1 if LONG else 7
 # ---- writing ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("fill_bytes", [0, 128, 1024])
+@pytest.mark.parametrize("fill_bytes", [0, 256, 1024])
 def test_batch_costs_one_write_and_one_sync(fill_bytes):
     disk = MemoryDisk()
     storage = open_storage(disk, fill_bytes=fill_bytes)
@@ -54,20 +54,20 @@ def test_file_grows_by_zeros_that_batches_overwrite():
     sizes = []
     for n in range(1, 40):
         append(storage, entries(n, n))
-        sizes.append(len(disk.content(LOG)))
+        sizes.append(disk.used_bytes(LOG))
         if n == 20:
             storage = reopen_storage(disk, fill_bytes=1024)
             assert storage.notes == []
     assert set(sizes) == {1024, 2048, 3072, 4096}
     append(storage, entries(40, 40, payload=b"x" * 3000))
-    assert len(disk.content(LOG)) == 7168
+    assert disk.used_bytes(LOG) == 7168
     assert log_of(reopen_storage(disk)) == [*entries(1, 39), *entries(40, 40, payload=b"x" * 3000)]
 
 
 def test_file_does_not_grow_by_zeros_beyond_the_size_of_a_segment():
     disk = MemoryDisk()
     append(open_storage(disk, segment_bytes=500, fill_bytes=1024), entries(1, 1))
-    assert len(disk.content(LOG)) == 500
+    assert disk.used_bytes(LOG) == 500
 
 
 def test_new_segment_is_durable_before_its_first_batch():
@@ -140,17 +140,18 @@ def assert_cut(disk, batches, end):
     assert storage.commit_index <= storage.last_index() == len(PREFIXES[batches])
     what = f"cut off: {unfinished} bytes of an unfinished batch at byte {end} of {LOG}"
     assert storage.notes == ([what] if unfinished else [])
-    assert disk.content(LOG)[end:] == (b"" if unfinished else rest)
+    assert disk.content(LOG)[end:] == (bytes(len(rest)) if batches else b"")
     assert disk.unsynced() == []
     disk.crash_process()
     assert_continues(disk)
 
 
 @pytest.mark.parametrize("zeros", [0, 100])
-def test_truncated_log_keeps_its_whole_batches(zeros):
+def test_truncated_log_without_padding_keeps_its_whole_batches(zeros):
     disk, ends = small_log(zeros)
     whole = disk.content(LOG)
     for length in {*range(0, len(whole), EVERY), *ends, *(end - 1 for end in ends)}:
+        disk, _ = small_log()
         disk.overwrite(LOG, whole[:length])
         if length < HEADER_BYTES:
             assert_refused(disk, "log-1: damaged at byte 0")
@@ -159,18 +160,24 @@ def test_truncated_log_keeps_its_whole_batches(zeros):
             assert_cut(disk, batches, ends[batches])
 
 
-def test_batch_that_was_written_in_part_is_cut_off():
-    disk, ends = small_log(zeros=100)
+def test_batch_that_was_written_in_part_is_cut_off_only_if_a_whole_sector_is_missing():
+    disk, ends = small_log(zeros=2000)
+    append(open_storage(disk), [entry(10, 2, b"x" * 1500)])
+    disk.crash_process()
     whole = disk.content(LOG)
-    for written in range(ends[-2], ends[-1] + 1, EVERY):
-        data = whole[:written] + bytes(len(whole) - written)
-        disk.overwrite(LOG, data)
-        batches = len(BATCHES) - (data != whole)
-        assert_cut(disk, batches, ends[batches])
+    end = len(whole.rstrip(b"\0"))
+    last_sector = end - end % SECTOR_BYTES
+    for written in {*range(ends[-1] + FRAME_BYTES, end, EVERY * 5), last_sector, last_sector + 1, end - 1}:
+        disk, _ = small_log()
+        disk.overwrite(LOG, whole[:written] + bytes(len(whole) - written))
+        if written <= last_sector:
+            assert_cut(disk, len(BATCHES), ends[-1])
+        else:
+            assert_refused(disk, f"damaged at byte {ends[-1]}: batch 6 was written whole")
 
 
-@pytest.mark.parametrize("zeros", [0, 100])
-def test_flipped_bit_is_refused_except_in_the_last_batch(zeros):
+@pytest.mark.parametrize("zeros", [0, 300])
+def test_flipped_bit_is_refused_except_in_an_unused_sector(zeros):
     rng = random.Random(1)
     disk, ends = small_log(zeros)
     whole = disk.content(LOG)
@@ -183,6 +190,8 @@ def test_flipped_bit_is_refused_except_in_the_last_batch(zeros):
             assert_refused(disk, "log-1: damaged at byte 0")
         elif batch < len(BATCHES) - 1:
             assert_refused(disk, f"log-1: damaged at byte {ends[batch]}: batch {batch + 1} can't be read")
+        elif offset // SECTOR_BYTES <= ends[-1] // SECTOR_BYTES:
+            assert_refused(disk, f"log-1: damaged at byte {ends[batch]}: batch {batch + 1} was written whole")
         else:
             assert_cut(disk, batch, ends[batch])
 
@@ -210,11 +219,14 @@ def test_header_of_an_unfinished_batch_shows_that_the_batch_before_it_is_damaged
     assert_refused(disk, f"damaged at byte {ends[3]}: batch 4 can't be read, and batch 5 follows at byte {ends[4]}")
 
 
-def test_random_bytes_after_the_last_batch_are_cut_off():
+def test_random_bytes_after_the_last_batch_are_cut_off_only_after_an_unwritten_sector():
     rng = random.Random(1)
-    for length in (1, 10, 100, 10_000):
+    for length in (44, 100, 10_000):
         disk, ends = small_log()
-        disk.overwrite(LOG, disk.content(LOG) + rng.randbytes(length))
+        whole = disk.content(LOG)
+        disk.overwrite(LOG, whole + rng.randbytes(length))
+        assert_refused(disk, f"damaged at byte {ends[-1]}: batch 6 was written whole")
+        disk.overwrite(LOG, whole + bytes(-len(whole) % SECTOR_BYTES) + rng.randbytes(length))
         assert_cut(disk, len(BATCHES), ends[-1])
 
 
@@ -237,7 +249,7 @@ def test_frame_is_valid_only_where_it_was_written():
     for frame in frames:
         disk, _ = small_log()
         disk.overwrite(LOG, disk.content(LOG) + frame)
-        assert_cut(disk, len(BATCHES), ends[-1])
+        assert_refused(disk, f"damaged at byte {ends[-1]}: batch 6 was written whole")
 
 
 def test_valid_frame_with_an_unknown_kind_of_entry_is_refused():
@@ -401,13 +413,14 @@ def test_random_damage_is_refused_or_leaves_an_earlier_log(seed):
     disk = MemoryDisk()
     history = random_history(rng, disk)
     segments = sorted(name for name in disk.names(DIRECTORY) if name.startswith("log"))
+    intact = disk.fork()
     for _ in range(20):
+        disk = intact.fork()
         path = f"{DIRECTORY}/{rng.choice(segments)}"
         whole = disk.content(path)
-        start, length = rng.randrange(len(whole)), rng.choice([1, 10, 512])
+        start, length = rng.randrange(disk.used_bytes(path)), rng.choice([1, 10, 512])
         damage = rng.choice([b"", bytes(length), rng.randbytes(length)])
         disk.overwrite(path, whole[:start] + damage + whole[start + length :])
         outcome = log_or_refusal(disk)
         assert isinstance(outcome, StorageError) or outcome in history
-        disk.overwrite(path, whole)
-    assert log_or_refusal(disk) == history[-1]
+    assert log_or_refusal(intact) == history[-1]

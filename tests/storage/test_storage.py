@@ -272,7 +272,7 @@ def test_missing_or_damaged_snapshot_is_refused():
     disk.overwrite(path, content[:-1] + b"?")
     assert_refused(disk, r"snapshot-12: damaged \(its checksum does not fit its 9 bytes\)")
     disk.delete(path)
-    assert_refused(disk, "snapshot-12: No such file or directory; start this node from a copy")
+    assert_refused(disk, "snapshot-12: No such file or directory; start the node while the other members")
 
 
 def test_missing_segment_after_a_snapshot_is_refused():

@@ -13,7 +13,8 @@ other exception a crash before this operation. `operations` lists the operations
 After a failed sync, the unsynced changes count as written, as on Linux: they are visible, not durable, and the next
 sync does not write them.
 
-`capacity_bytes` limits the disk: a write that does not fit is done in part, and raises ENOSPC.
+`capacity_bytes` limits the disk: a write that does not fit is done in part, and raises ENOSPC. The zeros that
+`truncate` adds take no space, and a write to them stops only at the end of a sector.
 """
 
 from __future__ import annotations
@@ -70,8 +71,16 @@ class _Inode:
     unsynced: list[_Write | _Truncate] = field(default_factory=list)
     path: str = ""
     """Its present path, also if it was opened under another one."""
+    hole_at: int | None = None
+    """From here on, the file has only zeros that `truncate` has added."""
+
+    @property
+    def used_bytes(self) -> int:
+        return len(self.content) if self.hole_at is None else min(self.hole_at, len(self.content))
 
     def change(self, change: _Write | _Truncate) -> None:
+        written = change.offset + len(change.data) if isinstance(change, _Write) else 0
+        self.hole_at = max(self.used_bytes, written)
         change.apply(self.content)
         self.unsynced.append(change)
 
@@ -163,6 +172,10 @@ class MemoryDisk:
     def content(self, path: str) -> bytes:
         """The present content of a file."""
         return bytes(self._inode(path).content)
+
+    def used_bytes(self, path: str) -> int:
+        """The space that a file takes."""
+        return self._inode(path).used_bytes
 
     def overwrite(self, path: str, data: bytes) -> None:
         """Replace a file, durably. Open files keep the old one."""
@@ -292,7 +305,7 @@ class MemoryDisk:
     def _free_bytes(self) -> int | None:
         if self.capacity_bytes is None:
             return None
-        used = sum(len(node.content) for _, node in self._walk("/", self._root) if isinstance(node, _Inode))
+        used = sum(node.used_bytes for _, node in self._walk("/", self._root) if isinstance(node, _Inode))
         return max(0, self.capacity_bytes - used)
 
     def _walk(self, path: str, node: _Inode | _Directory) -> Iterator[tuple[str, _Inode | _Directory]]:
@@ -358,7 +371,9 @@ class _MemoryFile:
         self._begin("write")
         assert self._writable
         free = self._disk._free_bytes()
-        fits = len(data) if free is None else min(len(data), max(0, len(self._inode.content) - offset) + free)
+        fits = len(data) if free is None else min(len(data), max(0, self._inode.used_bytes - offset) + free)
+        if fits < len(data) and offset + fits < len(self._inode.content):
+            fits = max(0, fits - (offset + fits) % SECTOR_BYTES)
         if fits:
             self._inode.change(_Write(offset, data[:fits]))
         if fits < len(data):
