@@ -62,6 +62,16 @@ class Checks(LeaderChecks):
         if persist.entries:
             self._remember_entries(member, view, persist)
 
+    def marking(self, member: int, index: int) -> None:
+        """The member begins to write this index to its commit mark."""
+        view = self._views[member]
+        assert view.replica is not None
+        if index > len(self.committed):
+            self._check_commit(member, view, view.replica)
+        if index > len(view.durable):
+            raise Violation(f"n{member} marks entry {index} as committed before it is durable")
+        view.commit_marked = max(view.commit_marked, index)
+
     def adopting(self, member: int, meta: SnapshotMeta, content: bytes) -> None:
         """The member begins to use this snapshot for restarts."""
         self._check_snapshot(member, meta, content)
@@ -173,8 +183,10 @@ class Checks(LeaderChecks):
         if first > 1 and storage.previous() != self.committed[first - 2].position:
             raise Violation(f"n{member} has forgotten {storage.previous()}, not {self.committed[first - 2].position}")
         possible = self._possible(view)
-        if (storage.hard_state, snapshot_index, storage.commit_index, found) not in (
-            (state, snapshot, max(snapshot, commit), log[first - 1 :]) for state, snapshot, commit, log in possible
+        if not any(
+            (storage.hard_state, snapshot_index, found) == (state, snapshot, log[first - 1 :])
+            and max(snapshot, commit) <= storage.commit_index <= max(snapshot, commit, view.commit_marked)
+            for state, snapshot, commit, log in possible
         ):
             expected = " or ".join(
                 f"{state}, snapshot to {snapshot}, log to {len(log)}, commit {commit}"

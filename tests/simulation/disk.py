@@ -18,7 +18,7 @@ from raftkv.storage.metadata import decode_metadata
 from raftkv.storage.segment_format import decode_frame, decode_segment_header
 from raftkv.storage.segmented_log import segment_numbers
 from raftkv.storage.snapshot_file import snapshot_name
-from tests.support.memory_disk import MemoryDisk, _Directory, _MemoryFile
+from tests.support.memory_disk import SECTOR_BYTES, MemoryDisk, _Directory, _MemoryFile
 
 
 class Boundary(Enum):
@@ -124,8 +124,8 @@ class SimulatedDisk(MemoryDisk):
         return bool(self._flips)
 
     def flip_a_bit(self) -> str | None:
-        """Flip a bit that the next start must notice. That excludes the last batch, where damage can't be told from a
-        torn write, and bytes that hold no data. Returns the place; None if there is no such bit."""
+        """Flip a bit that the next start must notice. That excludes the last batch, and bytes that hold no
+        data. Returns the place; None if there is no such bit."""
         places = self._damageable()
         if not places:
             return None
@@ -185,6 +185,10 @@ class SimulatedDisk(MemoryDisk):
             self._spend(self.sync_time * self._rng.random() + self._stall)
             self._stall = 0.0
 
+    def room(self) -> int:
+        """How many more bytes fit."""
+        return self.space(self.directory)[0]
+
     def random_part(self, length: int) -> int:
         """How many of `length` bytes are written before a crash."""
         return self._rng.randrange(length + 1)
@@ -206,13 +210,24 @@ class _TearingFile(_MemoryFile):
         except Crashed as crash:
             if crash.in_the_middle:
                 with suppress(OSError):
-                    super().write(offset, data[: self._disk.random_part(len(data))])
+                    self._write_what_fits(offset, _whole_sectors(offset, data, self._disk.random_part(len(data))))
             raise
         try:
-            super().write(offset, data)
+            self._write_what_fits(offset, data)
         except OSError:
             self._disk.has_failed = True
             raise
+
+    def _write_what_fits(self, offset: int, data: bytes) -> None:
+        room = max(0, len(self._inode.content) - offset) + self._disk.room()
+        super().write(offset, _whole_sectors(offset, data, room))
+        if room < len(data):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self._inode.path)
+
+
+def _whole_sectors(offset: int, data: bytes, length: int) -> bytes:
+    """What is done of a write that stops after `length` bytes: a disk writes a sector whole, or not at all."""
+    return data if length >= len(data) else data[: max(0, length - (offset + length) % SECTOR_BYTES)]
 
 
 def _before_last_batch(data: bytes, name: str) -> int:

@@ -62,6 +62,8 @@ class LeaderChecks(ObservedMembers):
                 continue
             assert view.replica is not None
             meant = self._meant(view.replica.raft.configuration, peer)
+            if not progress.is_trusted:
+                meant = self._with_disk(peer, progress.disk)
             theirs = meant.durable
             if meant.hard_state.term != view.term:
                 continue  # a later leader may have replaced what it acknowledged
@@ -85,8 +87,8 @@ class LeaderChecks(ObservedMembers):
         voters = configuration.voters
         granted = {
             voter
-            for voter in self._views
-            if self._votes.get((voter, self._meant(configuration, voter).disk, view.term)) == member
+            for voter, meant in self._with_votes(configuration).items()
+            if self._votes.get((voter, meant.disk, view.term)) == member
         }
         if not is_majority(voters, granted):
             raise Violation(f"n{member} leads term {view.term} by the votes of {granted} among {set(voters)}")

@@ -34,7 +34,6 @@ from raftkv.raft.messages import (
     Message,
     Request,
     RequestVote,
-    RequestVoteReply,
     TimeoutNow,
     TimeoutNowReply,
 )
@@ -665,9 +664,9 @@ class Member:
     def _named(self, message: Message) -> Message:
         """Add the name of the disk on which the message rests."""
         assert self._storage is not None
-        if isinstance(message, AppendEntriesReply | RequestVoteReply | InstallSnapshotReply):
-            return replace(message, disk=self._storage.identity.incarnation)
-        return message
+        if isinstance(message, RequestVote | TimeoutNow | TimeoutNowReply):
+            return message
+        return replace(message, disk=self._storage.identity.incarnation)
 
     def post(self, target: str, packet: SnapshotPacket) -> None:
         """Send a packet of a snapshot stream."""

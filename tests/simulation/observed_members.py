@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from raftkv.raft.configuration import Configurations
 from raftkv.raft.tracker.lease import Lease
-from raftkv.raft.types import NO_MEMBERS, Configuration, Entry, HardState, LogPosition
+from raftkv.raft.types import LOST_DISK, NO_DISK, NO_MEMBERS, Configuration, Entry, HardState, LogPosition
 from raftkv.replica.replica import Replica
 from tests.simulation.etcd.committed import CommittedChanges
 from tests.simulation.world import Clock, World
@@ -51,6 +51,8 @@ class View:
     """The last index of the durable snapshot; 0: there is none."""
     hard_state: HardState = HardState()  # noqa: RUF009 (it is frozen)
     commit_remembered: int = 0
+    commit_marked: int = 0
+    """The highest index that it has written to its commit mark, which a power loss may undo."""
     under_way: UnfinishedPersist | UnfinishedAdoption | None = None
     # Of the present process:
     replica: Replica | None = None
@@ -123,13 +125,22 @@ class ObservedMembers:
         return max(number for other, number in self._other_disks if other == member)
 
     def _meant(self, configuration: Configuration, member: int) -> View:
-        """The member with the disk that has its vote in this configuration."""
-        present, number = self._views[member], -1
-        if disk := configuration.disk_of(member):
-            number = next(n for n in range(256) if incarnation_of(member, n) == disk)
-        elif member in configuration.voters and member not in configuration.joined:
-            number = 0
-        return present if number in (-1, present.disk) else self._other_disks[member, number]
+        """The member with the disk that has its vote in this configuration; if none has, with its present disk."""
+        disk = configuration.disk_of(member)
+        if not disk and member in configuration.voters and member not in configuration.joined:
+            disk = incarnation_of(member, 0)
+        return self._with_disk(member, disk)
+
+    def _with_disk(self, member: int, incarnation: bytes) -> View:
+        """The member with this disk; with its present one if no disk is named."""
+        present = self._views[member]
+        if incarnation in (b"", NO_DISK, LOST_DISK, incarnation_of(member, present.disk)):
+            return present
+        return self._other_disks[member, next(n for n in range(255) if incarnation_of(member, n) == incarnation)]
+
+    def _with_votes(self, configuration: Configuration) -> dict[int, View]:
+        """Each member with the disk that has its vote. Those whose votes are vacant are left out."""
+        return {m: self._meant(configuration, m) for m in self._views if not configuration.is_vacant(m)}
 
     def perhaps_members(self) -> set[int]:
         """The members of the last committed configuration, and of any that may still be committed."""
@@ -153,7 +164,7 @@ class ObservedMembers:
 
     def _holders_of(self, position: LogPosition, configuration: Configuration) -> list[int]:
         """The members on whose disks an entry is durable, each with the disk that has its vote."""
-        logs = {member: self._meant(configuration, member).durable for member in self._views}
+        logs = {member: view.durable for member, view in self._with_votes(configuration).items()}
         index, term = position.index, position.term
         return [member for member, log in logs.items() if len(log) >= index and log[index - 1].term == term]
 

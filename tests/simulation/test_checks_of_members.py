@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -16,6 +17,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.state.machine import StateMachine
 from tests.simulation.checks import Checks
+from tests.simulation.observed_members import incarnation_of
 from tests.simulation.world import Clock, Violation, World
 from tests.support.memory_storage import MemoryStorage
 from tests.support.snapshots import NoSaver
@@ -36,6 +38,7 @@ class Cluster:
 
     def start(self, member: int, term: int, entries: Sequence[Entry] = (), voters: int = 3) -> Replica:
         storage = MemoryStorage()
+        storage.identity = replace(storage.identity, incarnation=incarnation_of(member, 0))
         hard_state = HardState(term=term)
         storage.persist(hard_state, entries, 0)
         self.durable(member, hard_state, *entries)
@@ -63,7 +66,7 @@ class Cluster:
         """Let the member win an election with another's vote, with everything durable in time."""
         term, other = replica.raft.current_term + 1, other or member % 3 + 1
         pre_vote = RequestVoteReply(other, member, term, granted=True, pre_vote=True)
-        vote = RequestVoteReply(other, member, term, granted=True)
+        vote = RequestVoteReply(other, member, term, granted=True, disk=incarnation_of(other, 0))
         for inputs in ([], [pre_vote], [], [vote]):
             while replica.run_round(inputs, 10.0):
                 inputs = []
@@ -206,9 +209,10 @@ def test_leases_are_not_checked_if_clocks_drift_too_much() -> None:
 def commit_inside_a_lease(cluster: Cluster) -> None:
     replica = cluster.start(1, term=1)
     cluster.elect(1, replica)
-    (no_op,) = replica.raft.log.entries(1, 1, 0)
-    cluster.durable(1, None, no_op)
-    cluster.durable(2, HardState(term=2), no_op)
+    (first,) = replica.raft.log.entries(1, 1, 0)
+    cluster.checks.configuration = Configuration(frozenset({1, 2, 3}))
+    cluster.durable(1, None, first)
+    cluster.durable(2, HardState(term=2), first)
     cluster.start(3, term=1).raft.lease = Lease(1, 10.0)
     replica.raft.log.committed_index = 1
     cluster.checks.after_round(1)

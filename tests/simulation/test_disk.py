@@ -101,7 +101,7 @@ def test_a_rename_can_be_lost() -> None:
     assert found == {("file",), ("other",)}
 
 
-def test_a_crash_in_the_middle_of_a_write_leaves_a_part_of_it() -> None:
+def test_a_crash_in_the_middle_of_a_write_leaves_whole_sectors_of_it() -> None:
     lengths = set()
     for seed in range(20):
         machine = Machine(seed)
@@ -112,7 +112,7 @@ def test_a_crash_in_the_middle_of_a_write_leaves_a_part_of_it() -> None:
         content = machine.disk.content("/file")
         assert content == B[: len(content)]
         lengths.add(len(content))
-    assert len(lengths) > 10
+    assert lengths == {0, 512, 1024, 1536}
 
 
 def test_each_change_passes_a_boundary_first() -> None:
@@ -167,11 +167,11 @@ def test_a_full_disk_takes_what_fits_until_space_is_freed() -> None:
     machine = Machine()
     machine.storage().close()
     file = machine.disk.create("/data/file")
-    machine.disk.fill_up(100)
+    machine.disk.fill_up(600)
     with pytest.raises(OSError, match="No space left") as error:
         file.write(0, A)
     assert error.value.errno == errno.ENOSPC
-    assert file.size() == 100
+    assert file.size() == 512
     machine.disk.free_space()
     file.write(0, A)
     assert file.size() == len(A)

@@ -6,8 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft.core import Raft
-from raftkv.raft.messages import AppendEntriesReply, Message, RequestVoteReply
+from raftkv.raft.types import Configuration
 from tests.simulation.plan import Fault, draw
 from tests.simulation.simulation import Simulation
 from tests.simulation.world import Violation
@@ -36,24 +35,20 @@ def test_old_disks_come_back() -> None:
 
 @long_test
 def test_counting_the_vote_of_an_old_disk_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    check = Raft._comes_from_wrong_disk
-
-    def but_votes(raft: Raft, message: Message) -> bool:
-        return not isinstance(message, RequestVoteReply) and check(raft, message)
-
-    monkeypatch.setattr(Raft, "_comes_from_wrong_disk", but_votes)
+    monkeypatch.setattr("raftkv.raft.elections._has_vote_for", lambda member, request: member.may_vote())
+    monkeypatch.setattr(Configuration, "allows_disk", lambda configuration, member, disk: True)
     with pytest.raises(Violation, match="by the votes of"):
         run_them()
 
 
 @long_test
 def test_counting_an_acknowledgement_of_an_old_disk_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    check = Raft._comes_from_wrong_disk
+    def from_any_disk(member, leader, reply) -> bool:
+        progress = leader.progress[reply.sender]
+        progress.disk = progress.disk or reply.disk
+        return True
 
-    def but_acknowledgements(raft: Raft, message: Message) -> bool:
-        return not isinstance(message, AppendEntriesReply) and check(raft, message)
-
-    monkeypatch.setattr(Raft, "_comes_from_wrong_disk", but_acknowledgements)
+    monkeypatch.setattr("raftkv.raft.replication._comes_from_known_disk", from_any_disk)
     # Or the leader never accepts the new disk's acknowledgements, since it believes that the member has one disk.
     with pytest.raises(Violation, match=r"counts on|durable only on|not recovered"):
         run_them()

@@ -37,7 +37,7 @@ def over_the_wire(message: Message) -> Message:
     sender, recipient = message.sender, message.recipient
     addresses = {member: f"127.0.0.1:{member}" for member in {sender, recipient}}
     if isinstance(message, Request):
-        sent = request_to_wire(message, Membership(sender, addresses).identity_for(recipient))
+        sent = request_to_wire(message, Membership(sender, addresses, b"", message.disk).identity_for(recipient))
         request = type(sent).FromString(sent.SerializeToString())
         Membership(recipient, addresses).admit(request)
         return request_from_wire(request, recipient, message.call)

@@ -63,6 +63,10 @@ class WatchedStorage(Storage):
         super().persist(hard_state, entries, commit_index)
         checks.persisted(self._member.id)
 
+    def mark_committed(self, index: int) -> None:
+        self._member.checks.marking(self._member.id, index)
+        super().mark_committed(index)
+
     def adopt_snapshot(self, meta: SnapshotMeta, writer: SnapshotWriter, keep_from: int) -> None:
         member = self._member
         if member.trap_in_adoption is not None:
