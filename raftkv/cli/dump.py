@@ -1,4 +1,4 @@
-"""Prints a data directory for a person: `python storage.py DIR`, or `python -m raftkv.cli.dump DIR`.
+"""Prints a data directory for a person: `python storage.py DIR`, or `python -m raftkv.admin dump DIR`.
 
 Each operation is one line. Most writes of a single key are printed as commands of the client program, such as
 `SET key value`. Other requests of etcd's API are printed with the names of their fields. A byte that can't be printed
@@ -217,7 +217,3 @@ def _is_odd_word(text: str) -> bool:
 def _has_odd_ends(text: str) -> bool:
     """Whether the text needs quotes to be read unchanged as the rest of a line."""
     return text != text.strip(" ") or text.startswith(QUOTES) or not text
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -43,11 +43,10 @@ from raftkv.peers.addresses import (
     is_wildcard,
     parse_members,
 )
-from raftkv.raft.log import Diverged, InvariantBroken
+from raftkv.raft.log import InvariantBroken
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
-from raftkv.storage.diverged import refuse_diverged
 from raftkv.storage.interface import Identity, StorageError
 
 log = logging.getLogger("raftkv")

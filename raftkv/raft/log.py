@@ -39,7 +39,7 @@ class Diverged(InvariantBroken):
     acknowledged, and could not notice it. This member has to stop, because it may hold the only copy."""
 
     def __init__(self, committed_index: int) -> None:
-        super().__init__(f"holds committed entries, up to entry {committed_index}, that the leader and its majority lack")
+        super().__init__(f"holds committed entries, up to entry {committed_index}, that the other members lack")
 
 
 class LogStore(Protocol):

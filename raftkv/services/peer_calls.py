@@ -92,6 +92,7 @@ class PeerCalls:
             if isinstance(outcome := caller.wait(time_to_wait(call, self._timeout)), Served):
                 return wire.CompareStateReply(index=outcome.value.index, hash=outcome.value.hash)
         return wire.CompareStateReply()
+
     def identify(self, request: wire.IdentifyRequest, call: Call) -> wire.IdentifyReply:
         """Tell a voter which process listens here."""
         self._require_member(call)
@@ -177,6 +178,7 @@ class PeerCalls:
     def _require_member(self, call: PeerCall) -> None:
         if self._needs_proof and not call.is_member:
             raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
+
     def _require_original(self, request: wire.RequestVoteRequest) -> None:
         """Raise MisdirectedRequest unless the candidate is the process at its member's address. A copy of its data
         directory lacks what the member has acknowledged since, and a leader never gets to know of the copy."""

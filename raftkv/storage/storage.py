@@ -22,8 +22,8 @@ from typing import Final
 from raftkv.compiling import mypyc_attr
 from raftkv.raft.log import Compacted, limit_size
 from raftkv.raft.types import Entry, HardState, LogPosition, SnapshotMeta
-from raftkv.storage.damage import DamagedFiles, StoredFile
 from raftkv.storage.commit_mark import CommitMark
+from raftkv.storage.damage import DamagedFiles, StoredFile
 from raftkv.storage.data_directory import COMMITTED, METADATA, DataDirectory
 from raftkv.storage.disk import OS_DISK, READ_BYTES, TEMPORARY_SUFFIX, Disk, disk_errors
 from raftkv.storage.diverged import mark_diverged
