@@ -52,7 +52,7 @@ def check_states(view: View) -> Iterator[Finding]:
             "state_disputed",
             "the members' states differ and no majority agrees, so a read depends on the member that answers it",
             "Start the members that are down, so that a majority can decide. If all run, stop them, choose the data to "
-            "keep (python -m raftkv.admin dump DIR), and continue with these (python -m raftkv.admin force-new-cluster).",
+            "keep (python -m raftkv.admin dump DIR), and continue with these (force-new-cluster).",
             disputing,
         )
 

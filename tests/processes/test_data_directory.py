@@ -116,7 +116,8 @@ def test_a_torn_end_of_the_log_is_cut_and_reported(used: Cluster) -> None:
     log = largest_log_file(node)
     end = written_bytes(log)
     with log.open("r+b") as file:
-        file.truncate(end - 3)
+        file.seek(end + 512 - end % 512 + 512)
+        file.write(b"a later sector of a batch whose first ones were not written")
     used.start()
     assert log.name in node.log, "it says what it has cut"
     with used.client() as client:
@@ -148,7 +149,7 @@ def test_damage_inside_the_log_is_refused_with_file_and_offset(used: Cluster) ->
 def test_damaged_metadata_is_refused_with_the_file(used: Cluster) -> None:
     node = used[1]
     others = [path for path in node.data_dir.rglob("*") if path.is_file() and not path.name.startswith("log")]
-    damaged = [path for path in others if path.stat().st_size]
+    damaged = [path for path in others if path.stat().st_size and path.name != "committed"]  # which is only a hint
     assert damaged
     for path in damaged:
         whole = path.read_bytes()

@@ -261,7 +261,7 @@ def test_a_node_that_was_not_added_can_not_join(make_cluster: MakeCluster) -> No
 
 
 @pytest.mark.timeout(120)
-def test_an_added_member_can_not_restart_as_a_founding_one(make_cluster: MakeCluster) -> None:
+def test_an_added_member_may_restart_with_the_list_of_members(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=QUICK)
     cluster.start()
     with cluster.client() as client:
@@ -269,10 +269,9 @@ def test_an_added_member_can_not_restart_as_a_founding_one(make_cluster: MakeClu
     node.stop()
     node.joins = False
     cluster.founders.append(node.address)
-    node.start(wait=False)
-    done = node.wait()
-    assert done.status == 1
-    assert done.stderr.endswith(": belongs to a node that joined a running cluster; start it with --join\n")
+    node.start()
+    with cluster.client() as client:
+        client.set("k", "needs both members")
 
 
 @slow_test
@@ -303,10 +302,10 @@ def test_a_removed_member_causes_no_election(make_cluster: MakeCluster) -> None:
 
 @slow_test
 @pytest.mark.timeout(120)
-def test_a_wiped_member_has_no_vote_until_it_is_added_again(
+def test_without_repair_a_wiped_member_has_no_vote_until_it_is_added_again(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster: Cluster = make_cluster(size=3, settings=QUICK)
+    cluster: Cluster = make_cluster(size=3, settings={**QUICK, "REPAIR": "off"})
     cluster.start()
     leader, wiped, other = cluster.leader_first()
     with cluster.client() as client:
@@ -322,7 +321,7 @@ def test_a_wiped_member_has_no_vote_until_it_is_added_again(
         other.kill()
         with Client(cluster.addresses, timeout=1.5) as impatient, pytest.raises(Error):
             impatient.set("k", "by one member alone")
-        wait_until(lambda: "with another disk, which held its votes" in wiped.log, "it is told")
+        wait_until(lambda: "has an empty data directory, and no vote" in wiped.log, "it is told")
         assert not any(node.status() and node.status().serving for node in (leader, wiped))  # type: ignore[union-attr]
 
         other.start()

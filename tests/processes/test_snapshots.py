@@ -106,4 +106,4 @@ def test_a_node_does_not_start_on_a_damaged_snapshot(make_cluster: MakeCluster) 
     assert finished.status == 1
     [line] = finished.stderr.splitlines()
     assert re.search(r"snapshot-[0-9]+: damaged", line)
-    assert "start this node from a copy" in line
+    assert "restore a backup" in line

@@ -139,7 +139,7 @@ def test_cluster_does_not_serve_while_only_a_leader_of_an_earlier_term_is_left()
 
     def serves(*terms):
         """The first node leads its term."""
-        replies = [StatusReply(term=term, serving=not id, applied_index=2) for id, term in enumerate(terms)]
+        replies = [StatusReply(term=term, serving=not id, serves_requests=True) for id, term in enumerate(terms)]
         cluster.nodes = [SimpleNamespace(is_running=True, status=lambda reply=reply: reply) for reply in replies]
         return cluster._serves()
 
