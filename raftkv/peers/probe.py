@@ -10,6 +10,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.rpc import stream
 from raftkv.rpc.tls.client import Connector
+from raftkv.rpc.transports import stream_type
 from raftkv.wire import raft_pb2 as wire
 
 _TIMEOUT_S: Final = 0.3
@@ -44,10 +45,11 @@ def seems_stopped(address: str, is_former: bool = False) -> bool:
     return is_former and not is_reached
 
 
-def process_at(address: str, tls: Connector | None, timeout: float) -> bytes:
+def process_at(address: str, tls: Connector | None, transport: str, timeout: float) -> bytes:
     """`Membership.process` of the node at this address; empty if none answers within `timeout` seconds."""
     answers: SimpleQueue[bytes] = SimpleQueue()
-    call = stream.Stream(address, "/RaftNode/Identify", answers.put, lambda *_: answers.put(b""), timeout, tls=tls)
+    open_stream = stream_type(transport)
+    call = open_stream(address, "/RaftNode/Identify", answers.put, lambda *_: answers.put(b""), timeout, tls=tls)
     try:
         call.send(b"")
         with suppress(Empty, DecodeError):

@@ -186,7 +186,8 @@ class PeerCalls:
             check_address(request.address)
         except AddressError as error:
             raise Malformed(str(error)) from None
-        found = process_at(request.address, self._host.membership.tls, self._timeout / 2)
+        membership = self._host.membership
+        found = process_at(request.address, membership.tls, membership.transport, self._timeout / 2)
         if not found or found != request.process:
             where = f"the address of node {request.candidate_id}, {request.address}"
             what = f"another process answers at {where}" if found else f"the voter gets no answer at {where}"
