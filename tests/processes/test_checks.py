@@ -4,6 +4,8 @@ import os
 import sys
 from dataclasses import replace
 
+import grpc
+
 from raftkv.cli.restore import read_backup
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.doctor.view import look
@@ -14,6 +16,8 @@ from raftkv.storage.segment_format import (
     decode_segment_header,
     encode_frame,
 )
+from raftkv.wire.raft_pb2 import BackupRequest
+from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.processes.test_catching_up import SMALL, wait_compacted, write
 from tests.support.long_tests import slow_test
 from tests.support.processes import run, unexpected_in, wait_until
@@ -72,6 +76,7 @@ def test_member_that_differs_stops_keeps_its_data_and_does_not_start_again(make_
     files = {path: path.read_bytes() for path in node.data_dir.iterdir()}
     node.start(wait=False)
     assert node.wait(PATIENCE).status == 1
+    assert "ready" not in node.output
     assert node.log.partition(f"{node.data_dir}: ")[2].strip() == line.partition(f"{node.data_dir}: ")[2]
     assert {path: path.read_bytes() for path in node.data_dir.iterdir()} == files
 
@@ -116,7 +121,9 @@ def test_backup_is_not_made_of_a_damaged_snapshot(make_cluster):
         write(client, 10)
         client.backup(cluster.directory / "first")
         flip(next(cluster[1].data_dir.glob("snapshot-*")))
-        client.backup(cluster.directory / "second")
+        with grpc.insecure_channel(cluster[1].address) as channel:  # the library would try again
+            replies = RaftNodeStub(channel).Backup(BackupRequest(), timeout=PATIENCE)
+            (cluster.directory / "second").write_bytes(b"".join(reply.data for reply in replies))
     assert len(read_backup(str(cluster.directory / "second")).state.records) == 10
     assert len([*cluster[1].data_dir.glob("damaged-1/snapshot-*")]) == 1
 
