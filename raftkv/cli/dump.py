@@ -103,7 +103,7 @@ def dump(directory: str, full: bool = False) -> Iterator[str]:
         log = node.open_log(identity)
         opened.callback(log.close)
         try:
-            yield from _log_lines(log, metadata, node.read_commit_mark(identity), full)
+            yield from _log_lines(log, metadata, node.read_commit_mark(identity).index, full)
         except StorageError as error:
             raise StorageError(f"{damage}; {error}") if damage else error from None
         if damage:

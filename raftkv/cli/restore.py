@@ -107,7 +107,7 @@ def read_survivor(directory: str) -> Survivor:
         if not machine.applied_index:
             raise Unusable(f"{directory}: its log is empty; name the directory of another member")
         snapshot_index = metadata.snapshot.last.index if metadata.snapshot else 0
-        commit_index = max(log.commit_index, snapshot_index, node.read_commit_mark(identity))
+        commit_index = max(log.commit_index, snapshot_index, node.read_commit_mark(identity).index)
     position = LogPosition(machine.applied_term, machine.applied_index)
     term = max(metadata.hard_state.term, position.term)
     address = identity.address or identity.members.get(identity.member_id, "")

@@ -2,7 +2,7 @@
 
 The log stores the commit index only with the next batch. So without this file, a member that restarts would not know
 that its last write was acknowledged. It could not object if a leader lacks that write, nor notice that its own log has
-lost it.
+lost it. The mark has the entry's term, too: if a lost batch had replaced entries, the log has the old ones again.
 
 The file is overwritten without a sync, so it may be old or invalid after a power cut. That does no harm: whatever valid
 mark it has is true.
@@ -15,33 +15,36 @@ from typing import Final
 
 from google_crc32c import value as checksum_of
 
+from raftkv.raft.types import ORIGIN, LogPosition
 from raftkv.storage.disk import Disk, disk_error, read_file, replace_file
 
-_MARK: Final = struct.Struct("<QI")
+_POSITION: Final = struct.Struct("<QQ")
+_CHECKSUM: Final = struct.Struct("<I")
 
 
-def _encode(index: int, incarnation: bytes) -> bytes:
-    return _MARK.pack(index, checksum_of(incarnation + index.to_bytes(8, "little")))
+def _encode(index: int, term: int, incarnation: bytes) -> bytes:
+    position = _POSITION.pack(index, term)
+    return position + _CHECKSUM.pack(checksum_of(incarnation + position))
 
 
-def read_commit_mark(disk: Disk, path: str, incarnation: bytes) -> int:
-    """The index in the file; 0 if it has no valid one. Raises StorageError."""
+def read_commit_mark(disk: Disk, path: str, incarnation: bytes) -> LogPosition:
+    """The position in the file; ORIGIN if it has no valid one. Raises StorageError."""
     data = read_file(disk, path)
-    index = int.from_bytes(data[:8], "little")
-    return index if data == _encode(index, incarnation) else 0
+    index, term = int.from_bytes(data[:8], "little"), int.from_bytes(data[8:16], "little")
+    return LogPosition(term, index) if data == _encode(index, term, incarnation) else ORIGIN
 
 
 class CommitMark:
     """Writes the file. Raises StorageError."""
 
-    def __init__(self, disk: Disk, path: str, incarnation: bytes, index: int) -> None:
+    def __init__(self, disk: Disk, path: str, incarnation: bytes, index: int, term: int) -> None:
         self._path = path
         self._incarnation = incarnation
-        self._file = replace_file(disk, path, _encode(index, incarnation))
+        self._file = replace_file(disk, path, _encode(index, term, incarnation))
 
-    def write(self, index: int) -> None:
+    def write(self, index: int, term: int) -> None:
         try:
-            self._file.write(0, _encode(index, self._incarnation))
+            self._file.write(0, _encode(index, term, self._incarnation))
         except OSError as error:
             raise disk_error(error, self._path) from error
 

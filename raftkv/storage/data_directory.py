@@ -22,12 +22,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
-from raftkv.raft.types import HardState, SnapshotMeta
+from raftkv.raft.types import ORIGIN, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.commit_mark import read_commit_mark
 from raftkv.storage.disk import OS_DISK, TEMPORARY_SUFFIX, Disk, Lock, disk_errors, read_file, replace_file
 from raftkv.storage.interface import Damaged, Identity, StorageError
 from raftkv.storage.metadata import Metadata, decode_identity, decode_metadata, encode_identity, encode_metadata
-from raftkv.storage.quarantine import is_quarantine, set_aside
+from raftkv.storage.quarantine import is_quarantine, move_into, newest_folder, set_aside
 from raftkv.storage.segment_format import HEADER_BYTES, decode_segment_header
 from raftkv.storage.segmented_log import SegmentedLog, segment_name, segment_numbers
 from raftkv.storage.snapshot_file import SnapshotFile, is_snapshot, snapshot_name
@@ -76,10 +76,10 @@ class DataDirectory:
         replace_file(self._disk, self.path_of(name), data).close()
         self.written[name] = data
 
-    def read_commit_mark(self, identity: Identity) -> int:
-        """The last entry that the member knew to be committed; 0: not known."""
+    def read_commit_mark(self, identity: Identity) -> LogPosition:
+        """The last entry that the member knew to be committed; ORIGIN: not known."""
         if COMMITTED not in self.names():
-            return 0
+            return ORIGIN
         return read_commit_mark(self._disk, self.path_of(COMMITTED), identity.incarnation)
 
     def open_snapshot(self, snapshot: SnapshotMeta) -> SnapshotFile:
@@ -182,9 +182,19 @@ class DataDirectory:
             lock = self._disk.lock(self.path_of(LOCK))
         try:
             names = sorted(filter(_is_data, self.names()), key=lambda name: (name != METADATA, name == IDENTITY, name))
-            return set_aside(self._disk, self.path, names)
+            folder = self._unfinished_folder(names)
+            return move_into(self._disk, folder, names) if folder else set_aside(self._disk, self.path, names)
         finally:
             lock.release()
+
+    def _unfinished_folder(self, names: Sequence[str]) -> str:
+        """The folder of a `clear` that a crash has interrupted, and that has left these files; empty if there is none.
+        With a new folder for each attempt, power cuts could use up the folders."""
+        folder = newest_folder(self._disk, self.path)
+        if not folder:
+            return ""
+        moved = set(DataDirectory(folder, self._disk).names())
+        return "" if moved and (METADATA in names or not moved.isdisjoint(names)) else folder
 
 
 def _is_data(name: str) -> bool:

@@ -112,7 +112,7 @@ class Storage:
             self.damage = DamagedFiles(self._directory, disk, self._log, self._snapshot_file, self._end_segment)
             self._recover()
             path, incarnation = self._directory.path_of(COMMITTED), self.identity.incarnation
-            self._commit_mark = CommitMark(disk, path, incarnation, self.commit_index)
+            self._commit_mark = CommitMark(disk, path, incarnation, self.commit_index, self.term(self.commit_index))
             opened.callback(self._commit_mark.close)
             self._opened = opened.pop_all()
 
@@ -159,10 +159,11 @@ class Storage:
         if self.snapshot is not None and not contains(self, self.snapshot.last):
             what = f"the snapshot ends with entry {self.snapshot.last.index}, which {self._log.index} does not hold"
             raise Damaged(self._directory.path, what)
-        self._marked_index = self._directory.read_commit_mark(self.identity)
-        if self._marked_index > self.last_index():
-            what = f"the log ends with entry {self.last_index()}, though it had entry {self._marked_index}"
+        mark = self._directory.read_commit_mark(self.identity)
+        if mark.index >= self.first_index() and not contains(self, mark):
+            what = f"the log has lost entry {mark.index} of term {mark.term}, which was committed"
             raise Damaged(self._log.path(self._log.last_segment), what)
+        self._marked_index = mark.index
         term, last_term = metadata.hard_state.term, self._log.index.last_term
         if last_term > term:
             what = f"says term {term}, though the log has entries of term {last_term}"
@@ -244,7 +245,7 @@ class Storage:
     def mark_committed(self, index: int) -> None:
         if index > self._log.commit_index:
             with self._writing:
-                self._commit_mark.write(index)
+                self._commit_mark.write(index, self.term(index))
 
     def _start_segment(self, entries: Sequence[Entry] = ()) -> None:
         self._log.start_segment(entries)

@@ -66,6 +66,7 @@ LIFE: list[Callable] = [
     lambda storage: storage.persist(HardState(1, voted_for=1), entries(1, 3), 1),
     lambda storage: storage.change_identity(replace(storage.identity, cluster_id=b"cluster-identity")),
     lambda storage: append(storage, entries(4, 6), commit_index=4),
+    lambda storage: storage.mark_committed(6),
     lambda storage: append(storage, entries(7, 9), commit_index=7),
     lambda storage: compact(storage, 7, b"the state after entry 7"),
     lambda storage: storage.persist(HardState(2, voted_for=3), [], 7),
@@ -77,6 +78,7 @@ LIFE: list[Callable] = [
     lambda storage: storage.persist(HardState(3), [], 12),
     lambda storage: install(storage, 20, term=3, content=b"another member's state after entry 20"),
     lambda storage: append(storage, entries(21, 25, term=3), commit_index=22),
+    lambda storage: storage.mark_committed(23),
     lambda storage: install(storage, 24, term=3, content=b"a leader's snapshot, whose last entry is in the log"),
     remove_leftovers,
     lambda storage: append(storage, entries(25, 27, term=3), commit_index=27),
@@ -131,12 +133,13 @@ def test_crash_at_any_operation_loses_nothing_acknowledged(fill_bytes):
             return
 
 
-def test_error_at_any_operation_loses_nothing_acknowledged():
+@pytest.mark.parametrize("fill_bytes", FILLS)
+def test_error_at_any_operation_loses_nothing_acknowledged(fill_bytes):
     """A failed sync leaves data and names in the page cache, which the next sync does not write."""
     for number in count(0, EVERY):
         disk, acknowledged = MemoryDisk(), []
         open_storage(disk).close()
-        has_failed = fails(disk, number, errno.EIO, partial(live, disk, acknowledged))
+        has_failed = fails(disk, number, errno.EIO, partial(live, disk, acknowledged, fill_bytes))
         disk.crash_process()
         found = recovered(disk, acknowledged)
         disk.lose_power()
@@ -146,10 +149,11 @@ def test_error_at_any_operation_loses_nothing_acknowledged():
             return
 
 
-def test_full_disk_loses_nothing_acknowledged():
+@pytest.mark.parametrize("fill_bytes", FILLS)
+def test_full_disk_loses_nothing_acknowledged(fill_bytes):
     for capacity in count(0, 7 if LONG else 101):
         disk, acknowledged = MemoryDisk(capacity), []
-        error = error_of(partial(live, disk, acknowledged))
+        error = error_of(partial(live, disk, acknowledged, fill_bytes))
         disk.crash_process()
         disk.capacity_bytes = None
         recovered(disk, acknowledged)
@@ -159,10 +163,11 @@ def test_full_disk_loses_nothing_acknowledged():
         assert "No space left on device; free some space, then start the node again" in error
 
 
-def test_crash_of_the_first_start_does_not_prevent_the_next_one():
+@pytest.mark.parametrize("fill_bytes", [0, 128])
+def test_crash_of_the_first_start_does_not_prevent_the_next_one(fill_bytes):
     for number in count():
         disk = MemoryDisk()
-        has_crashed = crashes(disk, number, partial(open_storage, disk))
+        has_crashed = crashes(disk, number, partial(open_storage, disk, fill_bytes=fill_bytes))
         for copy in after_each_crash(disk, seed=number):
             storage = open_storage(copy, incarnation=b"the second start")
             assert copy.unsynced() == []

@@ -111,11 +111,25 @@ class _Names:
         names.update(self.added)
 
 
+@dataclass(frozen=True)
+class _Move:
+    """The durable half of a rename into another directory. It is atomic, so a crash leaves exactly one name."""
+
+    old: str
+    target: _Directory
+    new: str
+    inode: _Inode
+
+    def apply(self, names: dict[str, _Inode | _Directory]) -> None:
+        names.pop(self.old, None)
+        self.target.durable[self.new] = self.inode
+
+
 @dataclass(eq=False)
 class _Directory:
     names: dict[str, _Inode | _Directory] = field(default_factory=dict)
     durable: dict[str, _Inode | _Directory] = field(default_factory=dict)
-    unsynced: list[_Names] = field(default_factory=list)
+    unsynced: list[_Names | _Move] = field(default_factory=list)
 
     def change(self, change: _Names) -> None:
         change.apply(self.names)
@@ -262,9 +276,9 @@ class MemoryDisk:
         inode = self._inode(source)
         if parent is target_parent:
             parent.change(_Names({new: inode}, (old,)))
-        else:  # a rename is atomic, so a crash can't lose both names
-            target_parent.names[new] = target_parent.durable[new] = inode
-            parent.change(_Names({}, (old,)))
+        else:
+            target_parent.names[new] = parent.names.pop(old)
+            parent.unsynced.append(_Move(old, target_parent, new, inode))
         inode.path = target
 
     def remove(self, path: str) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.raft.types import Entry, EntryKind, HardState, LogPosition, SnapshotMeta
 from raftkv.storage import Storage
-from raftkv.storage.interface import StorageError
+from raftkv.storage.interface import REPAIR, StorageError
 from tests.support.memory_disk import MemoryDisk
 
 DIRECTORY = "/node"
@@ -83,6 +83,19 @@ def refusal(disk, **options):
     assert disk.files(DIRECTORY) == before
     assert not {"write", "truncate", "create", "replace", "remove"} & {operation for operation, _ in disk.operations}
     return str(error.value)
+
+
+def damage_of(disk, **options):
+    """The same for a start that finds damage, which a leader may repair."""
+    message = refusal(disk, **options)
+    assert message.endswith(REPAIR), message
+    return message
+
+
+def flipped(data, bit):
+    changed = bytearray(data)
+    changed[bit // 8] ^= 1 << bit % 8
+    return bytes(changed)
 
 
 def assert_refused(disk, message):
