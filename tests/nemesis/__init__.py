@@ -2,6 +2,7 @@
 
     nemesis.py       the run and its command line: faults for a while, then repair, then the verdict
     faults.py        the faults, each a small generator; those of the network are in network_faults.py
+    data_faults.py   wiped, rolled back, cloned and damaged data directories
     workload.py      the clients, and the history of their operations
     etcd_clients.py  clients of etcd's API: transactions, watches and leases
     lock_programs.py programs that share locks; lock_program.py is what each of them does
@@ -12,7 +13,7 @@
     switch.py        ... in a sandbox: a switch for IP packets, in a process of its own
     proxy.py         ... elsewhere: a proxy for each ordered pair of nodes, in a process of its own
     proxied_node.py  a node whose connections go through these proxies
-    measure.py       how long a failover takes, and whether load causes elections
+    measure.py       how long a failover or a repair takes, and whether load causes elections
 
 Nodes, gRPC and disks are real, except that strace may delay or fail system calls. So a run can't be repeated event by
 event: a seed repeats only the schedule of the faults and what the clients do. The checker judges the history of the

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Generator, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +26,11 @@ class FaultContext:
     own_disks: bool
     """Whether each node's data directory is a file system of its own."""
     scratch: Path
-    """A directory for strace's output."""
+    """A directory for strace's output, and for copies of data directories."""
     programs: Sequence[Program] = ()
     """That use locks."""
+    harmed: list[tuple[int, range]] = field(default_factory=list)
+    """For each harm to a node's data: the node, and the part of its log in which it may report that."""
 
     @property
     def nodes(self) -> list[Node]:

@@ -20,6 +20,7 @@ from typing import Final
 
 from raftkv import Client, Error
 from tests.nemesis import sandbox
+from tests.nemesis.data_faults import DATA_FAULTS, empty, until_healed
 from tests.nemesis.fault_context import Fault, FaultContext, Script
 from tests.nemesis.network import between
 from tests.nemesis.network_faults import NETWORK_FAULTS, lose_packets
@@ -98,6 +99,9 @@ def hand_leadership_over(context: FaultContext) -> Script:
 
 def change_the_membership(context: FaultContext) -> Script:
     """Remove a member, perhaps the leader, delete its data, and add it again under its old id."""
+    context.start(context.nodes)
+    if not (yield from until_healed(context.cluster)):  # the rest must have a quorum
+        return False
     node = context.rng.choice([context.target(), *context.nodes])
     with context.cluster.client(timeout=2.0) as client:
         try:
@@ -108,7 +112,7 @@ def change_the_membership(context: FaultContext) -> Script:
             is_removed = True
             yield context.hold(0.0, 1.0)
             node.kill()
-            _empty(node)
+            empty(node)
             node.joins = True
         while not _is_added(client, node):
             yield 0.2
@@ -119,12 +123,6 @@ def change_the_membership(context: FaultContext) -> Script:
             yield from _until_ready(node)
         yield context.hold(0.5, 2.0)
     return is_removed
-
-
-def _empty(node: Node) -> None:
-    """Delete the content only, since the directory may be a mount point."""
-    for name in os.listdir(node.data_dir):
-        (node.data_dir / name).unlink()
 
 
 def _is_added(client: Client, node: Node) -> bool:
@@ -305,7 +303,7 @@ _STRACE_FAULTS: Final[list[Fault]] = [fail_a_sync, stall_the_disk_of_the_leader,
 
 def lanes(own_disks: bool, loses_packets: bool) -> tuple[dict[str, list[Fault]], list[str]]:
     """By lane: the faults that are possible here; and one line for each impossible fault, with the reason."""
-    processes, network = list(_PROCESS_FAULTS), list(NETWORK_FAULTS)
+    processes, network = [*_PROCESS_FAULTS, *DATA_FAULTS], list(NETWORK_FAULTS)
     missing = []
     if reason := strace.why_not():
         missing.append(f"no failing or stalling syncs: {reason}")

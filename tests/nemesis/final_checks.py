@@ -33,13 +33,14 @@ from tests.linearizability.checker import check
 from tests.linearizability.history import Kind, Operation, Recorder
 from tests.linearizability.search import Undecided
 from tests.linearizability.verdict import Verdict
+from tests.nemesis.data_faults import REFUSALS
 from tests.nemesis.workload import acknowledged_ledger, keys_of, read_everything
 from tests.support.machines import digest_of, record_of
 from tests.support.processes import Cluster, Node, unexpected_in
 
 _CATCH_UP_SECONDS: Final = 60.0
 _PROGRESS_SECONDS: Final = 10.0
-_EXPLAINED: Final = ("No space left on device", "Input/output error", "Too many open files")
+_EXPLAINED: Final = ("No space left on device", "Input/output error", "Too many open files", *REFUSALS)
 """The reasons to end that a fault of a node's disk or its descriptors explains."""
 _LAST_ANSWERS_S: Final = re.compile(r"^(?:node \d+ stopped|raft_node\.py): (.*)$", re.MULTILINE)
 

@@ -1,19 +1,21 @@
-"""How long a failover takes, and whether load alone causes elections: measurements of real processes on this machine.
+"""How long a failover or a repair takes, and whether load alone causes elections: measurements of real processes.
 
     python -m tests.nemesis.measure failover [--kills 20]      kill -9 of the leader, time to the next write
     python -m tests.nemesis.measure rolling [--rounds 10]      restarts of all nodes in turn, while clients write
     python -m tests.nemesis.measure rolling --etcd             the same under etcd's Go client and `etcdctl watch`
+    python -m tests.nemesis.measure repair [--megabytes 100]   a wiped member, time to its vote, while clients write
     python -m tests.nemesis.measure load [--minutes 10]        as many writes as go through, and nothing else
 
 Default configuration, 5 nodes. Each prints its figures, and exits 0 only if they are as good as promised: a median of
-less than half a second and never more than one; no failed call and never 200 ms without an acknowledged write; no
-election.
+less than half a second and never more than one; no failed call and never 200 ms without an acknowledged write; a vote
+within 10 s and no failed call; no election.
 """
 
 from __future__ import annotations
 
 import argparse
 import itertools
+import os
 import statistics
 import subprocess
 import sys
@@ -29,6 +31,7 @@ from typing import Final
 from raftkv import Client, Error
 from tests.etcd.restarts import MISSING, restart_under_etcd_clients
 from tests.etcd.test_failover import put_until_done
+from tests.nemesis.data_faults import empty, wait_healed
 from tests.support.etcd_calls import Calls
 from tests.support.processes import ROOT, Cluster, Finished, Node
 from tests.support.rolling import Writers, restart_each
@@ -36,7 +39,9 @@ from tests.support.rolling import Writers, restart_each
 MEDIAN_SECONDS: Final = 0.5
 LONGEST_SECONDS: Final = 1.0
 LONGEST_GAP_SECONDS: Final = 0.2
+REPAIR_SECONDS: Final = 10.0
 
+_STATE_VALUE_BYTES: Final = 1000
 _LOAD_PROCESSES: Final = 2
 _LOAD_IN_FLIGHT: Final = 500
 """By each process."""
@@ -138,6 +143,51 @@ def rolling_under_etcd_clients(rounds: int, nodes: int) -> bool:
     return not failures
 
 
+# ---- repair ----------------------------------------------------------------------------------------------------------
+
+
+def measure_repairs(cluster: Cluster, wipes: int) -> tuple[list[float], list[str]]:
+    """Wipe the leader and a follower in turn. Returns the seconds from each start until all members know that it votes
+    again, and the errors of the clients that wrote meanwhile."""
+    measured = []
+    with Writers(cluster.addresses) as noticed:
+        for i in range(wipes):
+            node = cluster.leader_first()[i % 2]
+            node.kill()
+            empty(node)
+            began = time.monotonic()
+            node.start(wait=False)
+            assert wait_healed(cluster), f"{node} is not repaired: {node.log}"
+            measured.append(time.monotonic() - began)
+            print(f"wipe {i + 1:2}, {'a follower' if i % 2 else 'the leader'}: {measured[-1]:.2f} s", flush=True)
+    return measured, noticed.failed
+
+
+def fill(cluster: Cluster, megabytes: float) -> None:
+    keys = range(int(megabytes * 10**6) // _STATE_VALUE_BYTES)
+    with cluster.client(timeout=60.0) as client:
+        for first in keys[::_LOAD_IN_FLIGHT]:
+            some = keys[first : first + _LOAD_IN_FLIGHT]
+            for write in [client.set_async(f"state/{key}", os.urandom(_STATE_VALUE_BYTES)) for key in some]:
+                write.result()
+    cluster.wait_caught_up(60.0)
+
+
+def repair(megabytes: float, wipes: int, nodes: int) -> bool:
+    """Whether wiped members vote again as soon as promised, and no call fails."""
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), nodes) as cluster:
+        cluster.start()
+        fill(cluster, megabytes)
+        measured, failed = measure_repairs(cluster, wipes)
+    print(
+        f"{wipes} wipes of one of {nodes} nodes with {megabytes:g} MB, from its start to its vote: median "
+        f"{statistics.median(measured):.2f} s, longest {max(measured):.2f} s; {len(failed)} calls failed",
+        *failed,
+        sep="\n",
+    )
+    return not failed and max(measured) <= REPAIR_SECONDS
+
+
 # ---- load ------------------------------------------------------------------------------------------------------------
 
 
@@ -202,8 +252,11 @@ def main() -> int:
     rolled = commands.add_parser("rolling")
     rolled.add_argument("--rounds", type=int, default=10)
     rolled.add_argument("--etcd", action="store_true", help="under etcd's Go client and etcdctl watch")
+    repairs = commands.add_parser("repair")
+    repairs.add_argument("--megabytes", type=float, default=100.0, help="of state, in values of 1,000 bytes")
+    repairs.add_argument("--wipes", type=int, default=4)
     loaded = commands.add_parser("load")
-    for command in (failovers, rolled, loaded):
+    for command in (failovers, rolled, repairs, loaded):
         command.add_argument("--nodes", type=int, default=5)
     writer = commands.add_parser("writer")
     for command in (loaded, writer):
@@ -218,6 +271,8 @@ def main() -> int:
     if arguments.command == "rolling":
         measure = rolling_under_etcd_clients if arguments.etcd else rolling
         return 0 if measure(arguments.rounds, arguments.nodes) else 1
+    if arguments.command == "repair":
+        return 0 if repair(arguments.megabytes, arguments.wipes, arguments.nodes) else 1
     return 0 if load(arguments.minutes, arguments.nodes) else 1
 
 

@@ -23,7 +23,7 @@ from typing import Final
 
 from tests.linearizability.history import Operation, dump
 from tests.linearizability.timeline import draw
-from tests.nemesis import faults, report, sandbox
+from tests.nemesis import data_faults, faults, report, sandbox
 from tests.nemesis.etcd_clients import EtcdClients
 from tests.nemesis.fault_context import Fault, FaultContext, Script
 from tests.nemesis.final_checks import FinalChecks
@@ -148,7 +148,7 @@ class Run:
                 cluster,
                 workload.recorder,
                 tell,
-                lambda: itertools.chain(etcd_clients.examine(), programs.examine(), workers.examine()),
+                lambda: itertools.chain(data_faults.examine(context), etcd_clients.examine(), programs.examine(), workers.examine()),
             )
             final_checks.examine()
             self._keep(final_checks, workload.recorder.history())
@@ -180,7 +180,7 @@ class Run:
             for node in cluster.nodes:
                 faults.mount_disk(node)
         self._opened.enter_context(cluster)
-        scratch = self._directory / "strace"
+        scratch = self._directory / "scratch"
         scratch.mkdir()
         rng = random.Random(self._seed)
         return FaultContext(cluster, network, rng, own_disks=sandbox.is_inside(), scratch=scratch)

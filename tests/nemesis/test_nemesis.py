@@ -49,6 +49,7 @@ RUNS = {
     "test_a_run_with_nodes_of_both_transports_ends_well": [
         *("--network", "proxy", "--nodes", "3", "--grpcio", "2", "--minutes", "0.25", "--only", *FAULTS),
     ],
+    "test_a_run_with_harmed_data_ends_well": ["--network", "proxy", "--minutes", "0.75", "--only", "data"],
     "test_a_run_with_all_faults_in_namespaces_ends_well": ["--nodes", "3", "--minutes", "0.25"],
 }
 """By the name of the test: the arguments of its run."""
@@ -128,6 +129,13 @@ def test_a_run_with_nodes_of_both_transports_ends_well(run_of_its_own: NemesisRu
     assert "ALL IS WELL" in run_of_its_own.said()
     on_grpcio = ["TRANSPORT = grpcio" in (run_of_its_own.kept / f"node-{id}.log").read_text() for id in (1, 2, 3)]
     assert on_grpcio == [True, True, False]
+
+
+@long_test
+def test_a_run_with_harmed_data_ends_well(run_of_its_own: NemesisRun) -> None:
+    said = run_of_its_own.said()
+    assert "ALL IS WELL" in said
+    assert "data were harmed 0 times" not in said
 
 
 @long_test

@@ -65,14 +65,16 @@ class Finished:
 class Node(NodeProcess):
     """One member: its directory, and its process while it runs."""
 
-    def __init__(self, cluster: Cluster, node_id: int, address: str) -> None:
+    def __init__(self, cluster: Cluster, node_id: int, address: str, name: str = "") -> None:
+        """`name`: of its directory and its output files; by default, node-<id>."""
         super().__init__(node_id)
+        name = name or f"node-{node_id}"
         self.address = address
         self.joins = False
         """It is no founding member, or is told to look for its place in the cluster."""
-        self.data_dir = cluster.directory / f"node-{node_id}"
-        self._stdout = cluster.directory / f"node-{node_id}.out"
-        self._stderr = cluster.directory / f"node-{node_id}.log"
+        self.data_dir = cluster.directory / name
+        self._stdout = cluster.directory / f"{name}.out"
+        self._stderr = cluster.directory / f"{name}.log"
         self._began = (0, 0)
         """The offsets in the two output files at which the present process began."""
         self._cluster = cluster
