@@ -12,6 +12,7 @@ from tests.mutants.algorithm import ALGORITHM
 from tests.mutants.checks import CHECKS
 from tests.mutants.client_access import CLIENT_ACCESS
 from tests.mutants.clients import CLIENTS
+from tests.mutants.damage import DAMAGE
 from tests.mutants.deployment import DEPLOYMENT
 from tests.mutants.durability import DURABILITY
 from tests.mutants.etcd import ETCD
@@ -77,6 +78,7 @@ MUTANTS: Final = (
     *QUORUM_FIRST,
     *ALGORITHM,
     *STORAGE,
+    *DAMAGE,
     *REPLICA,
     *STATE,
 )

@@ -2,7 +2,8 @@
 
 `samples/<commit>` has what three nodes of that version left when they were stopped: their directories and a backup
 (data.tar.xz), their settings (config.ini), and the keys that a client read before (expected.json). A checkout may have
-more of them in ../shared/released. make_sample.py makes one of the present formats, such as `log-5`.
+more of them in ../shared/released. make_sample.py makes one of the present formats: `padded` is the first
+with padded segments, a commit mark, and votes that are bound to directories.
 
 The other samples are single directories of versions before the first release:
 
@@ -78,13 +79,16 @@ def test_data_of_each_released_version_can_be_opened(data, tmp_path):
         backup, state = decode(file)
     restored = StateMachine()
     restored.restore(state)
+    incarnations = {storage.identity.member_id: storage.identity.incarnation for storage in storages}
     same_as_backup = 0
     for storage in storages:
         assert storage.notes == []
         assert storage.identity.cluster_id == state.cluster_id
         assert storage.hard_state.term >= storage.term(storage.last_index()) >= 1
         for configuration in (storage.snapshot.configuration, backup.configuration):
-            assert decode_configuration(configuration) == Configuration(frozenset(members), addresses=members)
+            found = decode_configuration(configuration)
+            disks = incarnations if found.disks else {}  # earlier versions name none for founding members
+            assert found == Configuration(frozenset(members), addresses=members, disks=disks)
         assert keys_of(machine_of(storage, storage.last_index())) == keys
         if storage.snapshot.last <= backup.last:
             assert digest_of(machine_of(storage, backup.last.index)) == digest_of(restored)

@@ -6,7 +6,6 @@ from itertools import combinations, count
 
 import pytest
 
-from raftkv.raft.types import Entry, EntryKind
 from raftkv.storage.interface import StorageError
 from raftkv.storage.segment_format import FRAME_BYTES, HEADER_BYTES
 from tests.support.long_tests import LONG
@@ -68,6 +67,16 @@ def sectors_of(start, end):
     return range(start - start % SECTOR_BYTES, end, SECTOR_BYTES)
 
 
+def crashed_disks(disk, run):
+    """Copies of the disk after each kind of crash at each step of `run(disk)`, and after its end."""
+    for number in count():
+        copy = disk.fork()
+        has_crashed = crashes(copy, number, partial(run, copy))
+        yield from after_each_crash(copy, seed=number, partial_losses=12 if LONG else 3)
+        if not has_crashed:
+            return
+
+
 # ---- damage ----------------------------------------------------------------------------------------------------------
 
 
@@ -118,6 +127,13 @@ def test_each_truncation_that_loses_a_batch_is_damage(value):
     assert log_of(open_storage(disk, **PADDED)) == log
 
 
+def test_truncation_is_damage_after_a_crash_at_any_step_of_a_start():
+    disk, _, _ = log_with(b"text")
+    for copy in crashed_disks(disk, partial(open_storage, **PADDED)):
+        copy.overwrite(LOG, copy.content(LOG)[:700])
+        assert "the file has lost its end" in damage_of(copy, **PADDED)
+
+
 @pytest.mark.parametrize("segment_bytes", [HEADER_BYTES + 1, 10**6], ids=["new segment", "same segment"])
 def test_log_of_an_earlier_version_is_padded_from_the_first_start_on(segment_bytes):
     disk = MemoryDisk()
@@ -145,13 +161,10 @@ def test_batch_without_any_set_of_its_sectors_is_cut_off(value):
             assert_continues(copy, **PADDED)
 
 
-def test_zeros_at_the_end_of_a_header_do_not_hide_an_interrupted_write():
-    """The sector with the header's last bytes and an entry without content has hardly anything but zeros."""
-    disk = MemoryDisk()
-    first = entry(1, payload=b"x" * (SECTOR_BYTES - HEADER_BYTES - OVERHEAD - 40))
-    append(open_storage(disk, **PADDED), [first], [Entry(2, 1, EntryKind.NO_OP)])
-    disk.overwrite(LOG, without_sectors(disk.content(LOG), 0, [SECTOR_BYTES]))
-    assert log_of(reopen_storage(disk, **PADDED)) == [first]
+def test_lost_sector_that_had_a_single_bit_is_not_taken_for_a_flipped_bit():
+    disk, log, _ = log_with(bytes(500) + b"\1" + bytes(500))
+    disk.overwrite(LOG, without_sectors(disk.content(LOG), 700, [1024]))
+    assert log_of(open_storage(disk, **PADDED)) == log[:1]
 
 
 def test_file_without_padding_that_ends_within_a_header_is_an_interrupted_write():
@@ -163,16 +176,6 @@ def test_file_without_padding_that_ends_within_a_header_is_an_interrupted_write(
     append(storage, entries(2, 2))
     disk.overwrite(LOG, disk.content(LOG)[: end + 10])
     assert log_of(reopen_storage(disk, **PADDED)) == entries(1, 1)
-
-
-def crashed_disks(disk, run):
-    """Copies of the disk after each kind of crash at each step of `run(disk)`, and after its end."""
-    for number in count():
-        copy = disk.fork()
-        has_crashed = crashes(copy, number, partial(run, copy))
-        yield from after_each_crash(copy, seed=number, partial_losses=12 if LONG else 3)
-        if not has_crashed:
-            return
 
 
 @pytest.mark.parametrize("lost", [512, 1024, 1536])

@@ -1,0 +1,35 @@
+"""The last release opens the directories that this version has written, and this version opens them again."""
+
+from tests.nemesis.data_faults import empty, wait_healed
+from tests.processes.test_rolling_upgrade import program_of
+from tests.support.long_tests import slow_test
+from tests.support.processes import Cluster
+
+RELEASE = "bc0742b1ed42"
+SETTINGS = {"SEGMENT_BYTES": 1 << 15, "SNAPSHOT_LOG_BYTES": 1 << 16, "KEPT_LOG_BYTES": 1 << 14}
+
+
+@slow_test
+def test_directories_go_to_the_last_release_and_back(tmp_path):
+    """The release writes past the padding, and leaves the commit mark behind: neither may look like damage."""
+    written = {}
+    with Cluster(tmp_path / "cluster", settings=SETTINGS) as cluster:
+        present, released = cluster.program, [str(program_of(RELEASE, tmp_path / "released"))]
+        for turn, program in enumerate((present, released, present)):
+            cluster.program = program
+            cluster.start()
+            with cluster.client(timeout=30.0) as client:
+                assert {key: client.get(key) for key in written} == written
+                for key in (f"{turn}/{number}" for number in range(50)):
+                    written[key] = key.encode() * 500
+                    client.set(key, written[key])
+            if program is present:  # so the log also has the entries of a repair
+                node = cluster.followers()[0]
+                assert wait_healed(cluster)
+                node.kill()
+                empty(node)
+                node.start()
+                assert wait_healed(cluster)
+            cluster.wait_caught_up()
+            cluster.kill()
+            assert not list(cluster.directory.glob("node-*/damaged-*"))
