@@ -167,12 +167,15 @@ class DataDirectory:
 
     def incarnations(self) -> set[bytes]:
         """The incarnations that the readable segments name. They tell whose directory this is if its identity is
-        lost."""
+        lost. A log that has never had an entry names none: no leader may know it yet, and there is nothing to lose."""
         found = set()
         for number in segment_numbers(self.names()):
             with suppress(StorageError):
                 path = self.path_of(segment_name(number))
-                found.add(decode_segment_header(read_file(self._disk, path), path).incarnation)
+                data = read_file(self._disk, path)
+                header = decode_segment_header(data, path)
+                if header.previous.index or data[HEADER_BYTES:].strip(b"\0"):
+                    found.add(header.incarnation)
         return found
 
     def clear(self) -> str:

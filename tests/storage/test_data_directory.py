@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from raftkv.raft.types import HardState
+from raftkv.raft.types import Entry, EntryKind, HardState
 from raftkv.storage import Storage
-from raftkv.storage.data_directory import NoStoppedNode, read_identity, stopped_node
+from raftkv.storage.data_directory import DataDirectory, NoStoppedNode, read_identity, stopped_node
 from raftkv.storage.interface import StorageError
 from tests.support.memory_disk import MemoryDisk
 from tests.support.storages import (
@@ -287,6 +287,13 @@ def test_error_names_the_file_and_gives_advice(disk, operation, error, message):
     disk.before = fail_on(operation, DIRECTORY, error)
     with pytest.raises(StorageError, match=rf"^/node/\S+: {re.escape(message)}"):
         open_storage(disk)
+
+
+def test_a_log_tells_whose_directory_it_is_only_once_it_has_had_an_entry(disk):
+    storage, directory = open_storage(disk), DataDirectory(DIRECTORY, disk)
+    assert directory.incarnations() == set()
+    storage.persist(HardState(term=1), [Entry(1, 1, EntryKind.NO_OP, b"")], 0)
+    assert directory.incarnations() == {INCARNATION}
 
 
 def test_temporary_files_are_deleted_at_a_start(disk):
