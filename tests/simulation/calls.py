@@ -98,7 +98,7 @@ def describe(packet: Any) -> str:
             return f"snapshot up to {packet.snapshot.last.index}, term {packet.term}"
         case InstallSnapshotReply():
             return f"snapshot {f'taken, has {packet.match_index}' if packet.success else 'refused'}, term {packet.term}"
-    return repr(packet)
+    return str(packet)
 
 
 def describe_entry(entry: Entry) -> str:

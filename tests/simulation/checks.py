@@ -72,9 +72,9 @@ class Checks(LeaderChecks):
             raise Violation(f"n{member} marks entry {index} as committed before it is durable")
         view.commit_marked = max(view.commit_marked, index)
 
-    def adopting(self, member: int, meta: SnapshotMeta, content: bytes) -> None:
-        """The member begins to use this snapshot for restarts."""
-        self._check_snapshot(member, meta, content)
+    def adopting(self, member: int, meta: SnapshotMeta, content: bytes, is_repair: bool = False) -> None:
+        """The member begins to use this snapshot for restarts. `is_repair`: it replaces a damaged file."""
+        self._check_snapshot(member, meta, content, is_repair)
         view = self._views[member]
         view.under_way = UnfinishedAdoption(meta.last, view.durable)
 
@@ -87,11 +87,11 @@ class Checks(LeaderChecks):
         view.under_way = UnfinishedAdoption(meta.last, self.committed[:index])
         self._world.count("storage", "snapshots installed")
 
-    def _check_snapshot(self, member: int, meta: SnapshotMeta, content: bytes) -> None:
+    def _check_snapshot(self, member: int, meta: SnapshotMeta, content: bytes, is_repair: bool = False) -> None:
         view, last = self._views[member], meta.last
         if last.index > len(self.committed) or self.committed[last.index - 1].term != last.term:
             raise Violation(f"n{member} adopts a snapshot up to {last}, which was never committed")
-        if last.index <= view.snapshot_index:
+        if last.index < view.snapshot_index or (last.index == view.snapshot_index and not is_repair):
             raise Violation(f"n{member} adopts a snapshot up to {last} after one up to entry {view.snapshot_index}")
         found, state = decode(_InMemory(content))
         if found != meta:
@@ -138,7 +138,7 @@ class Checks(LeaderChecks):
             self._match(member, log[-1].term if log else 0, entry)
             log.append(entry)
         view.commit_remembered = min(persist.commit_index, len(log))
-        if replaced:
+        if replaced and not view.is_behind_itself:
             self._check_truncation(member, view, replaced, persist.term_before)
 
     def _check_truncation(self, member: int, view: View, replaced: Sequence[Entry], term_before: int) -> None:
@@ -255,6 +255,8 @@ class Checks(LeaderChecks):
             and message.match_index > len(view.durable)
         ):
             raise Violation(f"n{member} acknowledges what is not durable: {describe(message)}")
+        if isinstance(message, AppendEntriesReply | InstallSnapshotReply) and view.is_excused:
+            self._notice_deposed_leader(member, message.recipient, message.term)
         if isinstance(message, TimeoutNow):
             self._released.add((member, message.term))
             lease = view.replica.raft.lease if view.replica is not None else None
@@ -267,6 +269,12 @@ class Checks(LeaderChecks):
             raise Violation(
                 f"n{member} acts as leader of term {message.term}, which n{self._leaders[message.term]} leads"
             )
+
+    def _notice_deposed_leader(self, member: int, leader: int, term: int) -> None:
+        replica = self._views[leader].replica
+        is_over = any(term < before.term for before in self._views[member].forgotten)
+        if is_over and replica is not None and replica.leads(term):
+            self.broke_promise(f"n{member} follows n{leader} in term {term}, which it knew to be over")
 
     # ---- the state machine -------------------------------------------------------------------------------------------
 
@@ -319,10 +327,14 @@ class Checks(LeaderChecks):
                         f"{operation.value!r} is written by entry {earlier} and by entry {entry.index} again"
                     )
 
+    def restored(self, member: int, machine: StateMachine) -> None:
+        """The member has loaded a snapshot."""
+        self.compare(member, machine)
+
     def compare(self, member: int, machine: StateMachine) -> None:
         """Check that the same entries have led to the same state on every member."""
         digest = digest_of(machine)
-        if self._digests.setdefault(machine.applied_index, digest) != digest:
+        if self.digests.setdefault(machine.applied_index, digest) != digest:
             raise Violation(f"n{member}'s state after entry {machine.applied_index} is not that of the others")
 
 

@@ -76,6 +76,8 @@ class Client:
         self._run = plan
         self._rng = world.random(own.name)
         self._recorder = recorder
+        self.may_lose_session = False
+        """Whether committed entries may get lost. Then the id of its session may be given out again."""
         self._session = 0
         self._opening = False
         self._next_sequence = 1
@@ -111,6 +113,13 @@ class Client:
         """Begin no random operations any more, but write and read each key once."""
         self._finale = [(Kind.SET, key) for key in self._run.keys] + [(Kind.GET, key) for key in self._run.keys]
         self._member = self._any_member()
+
+    def leave(self) -> None:
+        """Give up all operations, and begin no more."""
+        self._finale = []
+        self._tries.clear()
+        for task in list(self._open):
+            self._close(task)
 
     def be_quiet(self, seconds: float) -> None:
         """Begin no writes for a while."""
@@ -340,6 +349,8 @@ class Client:
                 self._refused(task, "too many unanswered")
             case Status.SEQUENCE_STALE if not task.is_open:
                 pass  # given up, so the mark has passed it
+            case _ if self.may_lose_session:
+                self._refused(task, "the session is another client's")
             case _:
                 raise Violation(f"{self.plan.name} was told {result.status.name} of {task.value!r}")
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from enum import Enum
 
 from raftkv.storage.metadata import decode_metadata
+from raftkv.storage.quarantine import is_quarantine
 from raftkv.storage.segment_format import decode_frame, decode_segment_header
 from raftkv.storage.segmented_log import segment_numbers
 from raftkv.storage.snapshot_file import snapshot_name
@@ -139,6 +140,22 @@ class SimulatedDisk(MemoryDisk):
         self._flip(path, offset, mask)
         return f"{path} at byte {offset}"
 
+    def data_files(self) -> dict[str, bytes]:
+        """The files of the data directory; none if it does not exist."""
+        return self.files(self.directory) if self.directory[1:] in self._root.names else {}
+
+    def copy(self) -> _Directory:
+        """The whole content, for `exchange`."""
+        return self.fork()._root
+
+    def move_quarantine_away(self) -> None:
+        """Remove the folders that repairs have made."""
+        directory = self._directory(self.directory)
+        directory.sync()
+        for names in (directory.names, directory.durable):
+            for name in [name for name in names if is_quarantine(name)]:
+                del names[name]
+
     def _damageable(self) -> list[tuple[str, int]]:
         """(file, how many bytes from its beginning may be damaged)."""
         files = {} if self.is_empty else self.files(self.directory)
@@ -167,6 +184,8 @@ class SimulatedDisk(MemoryDisk):
         return _TearingFile(self, path, self._inode(path), writable=True)
 
     def open(self, path: str, *, writable: bool = False) -> _MemoryFile:
+        with suppress(OSError):
+            self._inode(path).path = path  # a power loss in a move between directories may leave both names
         super().open(path, writable=writable)
         return _TearingFile(self, path, self._inode(path), writable)
 

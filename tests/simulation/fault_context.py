@@ -31,6 +31,8 @@ class FaultContext:
         """The injector begins no fault before this time."""
         self.restart_soon = False
         """Whether crashed processes start again almost at once."""
+        self.can_spare: Callable[[Member], bool] = lambda member: True
+        """Whether a majority has its data even without this member."""
         for member in members.values():
             member.ended = self._restart_later
 

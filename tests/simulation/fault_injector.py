@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from tests.simulation.bad_directories import BadDirectories
 from tests.simulation.checks import Checks
 from tests.simulation.contested_leadership import contest_leadership
 from tests.simulation.disk import Boundary
@@ -17,7 +18,7 @@ from tests.simulation.lagging_followers import leave_followers_behind
 from tests.simulation.member import Trap
 from tests.simulation.membership_changes import Operator
 from tests.simulation.old_disks import return_old_disk
-from tests.simulation.plan import INJECTED, Fault
+from tests.simulation.plan import INJECTED, OF_DIRECTORIES, Fault
 from tests.simulation.readded_members import readd_members
 from tests.simulation.stop_hints import StopHints
 from tests.simulation.transfers import transfer_leadership
@@ -55,6 +56,8 @@ class FaultInjector:
         """Begin to inject faults."""
         if self._context.plan.has(Fault.STOP_HINT):
             StopHints(self._context)
+        if any(map(self._context.plan.has, OF_DIRECTORIES)):
+            BadDirectories(self._context, self._checks).begin()
         if self._faults:
             self._context.in_steps(2 * self._rng.random(), self._inject)
 
@@ -209,7 +212,7 @@ class FaultInjector:
 
     def _bit_flip(self) -> None:
         member = self._context.victim()
-        if any(other.disk.is_damaged for other in self._members.values()):
+        if member.is_harmed or any(other.disk.is_damaged for other in self._members.values()):
             return  # elsewhere there has to be an intact copy
         member.crash(power_lost=True)
         place = member.disk.flip_a_bit()

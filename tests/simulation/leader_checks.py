@@ -9,7 +9,7 @@ from raftkv.raft.tracker.lease import Lease
 from raftkv.raft.types import Configuration, Entry, EntryKind, LogPosition
 from raftkv.replica.replica import Replica
 from tests.simulation.calls import describe_entry
-from tests.simulation.observed_members import ObservedMembers, View, is_majority
+from tests.simulation.observed_members import ObservedMembers, View, is_majority, last_of
 from tests.simulation.world import Violation
 
 
@@ -19,7 +19,7 @@ class LeaderChecks(ObservedMembers):
     def started(self, member: int, replica: Replica) -> None:
         """A new process has started."""
         view = self._views[member]
-        view.replica = replica
+        view.replica, view.has_run = replica, True
         view.term, view.commit_index = replica.raft.current_term, replica.raft.committed_index
         view.applied_index, view.leads_term = replica.machine.applied_index, 0
         view.matches, view.lease = {}, None
@@ -62,12 +62,12 @@ class LeaderChecks(ObservedMembers):
                 continue
             assert view.replica is not None
             meant = self._meant(view.replica.raft.configuration, peer)
-            if not progress.is_trusted:
-                meant = self._with_disk(peer, progress.disk)
-            theirs = meant.durable
+            answering = self._with_disk(peer, progress.disk)
+            if not progress.is_trusted or (answering.is_lost and not view.replica.raft.configuration.disk_of(peer)):
+                meant = answering
             if meant.hard_state.term != view.term:
                 continue  # a later leader may have replaced what it acknowledged
-            if match > len(theirs) or theirs[match - 1].term != self._term(view.replica.raft.log, match):
+            if not meant.has_had(LogPosition(self._term(view.replica.raft.log, match), match)):
                 raise Violation(
                     f"n{member} counts on n{peer} for entry {match}, but that is not in n{peer}'s durable log"
                 )
@@ -100,8 +100,17 @@ class LeaderChecks(ObservedMembers):
         self.elected(member)
 
     def _vote(self, voter: int, term: int, candidate: int) -> None:
-        earlier = self._votes.setdefault((voter, self._views[voter].disk, term), candidate)
-        if earlier != candidate:
+        view = self._views[voter]
+        is_new = (voter, view.disk, term) not in self._votes or term > view.hard_state.term
+        earlier = self._votes.setdefault((voter, view.disk, term), candidate)
+        if view.is_excused and any(
+            earlier != candidate
+            or (is_new and (term < before.term or self._world.now < before.promised_until))
+            or (is_new and last_of(self._views[candidate].durable) < last_of(before.log))
+            for before in view.forgotten
+        ):
+            self.broke_promise(f"n{voter} votes for n{candidate} in term {term}")
+        elif earlier != candidate and not any(term <= before.term for before in view.forgotten):
             raise Violation(f"n{voter} votes for n{earlier} and for n{candidate} in term {term}")
 
     def _check_commit(self, member: int, view: View, replica: Replica) -> None:
@@ -146,6 +155,12 @@ class LeaderChecks(ObservedMembers):
         if len(changed) > 1:
             raise Violation(f"the votes of {set(changed)} change at once, with {describe_entry(entry)}")
         self._world.count("membership", "changes committed")
+        for member, view in self._views.items():
+            if self.configuration.is_vacant(member) and view.is_excused:
+                view.is_excused = False
+                self._world.count("repairs", "rollbacks that a leader has noticed")
+            elif before.is_vacant(member) and not self.configuration.is_vacant(member):
+                self._world.count("repairs", "vacant votes given to a disk")
         if changed - before.voters:
             self._world.count("membership", "promotions")
 

@@ -45,6 +45,7 @@ from raftkv.replica.inputs import (
     NotTransferred,
     Outcome,
     Query,
+    Refused,
     Served,
     TransferOutcome,
     Transferred,
@@ -56,15 +57,19 @@ from raftkv.replica.inputs import (
 from raftkv.replica.replica import Status
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.storage.interface import StorageError
+from raftkv.storage.interface import Identity, StorageError
 from tests.simulation.calls import WITHOUT_LOCK, Answer, Call, Get, describe
 from tests.simulation.checks import Checks
+from tests.simulation.clones import CallBack, Claim
+from tests.simulation.comparisons import Comparer
 from tests.simulation.disk import Boundary, Crashed, SimulatedDisk
 from tests.simulation.etcd.service import Service
 from tests.simulation.network import Network, Packet
+from tests.simulation.observed_members import incarnation_of
 from tests.simulation.plan import Fault, Plan
 from tests.simulation.snapshot_saver import SimulatedSaver
 from tests.simulation.snapshot_streams import SnapshotPacket, SnapshotStreams
+from tests.simulation.starting import Starter
 from tests.simulation.watched import WatchedCaller, WatchedMachine, WatchedReplica, WatchedStorage
 from tests.simulation.world import Clock, Violation, World
 from tests.support.memory_disk import _Directory
@@ -134,6 +139,16 @@ class Member:
         """The number of the disk that it has."""
         self._other_disks: dict[int, tuple[_Directory, bool]] = {}
         """By number: the content of its other disks, and whether a process with that disk joins."""
+        self.is_harmed = False
+        """Its files were wiped or damaged, and no process has started on them since."""
+        self.starter = Starter(self, world, network, plan)
+        self.may_ask: Callable[[Change], bool] = lambda change: True
+        """Whether an operator would ask for this change now."""
+        self.comparer: Comparer | None = None
+        self.call_back: CallBack | None = None
+        """How it checks that a candidate is no copy; None: members are bound to their addresses, and need no check."""
+        self.diverged: Callable[[Member, InvariantBroken], None] | None = None
+        """Called when it has stopped itself after a rollback; None: that is a violation."""
         self._looks_again = False
         """It has not found its place in the cluster, and will look again."""
         self.has_refused = False
@@ -178,6 +193,8 @@ class Member:
         self._next_call = 1
         self._unanswered: dict[int, Message] = {}
         """By call: the requests of peers that have no reply yet."""
+        self._sources: dict[int, str] = {}
+        """By call: where a request for a vote came from, which may be a copy of its sender."""
         self._changes: list[_OperatorsRequest] = []
         """The unanswered membership changes."""
         self._callers: dict[WatchedCaller, None] = {}
@@ -210,20 +227,31 @@ class Member:
         """Whether a client's call or a transfer request is unanswered."""
         return bool(self._callers) or self._transfers > 0
 
+    @property
+    def is_asked_for_change(self) -> bool:
+        return bool(self._changes)
+
     # ---- start and end of the process --------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the process, unless it runs."""
         if self.is_up or not self.is_wanted:
             return
-        if not self._finds_its_place():
+        place = self.starter.locate()
+        if place is None:
             self._look_again()
             return
         self._reset_process()
         self.disk.has_failed = self.has_refused = False
         self.state = State.RUNNING
         with self._survived("does not start"):
-            self._recover()
+            storage = self.starter.open(place)
+            if storage is None:
+                self.state = State.DOWN
+                self.disk.crash_process()
+                self._look_again()
+                return
+            self._recover(storage)
             self._schedule(self._world.now)
 
     def switch_on(self) -> None:
@@ -236,12 +264,6 @@ class Member:
         self.is_wanted = False
         self.crash(power_lost)
 
-    def _finds_its_place(self) -> bool:
-        """Whether it knows its cluster, from its directory or from the committed configuration
-        (raftkv/node/joining.py)."""
-        has_directory = self.has_data and "identity" in self.disk.files(self.disk.directory)
-        return not self.joins or has_directory or self.id in self.checks.configuration.members
-
     def _look_again(self) -> None:
         if not self._looks_again:
             self._looks_again = True
@@ -251,12 +273,13 @@ class Member:
         self._looks_again = False
         self.start()
 
-    def _recover(self) -> None:
-        world, plan = self._world, self._plan
-        founders = None if self.joins else {member: f"n{member}" for member in plan.founding_members}
-        sizes = plan.segment_bytes, plan.fill_bytes, plan.cache_bytes
-        joined = self.checks.configuration.joined.get(self.id, 0)
-        storage = self._storage = WatchedStorage(self, founders, joined, *sizes)
+    def _recover(self, storage: WatchedStorage) -> None:
+        world, plan, self._storage = self._world, self._plan, storage
+        if storage.identity.incarnation != incarnation_of(self.id, self.disk_number):
+            self.disk_number = self.checks.wiped(self.id, is_lost=True)
+        elif self.is_harmed:
+            world.count("repairs", "damage that did no harm")
+        self.is_harmed = False
         if self.disk.is_damaged:
             raise Violation(f"{self.name} has started on damaged data")
         for note in storage.notes:
@@ -290,6 +313,8 @@ class Member:
             SimulatedSaver(self, storage, plan.save_pace) if plan.snapshots else NoSaver(),
         )
         self.checks.started(self.id, self.replica)
+        if self.comparer is not None:
+            self.comparer.begin()
         if self.serve is not None:
             self._service = self.serve(self)
 
@@ -303,6 +328,16 @@ class Member:
             self._world.after(self._plan.step, self._do_later, process, action)
         elif process == self._process and self.is_up:
             action()
+
+    @property
+    def process(self) -> bytes:
+        """Differs for each start."""
+        return b"%s/%d" % (self.name.encode(), self._process)
+
+    @property
+    def identity(self) -> Identity:
+        assert self._storage is not None
+        return self._storage.identity
 
     def status(self) -> Status:
         assert self.replica is not None
@@ -343,7 +378,9 @@ class Member:
             self._world.count("storage", "refused to start" if self.has_refused else "stopped by an error of the disk")
             self._end(f"{what}: {error}", power_lost=False)
         except InvariantBroken as error:
-            raise Violation(f"{self.name} finds its own invariant broken: {error}") from error
+            if self.diverged is None:
+                raise Violation(f"{self.name} finds its own invariant broken: {error}") from error
+            self.diverged(self, error)
         except Violation:
             raise
         except Exception as error:
@@ -359,7 +396,7 @@ class Member:
     def wipe(self) -> None:
         """Give it an empty disk, with which it is another member. It is switched off."""
         assert not self.is_up
-        self._other_disks[self.disk_number] = self.disk.exchange(), self.joins
+        self._put_disk_aside(None)
         self.joins = True
         self.disk_number = self.checks.wiped(self.id)
         self._world.count("membership", "wiped disks")
@@ -369,16 +406,27 @@ class Member:
         """Give it another of its disks. It is switched off."""
         assert not self.is_up
         content, joins = self._other_disks.pop(number)
-        self._other_disks[self.disk_number] = self.disk.exchange(content), self.joins
+        self._put_disk_aside(content)
         self.joins, self.disk_number = joins, number
         self.checks.exchanged(self.id, number)
         self._forget_old_disk()
         self._lose_power()
 
+    def _put_disk_aside(self, replacement: _Directory | None) -> None:
+        content = self.disk.exchange(replacement)
+        if not self.is_harmed:
+            self._other_disks[self.disk_number] = content, self.joins
+        self.is_harmed = False
+
+    @property
+    def old_disk(self) -> int | None:
+        """The latest intact disk that it had and has no longer."""
+        return max(self._other_disks, default=None)
+
     def put_in_its_disk(self) -> None:
-        """Give it the disk with which it belongs to the cluster."""
+        """Give it the disk with which it belongs to the cluster, unless that is lost."""
         number = self.checks.disk_of(self.id)
-        if number != self.disk_number:
+        if number in self._other_disks:
             self.crash(power_lost=False)
             self.put_in_disk(number)
 
@@ -390,6 +438,9 @@ class Member:
         """Request a membership change. `answered` is called once, even if the process ends first."""
         if self.state is not State.RUNNING:
             answered(NotLeader(0))
+            return
+        if not self.may_ask(change):
+            answered(Refused("too few members would be intact", try_again=True))
             return
         request = _OperatorsRequest(self._changes, answered)
         self._changes.append(request)
@@ -529,6 +580,10 @@ class Member:
         elif isinstance(packet, SnapshotPacket):
             assert self._snapshots is not None
             self._snapshots.receive(source, packet)
+        elif isinstance(packet, Claim):
+            assert self.call_back is not None
+            if self.call_back.admits(self, packet):
+                self._sources[self.bring_request(packet.request)] = source
         elif isinstance(packet, Request):
             self.bring_request(packet)
         else:
@@ -658,8 +713,11 @@ class Member:
             self._snapshots.send(message)
         elif isinstance(message, InstallSnapshotReply):
             self._network.send(self.name, *self._snapshots.answer(message), self._latency)
+        elif isinstance(message, RequestVote) and self.call_back is not None:
+            self._network.send(self.name, f"n{message.recipient}", Claim(message, self.process), self._latency)
         else:
-            self._network.send(self.name, f"n{message.recipient}", message, self._latency)
+            target = self._sources.pop(message.call, f"n{message.recipient}")
+            self._network.send(self.name, target, message, self._latency)
 
     def _named(self, message: Message) -> Message:
         """Add the name of the disk on which the message rests."""

@@ -119,6 +119,11 @@ class Network:
         if self._rng.random() < 0.5:
             world.after(self._plan.step * self._rng.random(), self.lost[link.source], link.target, packet)
 
+    def connects(self, caller: str, target: str) -> bool:
+        """Whether a call and its answer would get through now."""
+        links = self.links.get((caller, target)), self.links.get((target, caller))
+        return all(link is not None and not link.is_cut and not link.is_clogged for link in links)
+
     # ---- faults ------------------------------------------------------------------------------------------------------
 
     def cut(self, source: str, target: str) -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from raftkv.raft.configuration import Configurations
 from raftkv.raft.tracker.lease import Lease
-from raftkv.raft.types import LOST_DISK, NO_DISK, NO_MEMBERS, Configuration, Entry, HardState, LogPosition
+from raftkv.raft.types import LOST_DISK, NO_DISK, NO_MEMBERS, ORIGIN, Configuration, Entry, HardState, LogPosition
 from raftkv.replica.replica import Replica
 from tests.simulation.etcd.committed import CommittedChanges
 from tests.simulation.world import Clock, World
@@ -38,6 +38,16 @@ class UnfinishedAdoption:
     """The durable log afterwards, including the entries that the snapshot replaces."""
 
 
+@dataclass(frozen=True, slots=True)
+class Forgotten:
+    """What a member had made durable before its directory was put back to an older copy."""
+
+    term: int
+    log: list[Entry]
+    promised_until: float
+    """When its last promise to a leader ends at the latest, in true time; 0 if the copy knows of one as long."""
+
+
 @dataclass(slots=True)
 class View:
     """What the checks know of one member."""
@@ -54,6 +64,14 @@ class View:
     commit_marked: int = 0
     """The highest index that it has written to its commit mark, which a power loss may undo."""
     under_way: UnfinishedPersist | UnfinishedAdoption | None = None
+    has_run: bool = False
+    """Whether a process has started on this disk."""
+    is_lost: bool = False
+    """The disk was wiped or damaged while others may have counted on it."""
+    forgotten: list[Forgotten] = field(default_factory=list)
+    """One for each rollback."""
+    is_excused: bool = False
+    """It was rolled back, and no leader has taken its vote away for that. So it may cause the loss of a write."""
     # Of the present process:
     replica: Replica | None = None
     term: int = 0
@@ -64,6 +82,23 @@ class View:
     matches: dict[int, int] = field(default_factory=dict)
     lease: Lease | None = None
 
+    def has_had(self, position: LogPosition) -> bool:
+        """Whether the entry is durable, or was so until a rollback."""
+        logs = [self.durable, *(before.log for before in self.forgotten)]
+        return any(len(log) >= position.index and log[position.index - 1].term == position.term for log in logs)
+
+    @property
+    def is_behind_itself(self) -> bool:
+        """Whether its term or log is older than before a rollback."""
+        return any(
+            self.hard_state.term < before.term or last_of(self.durable) < last_of(before.log)
+            for before in self.forgotten
+        )
+
+
+def last_of(log: Sequence[Entry]) -> LogPosition:
+    return log[-1].position if log else ORIGIN
+
 
 class ObservedMembers:
     def __init__(self, world: World, trusts_clocks: bool) -> None:
@@ -72,6 +107,8 @@ class ObservedMembers:
         self._trusts_clocks = trusts_clocks
         self.elected: Callable[[int], None] = lambda member: None
         """Called with the winner of each election."""
+        self.broke_promise: Callable[[str], None] = lambda what: None
+        """Called when a member does what it would not have done without a rollback. These checks can't go on then."""
         self._views: dict[int, View] = {}
         self._other_disks: dict[tuple[int, int], View] = {}
         """(member, disk) -> what was known of the member with that disk."""
@@ -89,7 +126,7 @@ class ObservedMembers:
         """Index -> the term of the first member that considered it committed; the entry's own term if none was seen."""
         self._released: set[tuple[int, int]] = set()
         """(member, term): it has sent TimeoutNow, so it must not hold a lease in that term."""
-        self._digests: dict[int, bytes] = {}
+        self.digests: dict[int, bytes] = {}
         self._executed: dict[bytes, int] = {}
         """A written value -> the index of the entry that wrote it. No value is written twice."""
         self._executed_to = 0
@@ -100,9 +137,17 @@ class ObservedMembers:
         """Add a member with this clock."""
         self._views[member] = View(clock)
 
-    def wiped(self, member: int) -> int:
+    def view(self, member: int) -> View:
+        return self._views[member]
+
+    def next_disk(self, member: int) -> int:
+        """The number that the member's next new disk gets."""
+        return 1 + max([self._views[member].disk, *(number for other, number in self._other_disks if other == member)])
+
+    def wiped(self, member: int, is_lost: bool = False) -> int:
         """The member gets an empty disk, with which it is another member. Returns the disk's number."""
-        disk = 1 + max([self._views[member].disk, *(number for other, number in self._other_disks if other == member)])
+        disk = self.next_disk(member)
+        self._views[member].is_lost = is_lost
         self._other_disks[member, disk] = View(self._views[member].clock, disk)
         self.exchanged(member, disk)
         return disk
@@ -116,13 +161,36 @@ class ObservedMembers:
         for view in self._views.values():
             view.matches.pop(member, None)
 
+    def copy_of(self, member: int) -> View:
+        """What is known of the member's disk now, for `rolled_back`."""
+        view = self._views[member]
+        return replace(view, durable=list(view.durable), replica=None)
+
+    def rolled_back(self, member: int, copy: View) -> None:
+        """The member, which is off, has an older copy of its directory now."""
+        view = self._views[member]
+        log, state, begun = view.durable, view.hard_state, view.under_way
+        promise = (
+            state.longest_promise_ms / 1000 if state.longest_promise_ms > copy.hard_state.longest_promise_ms else 0
+        )
+        assert begun is None, "what it has made durable is known"
+        forgotten = Forgotten(state.term, log, self._world.now + 2 * promise if promise else 0.0)
+        self._views[member] = replace(
+            copy, durable=list(copy.durable), forgotten=[*view.forgotten, forgotten], is_excused=True
+        )
+
     def disk_of(self, member: int) -> int:
         """The number of the disk with which the member belongs to the cluster; otherwise of the disk that it has."""
         return self._meant(self.configuration, member).disk
 
-    def old_disk(self, member: int) -> int:
-        """The latest disk that the member had and has no longer."""
-        return max(number for other, number in self._other_disks if other == member)
+    def is_healed(self) -> bool:
+        """Whether the committed configuration gives each voter's vote to the disk that it has."""
+        voters, disks = self.configuration.voters, self.configuration.disks
+        return len(voters) == 1 or all(disks.get(m) == incarnation_of(m, self._views[m].disk) for m in voters)
+
+    def configurations(self) -> list[Configuration]:
+        """The last committed configuration, and those that may still be committed."""
+        return [self.configuration, *self._uncommitted()]
 
     def _meant(self, configuration: Configuration, member: int) -> View:
         """The member with the disk that has its vote in this configuration; if none has, with its present disk."""
@@ -164,15 +232,13 @@ class ObservedMembers:
 
     def _holders_of(self, position: LogPosition, configuration: Configuration) -> list[int]:
         """The members on whose disks an entry is durable, each with the disk that has its vote."""
-        logs = {member: view.durable for member, view in self._with_votes(configuration).items()}
-        index, term = position.index, position.term
-        return [member for member, log in logs.items() if len(log) >= index and log[index - 1].term == term]
+        return [member for member, view in self._with_votes(configuration).items() if view.has_had(position)]
 
     def _is_kept(self, entry: Entry) -> bool:
         """Whether a committed entry is durable on a majority now."""
         return any(
             is_majority(configuration.voters, self._holders_of(entry.position, configuration))
-            for configuration in [self.configuration, *self._uncommitted()]
+            for configuration in self.configurations()
         )
 
 

@@ -75,9 +75,12 @@ class _Scenario:
 
     def _exchange(self) -> None:
         """Switch off the members with the latest entries, and start the old disk with the others."""
+        old_disk = self._victim.old_disk
+        if old_disk is None or not self._context.can_spare(self._victim):
+            return
         self._context.world.count("membership", "old disks came back")
         self._switch_off([*self._with, self._victim])
-        self._victim.put_in_disk(self._checks.old_disk(self._victim.id))
+        self._victim.put_in_disk(old_disk)
         self._switch_on([*self._without, self._victim])
         self._context.in_steps(3 + 3 * self._context.rng.random(), self._others_return)
 

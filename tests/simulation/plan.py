@@ -52,17 +52,24 @@ class Fault(Enum):
     READDED_MEMBERS = "wipe members and add them again"
     OLD_DISK = "old disk of a replaced member"
     STOP_HINT = "false hint that a leader has stopped"
+    # These hit a minority, and nobody undoes them
+    WIPE = "lost directory"
+    ROLLBACK = "directory put back to an older copy"
+    CLONE = "running copy of a directory"
+    FLIP_ANYWHERE = "flipped bit in any file"
+    TRUNCATION = "truncated file"
+    MISSING_FILE = "missing file"
 
 
 OF_MESSAGES = (Fault.DROP, Fault.DUPLICATE, Fault.REORDER, Fault.SLOW)
-INJECTED = tuple(
-    fault for fault in Fault if fault not in (*OF_MESSAGES, Fault.STOP_READER, Fault.NEW_LEADER, Fault.STOP_HINT)
-)
-"""The other three happen on occasions of their own: a read without the lock, an election, and at any time."""
+OF_DIRECTORIES = (Fault.WIPE, Fault.ROLLBACK, Fault.CLONE, Fault.FLIP_ANYWHERE, Fault.TRUNCATION, Fault.MISSING_FILE)
+_ON_OCCASION = (Fault.STOP_READER, Fault.NEW_LEADER, Fault.STOP_HINT)
+"""These happen on occasions of their own: a read without the lock, an election, and at any time."""
+INJECTED = tuple(fault for fault in Fault if fault not in (*OF_MESSAGES, *OF_DIRECTORIES, *_ON_OCCASION))
 OF_SNAPSHOTS = (Fault.CRASH_IN_SAVE, Fault.LAGGING_FOLLOWER)
 """Drawn together with the snapshots, by a generator of their own."""
 _OF_LIVES = (Fault.MEMBERSHIP, Fault.READDED_MEMBERS, Fault.OLD_DISK)
-_DRAWN = tuple(fault for fault in Fault if fault not in (*OF_SNAPSHOTS, *_OF_LIVES, Fault.STOP_HINT))
+_DRAWN = tuple(fault for fault in Fault if fault not in (*OF_SNAPSHOTS, *_OF_LIVES, *OF_DIRECTORIES, Fault.STOP_HINT))
 
 
 EXTRA_ROUNDS_BELOW: Final = 2_000_000
@@ -71,6 +78,8 @@ ETCD_CLIENTS_EVERY: Final = 8
 STOP_HINTS_EVERY, STOP_HINTS_FROM = 3, 210
 """Seeds that are a multiple of the first, and at least the second, have hints that a leader has stopped. Earlier seeds
 do not, because the mutants name them for what they find."""
+BAD_DIRECTORIES_FROM: Final = 210
+"""Half of the seeds from this one on have faults of directories, if they have three founding members or more."""
 PROGRAMS_EVERY: Final = 16
 """One of so many seeds (12, 28, ...) has programs that use the client library's locks and elections."""
 
@@ -135,6 +144,10 @@ class Plan:
     has_etcd_clients: bool
     programs: tuple[str, ...]
     """The names of processes that use locks and elections."""
+    is_upgraded: bool = False
+    """The founding members begin with logs of the earlier release, which name no disks."""
+    late_founder: int = 0
+    """A founding member that is started later than the others; 0: none."""
 
     @property
     def members(self) -> list[int]:
@@ -156,7 +169,8 @@ class Plan:
         rates = "/".join(f"{rate:.3f}" for rate in self.clock_rates.values())
         drift = f"{config.clock_drift:g}" + (" VIOLATED" if self.drift_violated else "")
         return (
-            f"{self.founders} members{self._describe_spares()}, election timeouts {timeouts} s, heartbeats every "
+            f"{self.founders} members{self._describe_spares()}{', upgraded' if self.is_upgraded else ''}, "
+            f"election timeouts {timeouts} s, heartbeats every "
             f"{config.heartbeat_interval:g} s, leases {leases} s, assumed drift {drift}, clocks {rates}, "
             f"segments of {self.segment_bytes} bytes filled by {self.fill_bytes}, {self._describe_snapshots()}, "
             f"{len(self.clients)} clients, {len(self.keys)} keys; "
@@ -181,8 +195,27 @@ def draw(seed: int) -> Plan:
         _with_spares(plan, random.Random(f"{seed}/membership")), random.Random(f"{seed}/lives")
     )
     plan = _with_old_disks(plan, random.Random(f"{seed}/return"))
+    plan = _with_bad_directories(plan, random.Random(f"{seed}/directories"))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
+
+
+def _with_bad_directories(plan: Plan, rng: random.Random) -> Plan:
+    """In some runs data directories are lost, damaged, put back or copied. It has a random generator of its own."""
+    if plan.seed < BAD_DIRECTORIES_FROM or plan.founders < 3 or rng.random() > 0.5:
+        return plan
+    kinds = list(OF_DIRECTORIES)
+    if plan.has_etcd_clients or plan.programs:
+        kinds.remove(Fault.ROLLBACK)  # their checks can't go on after a lost write
+    others = plan.faults if rng.random() < 0.75 else plan.faults & {*OF_MESSAGES, Fault.MEMBERSHIP}
+    return replace(
+        plan,
+        faults=others | set(rng.sample(kinds, rng.choice([1, 2, 3, len(kinds)]))),
+        fault_seconds=max(plan.fault_seconds, 30 * plan.step),
+        fill_bytes=plan.fill_bytes or 100,  # a node always pads its log; otherwise a truncation could not be noticed
+        is_upgraded=rng.random() < 0.3,
+        late_founder=rng.choice(plan.founding_members) if rng.random() < 0.3 else 0,
+    )
 
 
 def _with_old_disks(plan: Plan, rng: random.Random) -> Plan:

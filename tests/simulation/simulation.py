@@ -20,16 +20,20 @@ from dataclasses import dataclass
 from raftkv.raft.types import Configuration
 from tests.linearizability.checker import check
 from tests.linearizability.history import Recorder
+from tests.simulation.aftermath import Aftermath
 from tests.simulation.backups import Backups
 from tests.simulation.checks import Checks
 from tests.simulation.clients import Client, all_done
+from tests.simulation.clones import CLONE
+from tests.simulation.comparisons import Comparer
+from tests.simulation.earlier_release import write_earlier_logs
 from tests.simulation.etcd.service import virtual_time
 from tests.simulation.etcd.traffic import Traffic
 from tests.simulation.fault_context import FaultContext
 from tests.simulation.fault_injector import FaultInjector
 from tests.simulation.member import Member
 from tests.simulation.network import Network
-from tests.simulation.plan import Plan, draw
+from tests.simulation.plan import Fault, Plan, draw
 from tests.simulation.programs.machines import Machines
 from tests.simulation.programs.surroundings import client_surroundings
 from tests.simulation.world import Violation, World
@@ -66,7 +70,8 @@ class Simulation:
         self.world = world = World(plan.seed, write)
         self.recorder = Recorder(clock=lambda: world.now)
         names = [f"n{member}" for member in plan.members]
-        self.network = Network(world, plan, names, [*(client.name for client in plan.clients), *plan.programs])
+        copies = [CLONE] if plan.has(Fault.CLONE) else []
+        self.network = Network(world, plan, names, [*(client.name for client in plan.clients), *plan.programs, *copies])
         self.checks = Checks(world, trusts_clocks=not plan.drift_violated)
         self.checks.configuration = Configuration(frozenset(plan.founding_members))
         self.members = {id: Member(world, self.network, self.checks, plan, id) for id in plan.members}
@@ -74,16 +79,29 @@ class Simulation:
         self.etcd = Traffic(world, self.network, self.members, self.checks, plan) if plan.has_etcd_clients else None
         self.machines = Machines(world, self.network, self.members, self.checks, plan) if plan.programs else None
         self.backups = Backups(world, self.members, self.checks, plan)
-        self.faults = FaultInjector(FaultContext(world, self.network, self.members, self.clients, plan), self.checks)
+        self._context = FaultContext(world, self.network, self.members, self.clients, plan)
+        self.faults = FaultInjector(self._context, self.checks)
+        self._aftermath: Aftermath | None = None
+        self.checks.broke_promise = self._expect_loss
+        for member in self.members.values():
+            member.starter.members = self.members
+            if plan.has(Fault.ROLLBACK):
+                member.comparer = Comparer(member, self.members, world, self.network, plan)
 
     def run(self) -> None:
         """Run to the end. Raises Violation."""
+        if self.plan.is_upgraded:
+            write_earlier_logs(self.world, self.members, self.checks, self.plan)
         for founder in self.plan.founding_members:
-            self.members[founder].start()
+            if founder != self.plan.late_founder:
+                self.members[founder].start()
         self.faults.begin()
         self.backups.begin()
         while self.world.now < self.plan.fault_seconds and self.world.events < _MOST_EVENTS_WITH_FAULTS:
             self.world.run(self.world.now + self.plan.step)
+            if self._aftermath is not None:
+                self.world.run(self.world.now + 4 * self.plan.step)  # for writes that contradict the lost ones
+                break
         self.faults.end()
         self.backups.end()
         for client in self.clients:
@@ -93,15 +111,24 @@ class Simulation:
         if self.machines is not None:
             self.machines.finish()
         self._come_to_rest()
+        if self._aftermath is not None:
+            self._aftermath.settle()
+            return
         for member in self._belonging():
             assert member.replica is not None
             self.checks.compare(member.id, member.replica.machine)
         self._check_history()
 
+    def _expect_loss(self, what: str) -> None:
+        if self._aftermath is None:
+            self.world.tell("checks", f"after its rollback, {what}: acknowledged writes may get lost")
+            self.backups.end()
+            self._aftermath = Aftermath(self._context, self.checks)
+
     def _come_to_rest(self) -> None:
         step = self.plan.step
         lacking, deadline = math.inf, 0.0
-        while not self._is_at_rest():
+        while self._aftermath is None and not self._is_at_rest():
             if self._lacking() < lacking:  # it takes its time, an entry a message and an operation a call at worst
                 lacking, deadline = self._lacking(), self.world.now + _REST * step
             if self.world.now >= deadline:
@@ -123,6 +150,7 @@ class Simulation:
             and not (self.etcd and self.etcd.waiting)
             and not (self.machines and self.machines.waiting)
             and not self.checks.configuration.learners
+            and self.checks.is_healed()
             and self.checks.perhaps_members() == self.checks.configuration.members
             and len(statuses) == len(belonging)
             and len({status.applied_index for status in statuses}) == 1

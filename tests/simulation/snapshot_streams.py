@@ -155,7 +155,12 @@ class SnapshotStreams:
             self._count("put off, as there are too many")
             member.bring(Unreachable(peer))
             return
-        reader = self._storage.open_snapshot()
+        assert member.replica is not None
+        reader = member.replica.snapshots.open()
+        if reader is None:
+            self._count("put off, as the file is damaged")
+            member.bring(Unreachable(peer))
+            return
         outgoing = OutgoingSnapshot(message, reader, checksum_of(reader), wire.Identity(), self._chunk_bytes)
         sending = self._sending[peer] = _Sending(peer, member.new_stream(), message.term, outgoing, reader)
         self._count("begun")

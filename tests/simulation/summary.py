@@ -25,6 +25,7 @@ _TABLES = (
     "crashes at",
     "faults",
     "storage",
+    "repairs",
     "membership",
     "reads",
     "client outcomes",
@@ -47,6 +48,11 @@ EXPECTED: dict[str, tuple[str, ...]] = {
         "backups",
         "restarts from a snapshot",
         "snapshots installed",
+    ),
+    "repairs": (
+        *("damaged directories cleared", "damage that did no harm", "vacant votes given to a disk"),
+        *("empty founders that found their cluster", "empty founders that found no peer", "upgraded clusters"),
+        *("rollbacks that a leader has noticed", "rollbacks that lost entries, reported", "copies refused"),
     ),
     "snapshots sent": (
         "begun",

@@ -52,6 +52,7 @@ FOUND = {
     40: "a member that was restarted from a snapshot before the first write differed from the others",
     296: "a leader that had been paused ended a lease that its successor had kept alive",
     784: "a watch of a future revision missed changes when its member installed a snapshot",
+    470: "a member whose identity was damaged before it had got an entry was taken for one of another cluster",
     502351: "a new directory whose sync had failed was considered durable by the next start",
     503159: "a late answer of a removed member counted for the one that was added again under its id",
     503938: "(simulator) a member without data that gets one entry a message had too little time to catch up",

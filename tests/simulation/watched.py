@@ -5,10 +5,11 @@ Their behaviour is unchanged, and the reports come in the order in which things 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from raftkv.node.joining import Place
 from raftkv.raft.core import Ready
 from raftkv.raft.types import Entry, HardState, SnapshotMeta
 from raftkv.replica.inputs import Input, Outcome, Query
@@ -20,6 +21,7 @@ from raftkv.storage.interface import SnapshotWriter
 from tests.simulation.calls import READ_INDEX, WITH_LOCK, Call
 from tests.simulation.disk import Boundary
 from tests.simulation.observed_members import incarnation_of
+from tests.simulation.plan import Plan
 from tests.simulation.world import Violation
 from tests.support.leases import lease_due
 
@@ -32,36 +34,28 @@ _PIECE_BYTES: Final = 1000
 
 
 class WatchedStorage(Storage):
-    def __init__(
-        self,
-        member: Member,
-        founders: Mapping[int, str] | None,
-        joined: int,
-        segment_bytes: int,
-        fill_bytes: int,
-        cache_bytes: int,
-    ) -> None:
-        """`founders`: None if the member joins; `joined`: the index of the entry that added it, if its disk is new."""
+    def __init__(self, member: Member, place: Place, disk_number: int, plan: Plan) -> None:
+        """`disk_number` names the directory, if it is new."""
         super().__init__(
             member.disk.directory,
             member_id=member.id,
-            members=founders,
+            members=place.founders,
             disk=member.disk,
-            segment_bytes=segment_bytes,
-            fill_bytes=fill_bytes,
-            cache_bytes=cache_bytes,
+            segment_bytes=plan.segment_bytes,
+            fill_bytes=plan.fill_bytes,
+            cache_bytes=plan.cache_bytes,
             piece_bytes=_PIECE_BYTES,
-            incarnation=incarnation_of(member.id, member.disk_number),
-            address="" if founders else member.name,
-            joined=0 if founders else joined,
+            incarnation=incarnation_of(member.id, disk_number),
+            cluster_id=place.cluster_id,
+            address=place.address if place.founders is None or place.is_current else "",
+            joined=place.joined,
         )
         self._member = member
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], commit_index: int) -> None:
-        checks = self._member.checks
-        checks.persisting(self._member.id, hard_state, entries, commit_index)
+        self._member.checks.persisting(self._member.id, hard_state, entries, commit_index)
         super().persist(hard_state, entries, commit_index)
-        checks.persisted(self._member.id)
+        self._member.checks.persisted(self._member.id)
 
     def mark_committed(self, index: int) -> None:
         self._member.checks.marking(self._member.id, index)
@@ -71,7 +65,7 @@ class WatchedStorage(Storage):
         member = self._member
         if member.trap_in_adoption is not None:
             member.trap, member.trap_in_adoption = member.trap_in_adoption, None
-        member.checks.adopting(member.id, meta, member.disk.content(writer.name))
+        member.checks.adopting(member.id, meta, member.disk.content(writer.name), self.damage.needs_snapshot)
         super().adopt_snapshot(meta, writer, keep_from)
         member.checks.adopted(member.id, self.first_index())
 
@@ -98,7 +92,7 @@ class WatchedMachine(StateMachine):
 
     def restore(self, state: FrozenState) -> None:
         super().restore(state)
-        self._member.checks.compare(self._member.id, self)
+        self._member.checks.restored(self._member.id, self)
 
     def find(self, key: bytes) -> bytes | None:
         self._member.look()

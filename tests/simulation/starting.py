@@ -1,0 +1,164 @@
+"""Opens a member's directory as raftkv/node/opening.py does.
+
+A member whose directory is empty or damaged first asks the others for its place. The real code does that
+(raftkv/node/joining.py), with a stand-in for the client that gets their answers at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import TYPE_CHECKING
+
+from raftkv.client.errors import NotApplied
+from raftkv.node import joining
+from raftkv.node.joining import CannotJoin, Place
+from raftkv.peers.membership import Membership, digest_of, members_to_wire
+from raftkv.storage.data_directory import DataDirectory
+from raftkv.storage.interface import Damaged, Identity, StorageError
+from raftkv.storage.metadata import decode_identity
+from raftkv.wire import raft_pb2 as wire
+from tests.simulation.network import Network
+from tests.simulation.plan import Plan
+from tests.simulation.watched import WatchedStorage
+from tests.simulation.world import World, replaced
+
+if TYPE_CHECKING:
+    from tests.simulation.member import Member
+
+
+def address_of(member: int) -> str:
+    return f"n{member}:1"
+
+
+class Starter:
+    def __init__(self, member: Member, world: World, network: Network, plan: Plan) -> None:
+        self.members: Mapping[int, Member] = {}
+        self._member = member
+        self._world = world
+        self._network = network
+        self._plan = plan
+        self._rng = world.random(f"{member.name}/starts")
+        self._address = address_of(member.id)
+
+    @property
+    def _founders(self) -> dict[int, str] | None:
+        return None if self._member.joins else {member: address_of(member) for member in self._plan.founding_members}
+
+    def _known(self) -> Identity | None:
+        try:
+            return decode_identity(self._member.disk.data_files()["identity"], "identity")
+        except (KeyError, StorageError):
+            return None
+
+    def locate(self) -> Place | None:
+        """The member's place; None if it finds none, and ends."""
+        member, founders, known = self._member, self._founders, self._known()
+        if known is not None or member.disk.is_damaged:
+            return Place(self._address, founders=founders if known is None or known.members else None)
+        if founders is None and not member.is_harmed:
+            # Scenarios start a new member while they keep it from the leader.
+            configuration = member.checks.configuration
+            is_added = member.id in configuration.members
+            return Place(self._address, joined=configuration.joined.get(member.id, 0)) if is_added else None
+        try:
+            with self._asking():
+                if founders is None:
+                    return joining.find_place(member.id, None, self._others())
+                place = joining.place_of_founder(member.id, founders, None, repairs=True)
+        except CannotJoin as error:
+            self._world.tell(member.name, f"does not start: {error}")
+            return None
+        if member.is_harmed:
+            member.count("repairs", f"empty founders that found {'their cluster' if place.cluster_id else 'no peer'}")
+        return place
+
+    def open(self, place: Place) -> WatchedStorage | None:
+        """Open the directory, and clear it first if it is damaged. None: it is not repaired, so the member ends."""
+        member, known = self._member, self._known()
+        number = member.checks.next_disk(member.id) if member.is_harmed else member.disk_number
+        try:
+            return WatchedStorage(member, place, number, self._plan)
+        except Damaged as damage:
+            if not member.is_harmed:
+                raise
+            self._world.tell(member.name, f"finds damage: {damage}")
+        directory = DataDirectory(member.disk.directory, member.disk)
+        incarnations = directory.incarnations()
+        try:
+            with self._asking():
+                found = joining.find_repair(member.id, known, incarnations, self._address, self._others(), None)
+        except CannotJoin as error:
+            self._world.tell(member.name, f"does not start: {error}")
+            return None
+        try:
+            directory.clear()
+        except StorageError as error:
+            if "damaged again" not in str(error):
+                raise
+            member.disk.move_quarantine_away()  # as the message tells the operator to
+            return None
+        member.count("repairs", "damaged directories cleared")
+        return WatchedStorage(member, replace(found, founders=place.founders), number, self._plan)
+
+    def _others(self) -> list[str]:
+        return [address_of(other) for other in self.members if other != self._member.id]
+
+    def _asking(self) -> AbstractContextManager[None]:
+        me = self._member
+        is_lucky = self._rng.random() < 0.7
+        reached = [
+            other
+            for other in self.members.values()
+            if is_lucky and other.replica is not None and self._network.connects(me.name, other.name)
+            if not other.is_paused
+        ]
+        return replaced([(joining, "Cluster", lambda addresses, *_: _Peers(addresses, reached))])
+
+
+class _Peers:
+    """Stands for `raftkv.client.cluster.Cluster`."""
+
+    search = SimpleNamespace(members=())
+
+    def __init__(self, addresses: Iterable[str], reached: list[Member]) -> None:
+        self._addresses = list(addresses)
+        self._reached = reached
+
+    def statuses(self, deadline: float) -> Iterator[tuple[Member, wire.StatusReply]]:
+        return ((member, _status_of(member)) for member in self._reached if address_of(member.id) in self._addresses)
+
+    def leader(self, deadline: float) -> SimpleNamespace:
+        """A leader that could serve a read."""
+        for member in self._reached:
+            status = member.status()
+            if status.serving and status.commit_index >= len(member.checks.committed):
+                return SimpleNamespace(address=address_of(member.id), status=_status_of(member))
+        raise NotApplied("no leader")
+
+    def call(self, *_: object) -> bytes:
+        return wire.ServeClientReply(success=True).SerializeToString()
+
+    def status_of(self, leader: SimpleNamespace, deadline: float) -> wire.StatusReply:
+        return leader.status
+
+    def pause(self, *_: object) -> bool:
+        return False
+
+    def close(self) -> None:
+        pass
+
+
+def _status_of(member: Member) -> wire.StatusReply:
+    status, identity = member.status(), member.identity
+    addresses = {other: address_of(other) for other in {member.id, *status.configuration.members}}
+    return wire.StatusReply(
+        role=status.role,
+        cluster_id=identity.cluster_id,
+        commit_index=status.commit_index,
+        last_log_index=status.last_log_index,
+        members_digest=digest_of(identity.members),
+        members=members_to_wire(Membership(member.id, addresses), status.configuration, status.wiped),
+    )
