@@ -139,7 +139,12 @@ def _new_place(entry: wire.Member, status: wire.StatusReply) -> Place:
 
 
 def find_place(
-    member: int, known: Identity | None, addresses: Iterable[str], tls: Connector | None = None, transport: str = BUILTIN, repairs: bool = True
+    member: int,
+    known: Identity | None,
+    addresses: Iterable[str],
+    tls: Connector | None = None,
+    transport: str = BUILTIN,
+    repairs: bool = True,
 ) -> Place:
     """Ask the members at `addresses` about the node with the id `member`. `known` is the identity in its data
     directory, or None if the directory is new. `tls`: how to connect to members. `repairs`: whether a voter may start

@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, pairwise
 
-from raftkv.peers.addresses import canonical
+from raftkv.peers.addresses import canonical, is_numeric
 from raftkv.peers.conversion import STATE_VERSION
 from raftkv.peers.membership import Membership, members_to_wire
 from raftkv.peers.sender import PeerSender

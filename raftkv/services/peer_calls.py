@@ -93,7 +93,7 @@ class PeerCalls:
                 return wire.CompareStateReply(index=outcome.value.index, hash=outcome.value.hash)
         return wire.CompareStateReply()
 
-    def identify(self, request: wire.IdentifyRequest, call: Call) -> wire.IdentifyReply:
+    def identify(self, request: wire.IdentifyRequest, call: PeerCall) -> wire.IdentifyReply:
         """Tell a voter which process listens here."""
         self._require_member(call)
         return wire.IdentifyReply(process=self._host.membership.process)

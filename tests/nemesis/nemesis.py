@@ -148,7 +148,9 @@ class Run:
                 cluster,
                 workload.recorder,
                 tell,
-                lambda: itertools.chain(data_faults.examine(context), etcd_clients.examine(), programs.examine(), workers.examine()),
+                lambda: itertools.chain(
+                    data_faults.examine(context), etcd_clients.examine(), programs.examine(), workers.examine()
+                ),
             )
             final_checks.examine()
             self._keep(final_checks, workload.recorder.history())

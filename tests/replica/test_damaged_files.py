@@ -172,7 +172,9 @@ def test_check_reads_past_the_page_cache(make, monkeypatch):
     member, dropped = make(), set()
     monkeypatch.setattr(os, "posix_fadvise", lambda descriptor, *_: dropped.add(os.fstat(descriptor).st_ino))
     member.check_files()
-    assert dropped == {path.stat().st_ino for path in member.directory.iterdir() if path.name not in ("lock", "committed")}
+    assert dropped == {
+        path.stat().st_ino for path in member.directory.iterdir() if path.name not in ("lock", "committed")
+    }
 
 
 def test_member_stops_if_a_damaged_segment_has_entries_that_stay_unapplied(make):
