@@ -185,7 +185,7 @@ def test_etcdctl_works_with_certificates(cluster: Cluster, authority: Authority,
     assert [status["Endpoint"] for status in statuses] == [f"https://{address}" for address in cluster.addresses]
 
 
-def test_common_name_of_a_certificate_is_the_user(authority: Authority, ctl: Ctl) -> None:
+def test_common_name_of_a_certificate_is_the_user(cluster: Cluster, authority: Authority, ctl: Ctl) -> None:
     for command in (
         "user add root:secret",
         "user grant-role root root",
@@ -202,6 +202,10 @@ def test_common_name_of_a_certificate_is_the_user(authority: Authority, ctl: Ctl
         assert "permission denied" in ctl("put", "greeting", "hi", files=alice).stderr
         assert "permission denied" in ctl("get", "greeting", files=bob).stderr
         assert "user name is empty" in ctl("get", "greeting").stderr
+        curl = ["curl", "-sSi", "--http2", "--cacert", str(authority.ca), "-d", '{"key": "Z3JlZXRpbmc="}']
+        for files, status in ((alice, 200), (bob, 403)):
+            as_user = ["--cert", str(files.cert), "--key", str(files.key), f"https://{cluster[1].address}/v3/kv/range"]
+            assert run([*curl, *as_user], cluster.directory, 30).stdout.startswith(f"HTTP/2 {status}")
     finally:
         assert ctl("--user=root:secret", "auth", "disable").status == 0
 
