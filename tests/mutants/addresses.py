@@ -64,7 +64,7 @@ ADDRESSES = [
     ),
     _mutant(
         "a member that was added again founds a cluster",
-        *(_DISCOVERY, "has_to_join", "place is None or bool(place.joined) or place.is_wiped", "False"),
+        *("node/joining.py", "place_of_founder", "if entry is None or entry.joined:", "if entry is None:"),
         "node/test_discovery",
     ),
     # Limits

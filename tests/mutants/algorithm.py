@@ -75,7 +75,7 @@ ALGORITHM = [
         "a leader's NO-OP does not count as its first entry",
         _ELECTIONS,
         "_become_leader",
-        "term_start_index=last + 1",
+        "term_start_index=term_start_index",
         "term_start_index=last",
         "tests/raft/test_dissertation_6_4.py",
     ),

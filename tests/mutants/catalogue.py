@@ -14,6 +14,7 @@ from tests.mutants.client_access import CLIENT_ACCESS
 from tests.mutants.clients import CLIENTS
 from tests.mutants.damage import DAMAGE
 from tests.mutants.deployment import DEPLOYMENT
+from tests.mutants.disks import DISKS
 from tests.mutants.durability import DURABILITY
 from tests.mutants.etcd import ETCD
 from tests.mutants.everyday_data import EVERYDAY_DATA
@@ -51,6 +52,7 @@ MUTANTS: Final = (
     *INSTALLING,
     *CHECKS,
     *MEMBERSHIP,
+    *DISKS,
     *READS,
     *TRANSFERS,
     *CLIENTS,

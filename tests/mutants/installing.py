@@ -57,7 +57,7 @@ INSTALLING = [
     ),
     Mutant(
         "a snapshot older than the log is installed",
-        (Patch(_LOG, "Log.holds", "return True", "return False"),),
+        (Patch(_LOG, "Log.holds", "return position.term <= self.previous.term", "return False"),),
         _PAPER,
     ),
     Mutant(

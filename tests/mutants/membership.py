@@ -27,90 +27,12 @@ MEMBERSHIP = [
         _RULES,
     ),
     Mutant(
-        "replies of a member that has lost its disk count",
-        (
-            Patch(
-                "peers/registry.py",
-                "PeerRegistry.accepts",
-                "if membership.has_lost_disk(peer, incarnation, item.joined):",
-                "if False:",
-            ),
-        ),
-        _LOST_DISKS,
-    ),
-    Mutant(
-        "requests of a member that has lost its disk are answered",
-        (
-            Patch(
-                "peers/membership.py",
-                "Membership.admit",
-                "if header.incarnation and self.has_lost_disk(claimed, header.incarnation, header.joined):",
-                "if False:",
-            ),
-        ),
-        _LOST_DISKS,
-    ),
-    Mutant(
-        "a member forgets the other members' disks when it restarts",
-        (
-            Patch(
-                "peers/registry.py",
-                "PeerRegistry.accepts",
-                "self._storage.change_identity(replace(self._storage.identity, peers=peers))",
-                "pass",
-            ),
-        ),
-        _LOST_DISKS,
-    ),
-    Mutant(
         "a member that was added again is checked against an outdated configuration",
         (
             Patch(
                 *("node/node.py", "RaftNode.run_round"),
                 "filter(peers.accepts, inputs)",
                 "list(filter(peers.accepts, inputs))",
-            ),
-        ),
-        _LOST_DISKS,
-    ),
-    Mutant(
-        "a member that was added again is refused because its disk is new",
-        (Patch("peers/membership.py", "Membership.is_founder", "not joined and not self.joined.get(peer)", "True"),),
-        _LOST_DISKS,
-    ),
-    Mutant(
-        "a member whose log is behind refuses a member that was added again",
-        (Patch("peers/membership.py", "Membership.is_founder", "not joined and not", "not"),),
-        _LOST_DISKS,
-    ),
-    Mutant(
-        "a removed founding member's disk is recorded for the member that replaced it",
-        (
-            Patch(
-                "peers/membership.py", "Membership.is_founder", "not joined and not self.joined.get(peer)", "not joined"
-            ),
-        ),
-        _LOST_DISKS,
-    ),
-    Mutant(
-        "a member that was added again is reported as wiped for ever",
-        (
-            Patch(
-                *("peers/registry.py", "PeerRegistry.follow_configuration"),
-                "frozenset(p for p in former.wiped if configuration.joined.get(p) == former.joined.get(p))",
-                "former.wiped",
-            ),
-        ),
-        _LOST_DISKS,
-    ),
-    Mutant(
-        "a member that has its disk back is still reported as wiped",
-        (
-            Patch(
-                "peers/registry.py",
-                "PeerRegistry.accepts",
-                "wiped=membership.wiped - {peer}",
-                "wiped=membership.wiped",
             ),
         ),
         _LOST_DISKS,
@@ -205,55 +127,13 @@ MEMBERSHIP = [
         ("tests/peers/test_registry.py",),
     ),
     Mutant(
-        "replies count from a disk that the log does not name",
-        (
-            Patch(
-                _CORE,
-                "Raft.step",
-                "if self.log.configurations.latest.disks and self._comes_from_wrong_disk(message):",
-                "if False:",
-            ),
-        ),
-        _DISKS,
-        seeds=(38, 64, 111),
-    ),
-    Mutant(
-        "requests from a disk that the log does not name are ignored",
-        (
-            Patch(
-                _CORE,
-                "Raft._comes_from_wrong_disk",
-                "isinstance(message, ReplyWithDisk)",
-                "isinstance(message, ReplyWithDisk | AppendEntries | RequestVote)",
-            ),
-        ),
-        _DISKS,
-    ),
-    Mutant(
         "a promoted learner may vote with any disk",
         (Patch(_MEMBERSHIP, "promote_if_caught_up", "Promote(learner, progress.disk)", "Promote(learner)"),),
         _DISKS,
     ),
     Mutant(
-        "entries on a learner's former disk count",
-        (
-            Patch(
-                _REPLICATION,
-                "_comes_from_known_disk",
-                "if progress.disk and progress.disk != reply.disk:",
-                "if False:",
-            ),
-        ),
-        _DISKS,
-    ),
-    Mutant(
         "a learner's new disk acknowledges requests to the former one",
         (Patch(_MEMBER, "Leader.restart_learner", "self.rounds.current + 1", "1"),),
-        _DISKS,
-    ),
-    Mutant(
-        "a member with another disk starts an election",
-        (Patch(_MEMBER, "Member.belongs_to", "return has_disk and", "return"),),
         _DISKS,
     ),
     Mutant(
@@ -408,7 +288,7 @@ MEMBERSHIP = [
     ),
     Mutant(
         "a member without a configuration votes",
-        (Patch(_ELECTIONS, "handle_request_vote", " and member.may_vote()", ""),),
+        (Patch(_ELECTIONS, "_has_vote_for", "member.may_vote() and ", ""),),
         _RULES,
     ),
     Mutant(
@@ -449,16 +329,5 @@ MEMBERSHIP = [
         "a leader accepts a membership change although no majority answers",
         (Patch(_MEMBERSHIP, "change_configuration", ">= member.config.election_timeout", ">= 1e9"),),
         _RULES,
-    ),
-    Mutant(
-        "a founding member may return with any disk",
-        (
-            Patch(
-                *("peers/registry.py", "PeerRegistry.accepts"),
-                "if membership.peers.get(peer) != (0, incarnation):",
-                "if peer not in membership.peers:",
-            ),
-        ),
-        _LOST_DISKS,
     ),
 ]

@@ -287,7 +287,14 @@ SHARED = [
     ),
     Mutant(
         "a request of a stranger is accepted",
-        (Patch(_MEMBERSHIP, "Membership.admit", "or (claimed not in self.addresses and not is_of_cluster)", ""),),
+        (
+            Patch(
+                _MEMBERSHIP,
+                "Membership.admit",
+                "or (claimed not in self.addresses and not is_of_cluster and not repairs)",
+                "",
+            ),
+        ),
         _TEST_MEMBERSHIP,
     ),
     Mutant(

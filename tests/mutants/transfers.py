@@ -88,7 +88,7 @@ TRANSFERS = [
     ),
     Mutant(
         "the target's vote requests do not name the released leader",
-        (Patch(_ELECTIONS, "_request_votes", "pre_vote, released=released", "pre_vote"),),
+        (Patch(_ELECTIONS, "_request_votes", "pre_vote, released, disk", "pre_vote, None, disk"),),
         _RULES,
     ),
     Mutant(

@@ -1,0 +1,155 @@
+"""Mutants of the rules for members that have lost their data (raftkv/raft/disks.py)."""
+
+from tests.mutants.mutant import one_change
+
+_DISKS = "raft/disks.py"
+_ELECTIONS = "raft/elections.py"
+_MEMBER = "raft/member.py"
+_REPLICATION = "raft/replication.py"
+_TESTS = "tests/raft/test_disks.py"
+_MEMBERSHIP_TESTS = "tests/raft/test_membership.py"
+_REPAIR = "tests/processes/test_repair.py"
+
+DISKS = [
+    one_change(
+        "votes count from a disk that the log does not name",
+        *(_ELECTIONS, "handle_vote_reply"),
+        *("if not member.configuration.allows_disk(reply.sender, reply.disk):", "if False:"),
+        _MEMBERSHIP_TESTS,
+    ),
+    one_change(
+        "a member votes with a disk that the candidate does not name",
+        *(_ELECTIONS, "_has_vote_for"),
+        *("return request.voter_disk == member.disk", "return True"),
+        _TESTS,
+    ),
+    one_change(
+        "an empty member does not vote for the candidate that names it",
+        *(_ELECTIONS, "_has_vote_for"),
+        *("if request.voter_disk:", "if False:"),
+        _TESTS,
+    ),
+    one_change(
+        "an empty member votes in an upgraded cluster",
+        *(_ELECTIONS, "_has_vote_for"),
+        *("bool(member.disk) and not member.log.last_index", "False"),
+        _TESTS,
+    ),
+    one_change(
+        "the first leader names no disks",
+        *(_ELECTIONS, "_become_leader"),
+        *("_name_first_disks(member, candidate)", "pass"),
+        _TESTS,
+    ),
+    one_change(
+        "a member whose vote is vacant stands for election",
+        *(_ELECTIONS, "_may_start_election"),
+        *("if member.id in member.configuration.voters:", "if False:"),
+        _TESTS,
+    ),
+    one_change(
+        "a member with another disk starts an election",
+        *(_MEMBER, "Member.belongs_to"),
+        *("return named == self.disk", "return True"),
+        _MEMBERSHIP_TESTS,
+    ),
+    one_change(
+        "an empty member that knows of its cluster founds another",
+        *(_MEMBER, "Member.belongs_to"),
+        *("self.knows_cluster and not self.log.last_index", "False"),
+        _TESTS,
+    ),
+    one_change(
+        "acknowledgements count from a disk that the log does not name",
+        *(_REPLICATION, "_comes_from_known_disk"),
+        *("if progress.disk or not _shows_entries(reply):", "if False:"),
+        _TESTS,
+    ),
+    one_change(
+        "an empty member of an upgraded cluster is bound without a vacancy",
+        *(_REPLICATION, "_comes_from_known_disk"),
+        *(" or not _shows_entries(reply)", ""),
+        _TESTS,
+    ),
+    one_change(
+        "a new disk gets entries before the vacancy is committed",
+        *(_REPLICATION, "_comes_from_known_disk"),
+        *("if not log.configurations.at(log.committed_index).is_vacant(peer):", "if False:"),
+        _TESTS,
+    ),
+    one_change(
+        "entries on a learner's former disk count",
+        *(_REPLICATION, "_comes_from_known_disk"),
+        *("elif progress.disk:", "elif False:"),
+        _MEMBERSHIP_TESTS,
+    ),
+    one_change(
+        "a vacant vote commits entries", *(_REPLICATION, "commit_by_quorum"), *(" if progress.is_trusted", ""), _TESTS
+    ),
+    one_change(
+        "a vacant vote keeps a leader in office",
+        *(_REPLICATION, "handle_append_reply"),
+        *("progress.is_trusted and ", ""),
+        _TESTS,
+    ),
+    one_change(
+        "a follower that has lost entries is not noticed",
+        *(_REPLICATION, "handle_append_reply"),
+        *("progress.has_lost_entries(reply.rejected_index, reply.round)", "False"),
+        _TESTS,
+    ),
+    one_change(
+        "a late rejection is taken for lost entries",
+        *("raft/tracker/progress.py", "Progress.has_lost_entries"),
+        *(" and round > self.matched_in_round", ""),
+        _TESTS,
+    ),
+    one_change(
+        "a vote is bound to a disk that is not up to date",
+        *(_DISKS, "review_disks"),
+        *(" and progress.match_index >= up_to_date", ""),
+        _TESTS,
+    ),
+    one_change(
+        "a vote is made vacant though the others are too few",
+        *(_DISKS, "review_disks"),
+        *(" and _others_can_commit(member, leader)", ""),
+        _TESTS,
+    ),
+    one_change(
+        "a member is repaired though repair is off",
+        *(_DISKS, "review_disks"),
+        *("member.config.repairs or not named", "True"),
+        _TESTS,
+    ),
+    one_change(
+        "a snapshot replaces committed entries that the leader lacks",
+        *("replica/replica.py", "Replica._process_snapshot"),
+        *("raise Diverged(log.committed_index)", "pass"),
+        _TESTS,
+    ),
+    one_change(
+        "a member is not stopped by a leader that lacks its committed entries",
+        *(_REPLICATION, "handle_append_entries"),
+        *("if request.prev.index <= member.log.committed_index:", "if False:"),
+        "tests/raft/test_paper_7.py",
+    ),
+    one_change(
+        "a disk that an earlier version has not met votes",
+        *("peers/registry.py", "PeerRegistry.accepts"),
+        *("bool(joined) or disk == item.disk", "True"),
+        "tests/node/test_lost_disks.py",
+    ),
+    one_change(
+        "a copy of a member gets votes",
+        *("services/peer_calls.py", "PeerCalls._admit"),
+        *("self._require_original(request)", "pass"),
+        f"{_REPAIR}::test_copy_beside_its_original_is_not_elected",
+    ),
+    one_change(
+        "a damaged directory of another cluster is repaired",
+        *("node/joining.py", "find_repair"),
+        *("if not is_its_own:", "if False:"),
+        f"{_REPAIR}::test_damaged_directory_of_another_cluster_stays_as_it_is",
+    ),
+]
