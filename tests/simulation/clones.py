@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Final
 
 from raftkv.peers.conversion import request_to_wire
-from raftkv.peers.membership import MisdirectedRequest
+from raftkv.peers.membership import Membership, MisdirectedRequest
 from raftkv.raft.messages import Message, RequestVote
 from raftkv.raft.types import Configuration
 from raftkv.replica.replica import Replica
@@ -57,7 +57,7 @@ class CallBack:
         original = self._members[claim.request.sender]
         answers = original.is_up and not original.is_paused and self._network.connects(voter.name, original.name)
         request = request_to_wire(claim.request, wire.Identity(), address_of(original.id), claim.process)
-        calls = peer_calls.PeerCalls(SimpleNamespace(membership=SimpleNamespace(tls=None)), 1.0, None)
+        calls = peer_calls.PeerCalls(SimpleNamespace(membership=Membership(voter.id, {})), 1.0, None)
         try:
             with replaced([(peer_calls, "process_at", lambda *_: original.process if answers else b"")]):
                 calls._require_original(request)
