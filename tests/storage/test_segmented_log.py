@@ -196,6 +196,13 @@ def test_flipped_bit_is_refused_except_in_an_unused_sector(zeros):
             assert_cut(disk, batch, ends[batch])
 
 
+def test_first_batch_after_a_start_takes_the_place_of_the_unfinished_one():
+    disk, _ = small_log()
+    disk.overwrite(LOG, disk.content(LOG)[:-1])
+    append(open_storage(disk), entries(9, 10, term=2))
+    assert log_of(reopen_storage(disk)) == PREFIXES[-2] + entries(9, 10, term=2)
+
+
 def test_zeros_after_the_last_batch_are_no_damage():
     """The node has written them, or the file system shows them after a crash."""
     for zeros in (1, 43, 44, 45, 4096):
