@@ -224,9 +224,17 @@ class Log:
             if entry.index > self.last_index:
                 self.append(entries[offset:])
                 return
-            if not self.holds(entry.position):
+            if not self.holds(entry.position) or self._has_another(entry):
                 self._replace(entries[offset:])
                 return
+
+    def _has_another(self, entry: Entry) -> bool:
+        """Whether this log's entry with the same index and term differs. That takes two leaders in one term, and so a
+        voter that has forgotten its vote. Without this check, the member would acknowledge an entry that it lacks."""
+        if entry.index <= self.previous.index:
+            return False
+        [own] = self.entries(entry.index, entry.index, 0)
+        return own.time_ms != entry.time_ms or own.payload != entry.payload
 
     def _replace(self, entries: Sequence[Entry]) -> None:
         """Replace everything from the first of these entries on. The store does the same when it writes them."""

@@ -12,6 +12,12 @@ _REPAIR = "tests/processes/test_repair.py"
 
 DISKS = [
     one_change(
+        "an entry of a second leader of the term counts as stored",
+        *("raft/log.py", "Log.merge"),
+        *(" or self._has_another(entry)", ""),
+        _TESTS,
+    ),
+    one_change(
         "votes count from a disk that the log does not name",
         *(_ELECTIONS, "handle_vote_reply"),
         *("if not member.configuration.allows_disk(reply.sender, reply.disk):", "if False:"),

@@ -7,9 +7,10 @@ import pytest
 
 from raftkv.raft.configuration import Add
 from raftkv.raft.log import Diverged
-from raftkv.raft.messages import AppendEntriesReply, RequestVote
-from raftkv.raft.types import LOST_DISK, NO_DISK, Config, LogPosition
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, RequestVote
+from raftkv.raft.types import LOST_DISK, NO_DISK, Config, Entry, EntryKind, LogPosition
 from raftkv.replica.inputs import Applied
+from tests.support.lone_member import LoneMember
 from tests.support.raft_cluster import Cluster
 
 ORDER = {1: 0.0, 2: 0.5, 3: 1.0}
@@ -277,6 +278,19 @@ def test_member_with_committed_entries_that_the_leader_lacks_stops_and_keeps_the
         cluster.run(5)
     last = kept.last_index()
     assert cluster.members[1].storage.entries(1, last, 1 << 20) == kept.entries(1, last, 1 << 20)
+
+
+@pytest.mark.parametrize("committed", [1, 3])
+def test_entry_of_a_second_leader_of_the_same_term_is_not_taken_for_the_stored_one(committed):
+    lone = LoneMember([1, 2, 2, 2], committed=committed)
+    other = Entry(3, 2, EntryKind.TEXT, b"SET k second")
+    request = AppendEntries(2, 1, 2, LogPosition(2, 2), (other,), 2, 0, 1)
+    if committed >= other.index:
+        with pytest.raises(Diverged):
+            lone.step(request)
+    else:
+        lone.step(request)
+        assert lone.storage.entries(3, lone.storage.last_index(), 1 << 20) == [other]
 
 
 # ---- logs of earlier versions, which name no disks -------------------------------------------------------------------
