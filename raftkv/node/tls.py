@@ -10,6 +10,7 @@ from raftkv.node.config import ConfigError, NodeConfig
 from raftkv.rpc.tls.files import Pair, PemFile, TlsError
 from raftkv.rpc.tls.members import MemberTls
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
+from raftkv.rpc.transports import BUILTIN
 
 log = logging.getLogger("raftkv")
 
@@ -29,6 +30,8 @@ def server_tls(config: NodeConfig) -> ServerTls | None:
 def check_members_can_connect(config: NodeConfig, tls: ServerTls | None) -> None:
     """Raises ConfigError if a node with these settings could not be one of several members."""
     if tls is not None and tls.members is None and not config.plain:
+        if config.transport != BUILTIN:
+            raise ConfigError(f"TRANSPORT = {config.transport} has no TLS between members: set TRANSPORT = {BUILTIN}")
         if config.tls_ca is not None:
             try:
                 _members_by_host(config)
@@ -80,7 +83,8 @@ def _member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls |
     if not _is_for_members(config):
         # The only member of a cluster, or one with PLAIN = on, may have files that are good only for clients.
         with suppress(TlsError):
-            return None if clients is None or config.tls_ca is None else _members_by_host(config)
+            is_possible = clients is not None and config.tls_ca is not None and config.transport == BUILTIN
+            return _members_by_host(config) if is_possible else None
         return None
     members = MemberTls(*_member_files(config), config.peer_tls_name, config.plain, log.log)
     if clients is None or config.peer_tls_name:

@@ -13,6 +13,8 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from raftkv.node.config import ConfigError, load_config
 from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
@@ -185,6 +187,31 @@ def test_new_certificate_that_does_not_fit_the_address_is_not_used(tmp_path: Pat
             shutil.copy(new, old)
         tls.refresh()
         assert (tls.members.reloading.current is not before) == is_used
+
+
+def test_renewed_authority_is_not_taken_for_one_of_the_members_alone(tmp_path, authority):
+    first = x509.load_pem_x509_certificate(authority.ca.read_bytes())
+    renewed = x509.CertificateBuilder(
+        first.issuer, first.subject, first.public_key(), 1, first.not_valid_before_utc, first.not_valid_after_utc
+    ).add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+    path = tmp_path / "renewed.pem"
+    path.write_bytes(renewed.sign(authority._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    files = authority.issue("node", names=("localhost",))
+    tls = tls_of(tmp_path, TLS_CERT=files.cert, TLS_KEY=files.key, TLS_CA=authority.ca, PEER_TLS_CA=path)
+    assert not tls.clients.is_apart_from(tls.members)
+
+
+def test_several_members_on_grpcio_are_told_that_it_has_no_tls_for_them(tmp_path, authority, own):
+    tls = tls_of(
+        tmp_path,
+        TLS_CERT=own.cert,
+        TLS_KEY=own.key,
+        TLS_CA=authority.ca,
+        CLIENT_CERTS="required",
+        TRANSPORT="grpcio",
+    )
+    with pytest.raises(ConfigError, match="has no TLS between members"):
+        check_members_can_connect(load_config(tmp_path / "config.ini"), tls)
 
 
 def test_files_that_are_good_only_for_clients_do_for_a_single_member(tmp_path: Path, own: Files) -> None:

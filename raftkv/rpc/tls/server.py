@@ -64,8 +64,27 @@ class ClientAccess:
 def _are_apart(for_clients: ssl.SSLContext, for_members: ssl.SSLContext) -> bool:
     if for_clients.verify_mode == ssl.CERT_NONE:
         return True
-    are_disjoint = set(for_clients.get_ca_certs(True)).isdisjoint(for_members.get_ca_certs(True))
-    return are_disjoint and _has_roots(for_clients) and _has_roots(for_members)
+    # Compare keys: a renewed authority has another certificate, but accepts all that the earlier one has signed.
+    ours, theirs = ({_public_key(each) for each in side.get_ca_certs(True)} for side in (for_clients, for_members))
+    return ours.isdisjoint(theirs) and _has_roots(for_clients) and _has_roots(for_members)
+
+
+def _public_key(certificate: bytes) -> bytes:
+    """The subjectPublicKeyInfo of a certificate that OpenSSL has accepted (RFC 5280, 4.1). `ssl` does not tell it."""
+    [whole] = _der_contents(certificate)
+    signed = _der_contents(whole)[0]
+    has_version = signed[0] == 0xA0
+    return _der_contents(signed)[5 + has_version]
+
+
+def _der_contents(data: bytes) -> list[bytes]:
+    contents = []
+    while data:
+        start = 2 + (data[1] & 0x7F if data[1] > 0x7F else 0)
+        end = start + (int.from_bytes(data[2:start], "big") if start > 2 else data[1])
+        contents.append(data[start:end])
+        data = data[end:]
+    return contents
 
 
 def _has_roots(context: ssl.SSLContext) -> bool:

@@ -55,7 +55,9 @@ class HttpCaller:
     def __init__(self, request: Request) -> None:
         self._headers = dict(request.headers)
         # A browser presents its user's certificate for the pages of any site. Their requests have the header `Origin`.
-        self.common_name = "" if b"origin" in self._headers else request.common_name
+        # The node's own page sends its header with all requests, since a GET has no `Origin`.
+        is_page = b"origin" in self._headers or b"raftkv-page" in self._headers
+        self.common_name = "" if is_page else request.common_name
 
     def metadata(self, name: str) -> str:
         return self._headers.get(b"authorization", b"").decode("latin-1") if name == "authorization" else ""

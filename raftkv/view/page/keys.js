@@ -57,7 +57,8 @@
     }
 
     makeRow({ path, count }) {
-      const name = store.nameOf((path.slice(this.known) || path).slice(0, NAME_MAX));
+      const whole = path.slice(this.known) || path;
+      const name = store.nameOf(whole.slice(0, NAME_MAX)) + (whole.length > NAME_MAX ? "…" : "");
       const row = { path, note: element("span", { class: "scale" }), folder: null };
       const choose = () => (count ? this.toggle(row) : store.value.select(path), store.refresh(), drawSelection());
       row.button = element("button", { type: "button", title: name, "aria-expanded": count && "false", onclick: choose }, element("span", { class: "key" }, name), row.note);

@@ -120,6 +120,7 @@
     /** A request to the server that sent the page, with the token of the user who has logged in. */
     fetch(path, options = {}) {
       const headers = new Headers(options.headers);
+      headers.set("Raftkv-Page", "1"); // a certificate does not log a page in, so the user has to see the form
       if (token) headers.set("Authorization", token);
       return fetch(path, { cache: "no-store", ...options, headers });
     },

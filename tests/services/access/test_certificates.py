@@ -59,3 +59,4 @@ def test_certificate_names_the_user(tmp_path):
         assert read(member, "YS8x") == "etcdserver: permission denied", "members have no rights over JSON"
         assert read(ann, "YS8x", Authorization="expired") == "etcdserver: invalid auth token"
         assert read(ann, "YS8x", Origin="https://example.com") == "etcdserver: user name is empty"
+        assert read(ann, "YS8x", **{"Raftkv-Page": "1"}) == "etcdserver: user name is empty"
