@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass, replace
 from typing import Final
 
-from raftkv.cli import node as program
+from raftkv.node import opening
 from raftkv.node.node import RaftNode
 from raftkv.playground.faults import NEVER_SECONDS, Faults
 from raftkv.raft.elections import start_election
@@ -194,5 +194,5 @@ class Controls(Links):
 
 
 if __name__ == "__main__":
-    program.RaftNode = ObedientNode  # type: ignore[attr-defined]
+    opening.RaftNode = ObedientNode  # type: ignore[attr-defined]
     sys.exit(run(Controls()))

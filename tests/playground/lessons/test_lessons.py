@@ -50,6 +50,9 @@ def test_lesson_on_elections_can_be_completed(session):
     assert all(reasons(view))
     assert {member["state"] for member in view["members"]} == {"up"}
     assert {"crash", "write", "leader"} <= {event["kind"] for event in view["events"]}
+    index = view["lesson"]["steps"][0]["index"]
+    cells = [text for member in view["members"] for at, text in member["entries"].items() if at.startswith(f"{index}/")]
+    assert cells == ["pet=cat"] * 5
 
 
 @long_test
