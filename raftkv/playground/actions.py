@@ -12,6 +12,7 @@ Action = Mapping[str, Any]
 _ACTIONS: Final[Mapping[str, Mapping[str, type]]] = {
     "kill": {"node": int},
     "start": {"node": int},
+    "wipe": {"node": int},
     "pause": {"node": int},
     "resume": {"node": int},
     "cut": {"nodes": list},

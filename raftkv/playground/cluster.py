@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
@@ -10,6 +11,7 @@ from dataclasses import asdict
 from typing import Any, Final, TypedDict
 
 from raftkv.client.access.access import PLAIN
+from raftkv.client.administration import without_vote
 from raftkv.playground.faults import Faults
 from raftkv.playground.requests import MAX_WAITING, Request, Requests
 from raftkv.rpc import StatusCode
@@ -33,6 +35,7 @@ SETTINGS: Final = {
 _MAX_BYTES: Final = 1000
 """The largest size of a key or a value. It is small, because the page fetches the keys and values of the latest
 requests four times a second."""
+_STATUS_SECONDS: Final = 5.0
 
 
 class Impossible(Exception):
@@ -146,6 +149,20 @@ class Playground:
     def start(self, node: int) -> None:
         with self._faults():
             self._node(node).start()
+
+    def wipe(self, node: int) -> None:
+        """Kill the node, and start it with an empty disk. Only one node at a time may be without its data, since
+        `restore` can't mend a cluster whose majority has lost it."""
+        with self._lock:
+            target = self._node(node)
+            if len(self.nodes) < 3:
+                raise Impossible("only a cluster of three or more nodes survives the loss of a disk")
+            replies = [reply for each in self.nodes if (reply := each.status(_STATUS_SECONDS))]
+            if len(replies) < len(self.nodes) or not any(reply.serving for reply in replies) or without_vote(replies):
+                raise Impossible("a disk is wiped only while a leader serves, and all nodes run and have their votes")
+            self.kill(node)
+            shutil.rmtree(target.data_dir)
+            self.start(node)
 
     def pause(self, node: int) -> None:
         with self._faults():

@@ -82,6 +82,7 @@ def describe_member(replica: Replica, address: str, now: float) -> Member:
         election=None if isinstance(role, Leader) else max(role.election_deadline - now, 0.0),
         election_timeout=2 * config.election_timeout,
         peers=_progress(role) if isinstance(role, Leader) else {},
+        wiped=sorted(status.wiped),
         cut_from=[],
     )
 

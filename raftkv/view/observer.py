@@ -283,5 +283,6 @@ def _from_status(reply: StatusReply, address: str) -> Member:
         election=None,
         election_timeout=0.0,
         peers={},
+        wiped=[member.id for member in reply.members if member.is_wiped],
         cut_from=[],
     )

@@ -36,6 +36,7 @@ def member(number: int, term: int = 1, leader: int = 1, **changes: Any) -> Membe
         "election": None if leads else 0.6,
         "election_timeout": 1.0,
         "peers": {},
+        "wiped": [],
         "cut_from": [],
     }
     return plain | changes  # type: ignore[return-value]

@@ -282,3 +282,11 @@ def test_page_left_open_for_hours_does_not_grow(show):
         sizes.append((page.call("Runtime.getHeapUsage")["usedSize"], counters["nodes"], counters["jsEventListeners"]))
     assert sizes[1][1:] == sizes[0][1:]
     assert sizes[1][0] < 1.25 * sizes[0][0], sizes  # one moment has 5 KB, so keeping them would add 4 MB
+
+
+def test_member_that_has_lost_its_disk_is_shown_without_a_vote(show):
+    page = show(moment(1, [{**each, "wiped": [1] if each["role"] == "leader" else []} for each in three()]))
+    notes = "[...document.querySelectorAll('.node .note')].map((note) => note.textContent === 'new disk: no vote')"
+    assert page.run(notes) == [True, False, False]
+    accept(page, moment(2, three()))
+    assert page.run(notes) == [False, False, False]

@@ -6,14 +6,14 @@ from collections.abc import Iterator, Sequence
 from typing import Final, TypedDict
 
 from raftkv.playground.actions import Action
-from raftkv.playground.lessons import cut_off, election, figure_8, lease, split_vote
+from raftkv.playground.lessons import cut_off, election, figure_8, lease, lost_disk, split_vote
 from raftkv.playground.lessons.lesson import Scene, Step
 from raftkv.playground.requests import Request
 from raftkv.view.moment import Moment
 from raftkv.view.observer import read_clock
 from raftkv.view.paper import all_rules
 
-LESSONS: Final = (election.LESSON, split_vote.LESSON, cut_off.LESSON, figure_8.LESSON, lease.LESSON)
+LESSONS: Final = (election.LESSON, split_vote.LESSON, cut_off.LESSON, figure_8.LESSON, lease.LESSON, lost_disk.LESSON)
 
 
 class ShownStep(TypedDict):

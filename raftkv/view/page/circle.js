@@ -59,13 +59,21 @@
     return node;
   };
 
+  /** A member with a new disk does not know what it has lost, so ask the one that knows most. */
+  const isWiped = (member) => {
+    const running = [...cluster.members.values()].filter((other) => other.state === "up");
+    const informed = raft.leader() ?? running.sort((a, b) => b.log.committed - a.log.committed)[0];
+    return member.state === "up" && Boolean(informed?.wiped?.includes(member.id));
+  };
+
   /** What is worth a line under the role. */
   const noteOf = (member) => {
     if (member.state !== "up") return "";
+    if (isWiped(member)) return "new disk: no vote";
     if (member.role === "candidate") return member.votes.length === 1 ? "1 vote" : `${member.votes.length} votes`;
     if (member.role === "leader") return member.serving ? "" : "not serving yet";
     if (member.membership !== "voter") return member.membership === "learner" ? "learner" : "no member";
-    return member.voted_for ? `voted for ${member.voted_for}` : "no vote yet";
+    return member.voted_for ? `voted for ${member.voted_for}` : "has not voted";
   };
 
   const place = () => {
@@ -168,6 +176,7 @@
       setText(node.term, `term ${member.term}`);
       setText(node.role, isUp ? member.role : member.state);
       setText(node.note, noteOf(member));
+      node.note.classList.toggle("wiped", isWiped(member));
     }
     const members = [...cluster.members.values()];
     legend.className = `legend ${raft.termClass(Math.max(0, ...members.map((member) => member.term)))}`;

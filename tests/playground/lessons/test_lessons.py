@@ -3,7 +3,10 @@
 import math
 import re
 
+import pytest
+
 from raftkv.playground import requests
+from raftkv.playground.cluster import Impossible
 from raftkv.testing.process import wait_until
 from tests.support.long_tests import long_test
 
@@ -14,9 +17,13 @@ def take(session, lesson):
     """Do what each step asks for, with its button. Return the view of the last moment."""
     session.act({"do": "begin", "lesson": lesson})
     view = go_on(session)
+    assert_short(view)
+    return view
+
+
+def assert_short(view):
     for step in view["lesson"]["steps"]:
         assert all(1 <= len(re.findall(r"[.?!](?: |$)", step[part])) <= 2 for part in ("task", "result")), step
-    return view
 
 
 def go_on(session, steps=math.inf):
@@ -101,3 +108,24 @@ def test_lease_lesson_asks_again_if_the_paused_node_has_taken_too_long(session, 
     view = go_on(session)
     assert latest_requests(view)[0] == ("read", None, "redirected")
     assert "not the leader" in reasons(view)[-1]
+
+
+@long_test
+def test_node_with_a_lost_disk_has_no_vote_until_it_is_repaired(session, playground):
+    session.act({"do": "begin", "lesson": 5})
+    view = go_on(session, steps=3)
+    (wiped,) = next(member["wiped"] for member in view["members"] if member["serving"])
+    with pytest.raises(Impossible, match="have their votes"):
+        playground.wipe(wiped % 5 + 1)
+
+    running = [member for member in go_on(session, steps=4)["members"] if member["state"] == "up"]
+    assert len(running) == 3
+    assert wiped in [member["id"] for member in running]
+    assert not any(member["role"] == "leader" or wiped in member["votes"] for member in running)
+
+    view = go_on(session)
+    assert_short(view)
+    assert next(member["wiped"] for member in view["members"] if member["serving"]) == []
+    cells = {int(at.partition("/")[0]): text for at, text in view["members"][wiped - 1]["entries"].items()}
+    marked = [cells[step["index"]] for step in view["lesson"]["steps"] if step["index"]]
+    assert marked == ["pet=cat", "members", "members"]
