@@ -116,7 +116,10 @@ class View:
 def look(client: Client) -> View:
     """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not answer."""
     rows = client.status()
-    known = {member.id: member for member in client._cluster.search.members if member.id and not member.error}
+    answering = [member for member in client._cluster.search.members if member.id and not member.error]
+    # A node that was started with a wrong id claims the id of another member, which is known by its address.
+    listed = {(row.id, row.address) for row in rows}
+    known = {member.id: member for member in sorted(answering, key=lambda m: (m.id, m.address) in listed)}
     asked = {row.id: start(_examine, client, known[row.id]) for row in rows if row.id in known}
     seen = []
     for row in rows:

@@ -78,6 +78,8 @@ def build_node(
         server.listen(config.listen or place.address)
         storage, machine = _open_or_clear(start, place, progress)
         undo.callback(storage.close)
+        if start.known is None and place.joined and place.founders is not None:
+            storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
         is_new = start.known is None and place.founders is not None
         node = RaftNode(config, storage, machine, server, fail, is_placed=place.is_current, is_new=is_new)
         if tls is not None and tls.members is not None:
