@@ -229,7 +229,7 @@ CLIENTS = [
         "the state machine applies a write again that its client has counted as answered",
         (Patch(_KV, _SESSION, "if sequence < lowest_unanswered:", "if False:"),),
         ("tests/state",),
-        (27,),
+        (85,),
     ),
     Mutant(
         "a write is refused because a later one was applied first",

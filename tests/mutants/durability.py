@@ -248,9 +248,17 @@ DURABILITY = [
     ),
     Mutant(
         "damage in the middle is taken for a torn tail",
+        (
+            Patch(_LOG, "SegmentedLog._refuse_damage", "if later is not None:", "if False:"),
+            Patch(_LOG, "SegmentedLog._refuse_damage", "if not is_torn(", "if False and is_torn("),
+        ),
+        _RECOVERY,
+        (51,),
+    ),
+    Mutant(
+        "a batch that looks torn is cut off though a later one follows",
         (Patch(_LOG, "SegmentedLog._refuse_damage", "if later is not None:", "if False:"),),
         _RECOVERY,
-        (1,),
     ),
     Mutant(
         "a torn tail is accepted in a segment that is not the last",

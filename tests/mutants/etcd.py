@@ -43,7 +43,7 @@ _STATE = [
         "a transaction compares only the first key of a range",
         *(_TRANSACTIONS, "_compare", "for record in records or [None])", "for record in (records or [None])[:1])"),
         _TEST_TRANSACTIONS,
-        (40,),
+        (32,),
     ),
     _mutant(
         "a transaction's comparisons see its own writes",
@@ -54,7 +54,7 @@ _STATE = [
             "_Transaction(store, _judge(store, request), reads)",
         ),
         _TEST_TRANSACTIONS,
-        (112,),
+        (176,),
     ),
     _mutant(
         "a transaction that writes nothing takes a revision",
@@ -81,7 +81,7 @@ _STATE = [
             'fields["revision"]',
         ),
         _TEST_HISTORY,
-        (40,),
+        (56,),
     ),
 ]
 
@@ -96,7 +96,7 @@ _WATCHES = [
         "a watch gets its last event twice",
         *(_HUB, "WatchHub._deliver", "revision >= watcher.next_revision", "revision >= watcher.next_revision - 1"),
         _TEST_WATCHES,
-        (32,),
+        (64,),
     ),
     _mutant(
         "encoded events stay in the cache after their changes were freed",
@@ -154,12 +154,12 @@ _WATCHES = [
         "Encoder._encode",
         "id(change.record), with_previous",
         "id(change.record), True",
-        seeds=(8,),
+        seeds=(16,),
     ),
     _mutant(
         "a watch gets only some of a revision's changes",
         *(_HUB, "read_changes", "end = history.position_of(last + 1)", "pass"),
-        seeds=(16,),
+        seeds=(40,),
     ),
     _mutant(
         "a watch stream reports progress while its watches are behind",
@@ -247,7 +247,7 @@ _FORWARDING = [
     _mutant(
         "a follower reads before it has applied the read index",
         *(_BACKEND, "Backend.read_later", "_Reader(self, number), index)", "_Reader(self, number))"),
-        seeds=(32,),
+        seeds=(64,),
     ),
     _mutant(
         "a read uses a read index that was requested before it",

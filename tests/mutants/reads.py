@@ -45,7 +45,7 @@ READS = [
             ),
         ),
         ("tests/raft/test_dissertation_6_4.py",),
-        (5,),
+        (3,),
     ),
     Mutant(
         "a lease needs no commit in the leader's term",
@@ -242,7 +242,7 @@ READS = [
             "tests/raft/test_elections.py",
             "tests/raft/test_replication.py",
         ),
-        (204,),
+        (408,),
     ),
     Mutant(
         "the longest promise is not written to the disk",

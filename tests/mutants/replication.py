@@ -31,7 +31,7 @@ REPLICATION = [
         "a follower truncates without a conflict",
         (Patch(_LOG, "Log.merge", "if not self.holds(entry.position):", "if True:"),),
         _TESTS,
-        (13,),
+        (7,),
     ),
     Mutant(
         "a known entry truncates the log",
@@ -66,7 +66,7 @@ REPLICATION = [
             ),
         ),
         _TESTS,
-        (6,),
+        (3,),
     ),
     Mutant(
         "the consistency check compares no terms",
@@ -85,7 +85,7 @@ REPLICATION = [
             ),
         ),
         _TESTS,
-        (6,),
+        (9,),
     ),
     Mutant(
         "a follower commits up to the leader's commit index",
@@ -160,7 +160,7 @@ REPLICATION = [
         "a lost request is never sent again",
         (Patch(_PROGRESS, "Progress.is_overdue", "now - self.in_flight[0][1] > timeout", "False"),),
         ("tests/raft/tracker/test_progress.py",),
-        (43,),
+        (69,),
     ),
     Mutant(
         "a failed call does not free the requests in flight",
@@ -231,7 +231,7 @@ REPLICATION = [
         "votes do not depend on the candidate's log",
         (Patch(_ELECTIONS, "handle_request_vote", "may_grant = request.last >= member.log.last", "may_grant = True"),),
         ("tests/raft/test_paper_5_4.py",),
-        (1,),
+        (3,),
     ),
     Mutant(
         "votes compare logs only by length",
