@@ -161,7 +161,7 @@ def full(have: Have, seconds: float = 2.0, fill: int = 1_000_000) -> Plan:
         *_writes(have, 3, 100, LEVELS),
         *_open_loops(have, 3, 100, "set"),
         *_unary(),
-        Measure(tuple(Case("ours", 3, "set", api, 100) for api in ("stream", "grpcio"))),  # nodes and client on grpcio
+        Measure((Case("ours", 3, "set", "grpcio", 100),)),  # nodes and client on grpcio
         *_mix(have, 3, 1024, LEVELS),
         *_open_loops(have, 3, 1024, "mix"),
         *_writes(have, 3, 1024, LEVELS),

@@ -306,4 +306,4 @@ def test_all_types_that_the_client_returns_can_be_imported_for_annotations(clien
     methods = [method for name, method in inspect.getmembers(client, inspect.isfunction) if name[0] != "_"]
     returned = {name for method in methods for name in re.findall("[A-Z][A-Za-z]+", method.__annotations__["return"])}
     assert {"Outcome", "BackupInfo", "ClusterMember"} <= returned
-    assert returned - {"None", "Future"} <= set(raftkv.__all__)
+    assert returned - {"None", "Future", "Any"} <= set(raftkv.__all__)

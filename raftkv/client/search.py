@@ -69,7 +69,7 @@ class Backoff:
 
     def next_seconds(self) -> float:
         """Return the length of the next pause."""
-        seconds = self._seconds * random.uniform(0.5, 1.0)
+        seconds = self._seconds * random.SystemRandom().uniform(0.5, 1.0)
         self._seconds = min(self._seconds * 1.5, 0.5)
         return seconds
 

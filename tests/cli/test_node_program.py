@@ -39,7 +39,7 @@ def parse(words: list[str], environment: dict[str, str] | None = None) -> argpar
 
 def start(directory: Path, fault: str) -> subprocess.Popen[str]:
     """Node 1 of one, with `fault` done to it before it starts."""
-    program = f"import sys, threading, raftkv.cli.node as node\n{fault}\nsys.exit(node.main())"
+    program = f"import sys, threading, raftkv.cli.node as node, raftkv.node.opening as opening\n{fault}\nsys.exit(node.main())"
     return subprocess.Popen(
         [sys.executable, "-c", program, "1", f"127.0.0.1:{free_port()}", "--data-dir", str(directory / "data")],
         cwd=directory,
@@ -53,19 +53,19 @@ def start(directory: Path, fault: str) -> subprocess.Popen[str]:
 FAILING_DISK = """
 def persist(self, *args):
     raise node.StorageError("log-1: input/output error; look after the disk")
-node.Storage.persist = persist
+opening.Storage.persist = persist
 """
 
 BUG_IN_A_TURN = """
 def persist(self, *args):
     raise KeyError("oh")
-node.Storage.persist = persist
+opening.Storage.persist = persist
 """
 
 BROKEN_INVARIANT = """
 def persist(self, *args):
     raise node.InvariantBroken("two leaders")
-node.Storage.persist = persist
+opening.Storage.persist = persist
 """
 
 BUG_IN_THE_TIMER = """
@@ -80,7 +80,7 @@ threading.Event.wait = fail_in_the_timer
 BUG_IN_THE_START = """
 def recover(*args):
     raise KeyError("oh")
-node.recover = recover
+opening.recover = recover
 """
 
 
@@ -110,7 +110,7 @@ def test_error_in_any_thread_ends_the_process_with_one_line(tmp_path: Path, faul
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_signal_during_the_start_stops_the_node_at_once(tmp_path: Path, number: signal.Signals):
     with start(
-        tmp_path, "node.recover = lambda *args: (open('recovers', 'w').close(), node.time.sleep(60))"
+        tmp_path, "opening.recover = lambda *args: (open('recovers', 'w').close(), node.time.sleep(60))"
     ) as process:
         wait_until((tmp_path / "recovers").exists, "the long recovery")
         process.send_signal(number)

@@ -179,7 +179,7 @@ def test_disk_that_is_damaged_again_and_again_is_not_repaired_for_ever(cluster):
     node = stopped_follower(cluster)
     flip_in_last_write(node)
     for number in range(MAX_FOLDERS):
-        (node.data_dir / f"damaged-{number + 1}").mkdir()
+        shutil.copytree(node.data_dir, node.data_dir / f"damaged-{number + 1}", ignore=shutil.ignore_patterns("dam*"))
     assert "replace the disk" in refusal(node)
 
 

@@ -90,6 +90,9 @@ class Tasks(Futures):
     def delete_async(self, key: Text) -> Future[bool]:
         return self.begin(self.client.delete(key))
 
+    def incr_async(self, key: Text, amount: int = 1) -> Future[int]:
+        return self.begin(self.client.incr(key, amount))
+
     def set_if_absent_async(self, key: Text, value: Text) -> Future[bool]:
         return self.begin(self.client.set_if_absent(key, value))
 

@@ -91,7 +91,9 @@ class Update:
             if self._turn is None:
                 is_current = not await self._wait_for_turn()
             else:
-                await asyncio.sleep(random.uniform(0, min(_FIRST_PAUSE_S * 2**self._conflicts, _LONGEST_PAUSE_S)))
+                await asyncio.sleep(
+                    random.SystemRandom().uniform(0, min(_FIRST_PAUSE_S * 2**self._conflicts, _LONGEST_PAUSE_S))
+                )
                 is_current = False
             if time.monotonic() > self._last_start:
                 raise _late("another write changed the key before each attempt to update it")

@@ -17,7 +17,9 @@ from raftkv.state.auth.auth import Auth
 from tests.support.fake_cluster import FakeCluster
 from tests.support.processes import free_port
 
-HOST: Any = SimpleNamespace(membership=SimpleNamespace(headers=(), tls=None), state=SimpleNamespace(auth=Auth()))
+HOST: Any = SimpleNamespace(
+    membership=SimpleNamespace(headers=(), tls=None, transport="builtin"), state=SimpleNamespace(auth=Auth())
+)
 
 
 def follower(membership: Membership, *members: int) -> Any:

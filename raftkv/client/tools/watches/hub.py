@@ -278,7 +278,7 @@ class WatchHub:
         leader = self._store.cluster.search.leader if self._prefers_leader else None
         if leader is not None and leader.address in untried:
             return leader.address
-        return random.choice(untried or addresses)
+        return random.SystemRandom().choice(untried or addresses)
 
     async def _serve(self, address: str) -> bool:
         """Serve the watchers from one member until the connection ends. Returns whether the member has answered."""
