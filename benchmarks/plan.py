@@ -141,6 +141,7 @@ def quick(have: Have, seconds: float = 1.0, fill: int = 1_000_000) -> Plan:
         *[replace(measure, turns=8 if measure.is_single else 2) for measure in _writes(have, 3, 100, LEVELS)],
         *_open_loops(have, 3, 100, "set"),
         *_unary(),
+        Measure(tuple(Case("ours", 3, "set", api, 100) for api in ("stream", "grpcio"))),  # nodes and client on grpcio
         *_transactions(have, 3, TRANSACTIONS, with_writes=True),
     ]
     return Plan((_phase(have, measures),), seconds, fill)
@@ -161,7 +162,6 @@ def full(have: Have, seconds: float = 2.0, fill: int = 1_000_000) -> Plan:
         *_writes(have, 3, 100, LEVELS),
         *_open_loops(have, 3, 100, "set"),
         *_unary(),
-        Measure((Case("ours", 3, "set", "grpcio", 100),)),  # nodes and client on grpcio
         *_mix(have, 3, 1024, LEVELS),
         *_open_loops(have, 3, 1024, "mix"),
         *_writes(have, 3, 1024, LEVELS),

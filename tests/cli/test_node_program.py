@@ -39,7 +39,8 @@ def parse(words: list[str], environment: dict[str, str] | None = None) -> argpar
 
 def start(directory: Path, fault: str) -> subprocess.Popen[str]:
     """Node 1 of one, with `fault` done to it before it starts."""
-    program = f"import sys, threading, raftkv.cli.node as node, raftkv.node.opening as opening\n{fault}\nsys.exit(node.main())"
+    imports = "import sys, threading, raftkv.cli.node as node, raftkv.node.opening as opening"
+    program = f"{imports}\n{fault}\nsys.exit(node.main())"
     return subprocess.Popen(
         [sys.executable, "-c", program, "1", f"127.0.0.1:{free_port()}", "--data-dir", str(directory / "data")],
         cwd=directory,
