@@ -29,7 +29,7 @@ REPLICATION = [
     ),
     Mutant(
         "a follower truncates without a conflict",
-        (Patch(_LOG, "Log.merge", "if not self.holds(entry.position):", "if True:"),),
+        (Patch(_LOG, "Log.merge", "not self.holds(entry.position) or", "True or"),),
         _TESTS,
         (7,),
     ),
@@ -44,8 +44,8 @@ REPLICATION = [
             Patch(
                 _LOG,
                 "Log.merge",
-                "if not self.holds(entry.position):",
-                "if offset == 0 and not self.holds(entry.position):",
+                "if not self.holds(entry.position) or self._has_another(entry):",
+                "if offset == 0 and (not self.holds(entry.position) or self._has_another(entry)):",
             ),
         ),
         ("tests/raft/test_log.py",),
