@@ -209,8 +209,8 @@ class Replica:
                 answer_not_leader(item, error.leader_id)
 
     def _process_snapshot(self, item: SnapshotReceived, now: float) -> None:
-        log = self.raft.log
-        if item.state.contradicts(log.position(log.committed_index)):
+        log, state = self.raft.log, item.state
+        if state.contradicts(log.position(log.committed_index)) or self.machine.began_a_term_elsewhere(state):
             raise Diverged(log.committed_index)
         self._received.append(item)
         self.raft.step(item.message, now)

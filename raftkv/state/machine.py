@@ -173,6 +173,11 @@ class StateMachine(Store):
             self._term_starts,
         )
 
+    def began_a_term_elsewhere(self, other: FrozenState) -> bool:
+        """Whether a term begins at different entries here and in the other state. Then it has had two leaders."""
+        own = {start.term: start.index for start in self._term_starts}
+        return any(own.get(start.term, start.index) != start.index for start in other.term_starts)
+
     def thaw(self) -> None:
         """Allow changes of the frozen state. The thread that got it from `freeze` must not read it any more."""
         self._records.thaw()
