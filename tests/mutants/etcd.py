@@ -54,7 +54,7 @@ _STATE = [
             "_Transaction(store, _judge(store, request), reads)",
         ),
         _TEST_TRANSACTIONS,
-        (176,),
+        (200,),
     ),
     _mutant(
         "a transaction that writes nothing takes a revision",
