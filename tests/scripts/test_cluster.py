@@ -14,6 +14,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.storage import Storage
+from raftkv.storage.data_directory import read_identity
 from tests.scripts.conftest import Clone, assert_one_line, is_alive, process_state
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import Finished, wait_until
@@ -76,7 +77,7 @@ def test_a_removed_node_is_not_started_and_joins_once_it_is_added_again(cluster:
         client.add_member(1, address)
         started = cluster.script(*start)
         assert started.status == 0, started.stderr
-        assert "node 1 was added again and joins" in started.stderr
+        assert read_identity(cluster.node_directory(1)).joined
         assert "any more" not in started.stderr
         wait_until(lambda: not any(member.is_learner for member in client.members()), "it has its vote")
     cluster.script("node.sh", "kill", "1")
@@ -179,16 +180,24 @@ def test_a_node_that_cannot_start_is_named_with_its_last_line(stopped: Clone) ->
 
 
 @slow_test
-@pytest.mark.parametrize("cluster_id", [None, b"c" * 16], ids=["has lost its data", "has data of another cluster"])
-def test_start_fails_if_a_node_cannot_take_part(cluster: Clone, cluster_id: bytes | None) -> None:
+def test_start_repairs_a_node_that_has_lost_its_data(cluster: Clone) -> None:
+    cluster.script("node.sh", "kill", "1")
+    shutil.rmtree(cluster.node_directory(1))
+    done = cluster.script("start_cluster.sh", "3")
+    assert done.status == 0, done.stderr
+    with cluster.client() as client:
+        assert not any(member.is_wiped for member in client.members())
+
+
+@long_test
+def test_start_fails_if_a_node_has_data_of_another_cluster(cluster: Clone) -> None:
     cluster.script("node.sh", "kill", "1")
     data = cluster.node_directory(1)
     shutil.rmtree(data)
-    if cluster_id:
-        members = {i + 1: f"127.0.0.1:{cluster.base_port + i}" for i in range(3)}
-        storage = Storage(data, member_id=1, members=members)
-        storage.change_identity(replace(storage.identity, cluster_id=cluster_id))
-        storage.close()
+    members = {i + 1: f"127.0.0.1:{cluster.base_port + i}" for i in range(3)}
+    storage = Storage(data, member_id=1, members=members)
+    storage.change_identity(replace(storage.identity, cluster_id=b"c" * 16))
+    storage.close()
     try:
         done = cluster.script("start_cluster.sh", "3")
         assert done.status == 1
