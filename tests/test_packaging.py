@@ -261,7 +261,7 @@ def test_type_checker_of_a_user_sees_the_types(environment: Environment, tmp_pat
     words = [sys.executable, "-m", "mypy", "--strict", "--python-executable", python, "program.py"]
     done = run(words, tmp_path, SECONDS)
     assert 'Revealed type is "bytes | None"' in done.stdout, done.stdout
-    assert "program.py:4: error: Argument 1" in done.stdout
+    assert 'program.py:4: error: No overload variant of "get"' in done.stdout
     assert "Found 1 error" in done.stdout
 
 
