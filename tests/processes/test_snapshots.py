@@ -6,6 +6,7 @@ import re
 import time
 from collections import deque
 from concurrent.futures import Future
+from contextlib import suppress
 from pathlib import Path
 
 from tests.processes.conftest import MakeCluster
@@ -16,7 +17,13 @@ SMALL = {"SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 10_000, "SEGMENT_BYTES"
 
 
 def bytes_in(directory: Path) -> int:
-    return sum(map(size_of, directory.iterdir()))
+    """The space that its files take. The padding of a segment takes none."""
+    total = 0
+    for path in directory.iterdir():
+        with suppress(FileNotFoundError):  # the node may remove it at any time
+            status = path.stat()
+            total += min(status.st_size, status.st_blocks * 512)
+    return total
 
 
 def overwrite(cluster: Cluster, count: int, keys: int = 100) -> None:
