@@ -112,4 +112,16 @@ ACCESS = [
         *(_WATCHES, "CheckedWatchStream._judge", "self.end_watch(watcher, _print(denied.failure))", "pass"),
         _TEST_RIGHTS,
     ),
+    Mutant(
+        "the page shows the cluster's data without a login",
+        (
+            Patch(
+                "services/http/observation.py",
+                "Observation._admit",
+                "if self._callers.state.auth.enabled:",
+                "if False:",
+            ),
+        ),
+        ("tests/services/http/test_observation.py::test_data_need_a_user_and_tls_where_clients_do",),
+    ),
 ]

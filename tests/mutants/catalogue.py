@@ -1,4 +1,8 @@
-"""All mutants, and how to find one by its name."""
+"""All mutants, and how to find one by its name.
+
+Mutants cover the algorithm, storage, replica, state, authorization and the safety of locks. Elsewhere there are only
+those that lose, double or reorder a write, or give a stale read: each patch has to follow every change of its code.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +14,8 @@ from tests.mutants.access import ACCESS
 from tests.mutants.addresses import ADDRESSES
 from tests.mutants.algorithm import ALGORITHM
 from tests.mutants.checks import CHECKS
-from tests.mutants.client_access import CLIENT_ACCESS
 from tests.mutants.clients import CLIENTS
 from tests.mutants.damage import DAMAGE
-from tests.mutants.deployment import DEPLOYMENT
 from tests.mutants.disks import DISKS
 from tests.mutants.durability import DURABILITY
 from tests.mutants.etcd import ETCD
@@ -21,27 +23,21 @@ from tests.mutants.everyday_data import EVERYDAY_DATA
 from tests.mutants.installing import INSTALLING
 from tests.mutants.locks import LOCKS
 from tests.mutants.membership import MEMBERSHIP
-from tests.mutants.monitoring import MONITORING
 from tests.mutants.mutant import Mutant
-from tests.mutants.observing import OBSERVING
 from tests.mutants.operations import OPERATIONS
-from tests.mutants.playground import PLAYGROUND
 from tests.mutants.programs import PROGRAMS
 from tests.mutants.quorum_first import QUORUM_FIRST
 from tests.mutants.reads import READS
 from tests.mutants.replica import REPLICA
 from tests.mutants.replication import REPLICATION
-from tests.mutants.rpc import RPC
 from tests.mutants.shared import SHARED
 from tests.mutants.snapshots import SNAPSHOTS
 from tests.mutants.state import STATE
 from tests.mutants.storage import STORAGE
 from tests.mutants.tasks import TASKS
-from tests.mutants.testing import TESTING
 from tests.mutants.tls import TLS
 from tests.mutants.transactions import TRANSACTIONS
 from tests.mutants.transfers import TRANSFERS
-from tests.mutants.unsent import UNSENT
 from tests.mutants.users import USERS
 from tests.mutants.watching import WATCHING
 
@@ -60,23 +56,15 @@ MUTANTS: Final = (
     *LOCKS,
     *PROGRAMS,
     *EVERYDAY_DATA,
-    *PLAYGROUND,
     *WATCHING,
     *TRANSACTIONS,
-    *TESTING,
     *OPERATIONS,
-    *MONITORING,
-    *OBSERVING,
     *SHARED,
-    *UNSENT,
     *ETCD,
-    *RPC,
     *TLS,
     *USERS,
     *ACCESS,
-    *CLIENT_ACCESS,
     *ADDRESSES,
-    *DEPLOYMENT,
     *QUORUM_FIRST,
     *ALGORITHM,
     *STORAGE,

@@ -14,9 +14,6 @@ _PIPELINE = "client/pipeline/pipeline.py"
 _OUTBOX = "client/pipeline/outbox.py"
 _ANSWERS = "client/pipeline/answers.py"
 _SENDER = "client/pipeline/sender.py"
-_FUTURES = "client/pipeline/futures.py"
-_SEARCH = "client/search.py"
-_WORKER = "client/worker.py"
 _SESSION = "StateMachine._apply_in_session"
 _REPLICATION = "raft/replication.py"
 _MEMBER = "raft/member.py"
@@ -73,22 +70,6 @@ CLIENTS = [
         _STOPPED,
     ),
     Mutant(
-        "a follower takes its leader for stopped without probing its port",
-        (
-            Patch(
-                *("services/peer_calls.py", "PeerCalls.check_leader"),
-                "if all(seems_stopped(address, is_former=address != addresses[0]) for address in addresses):",
-                "if True:",
-            ),
-        ),
-        ("tests/services/test_peer_calls.py",),
-    ),
-    Mutant(
-        "a follower probes a port that is about to close only once",
-        (Patch("peers/probe.py", "", "_ATTEMPTS: Final = 3", "_ATTEMPTS: Final = 1"),),
-        ("tests/peers/test_probe.py",),
-    ),
-    Mutant(
         "a leader without a majority does not step down",
         (Patch(_CORE, "Raft._tick_leader", "replication.has_lost_quorum(self, leader)", "False"),),
         ("tests/raft/test_dissertation_6_2.py",),
@@ -129,11 +110,6 @@ CLIENTS = [
         (Patch(_MEMBER, "Member.draw_election_deadline", "* (1 + self._rng.random())", "* 1.5"),),
         ("tests/raft/test_paper_5_2.py",),
     ),
-    Mutant(
-        "all members draw the same election timeouts",
-        (Patch("node/node.py", "RaftNode.__init__", "random.Random(os.urandom(16))", "random.Random(0)"),),
-        ("tests/node/test_node.py",),
-    ),
     # Sessions
     Mutant(
         "the answers of a session are not kept",
@@ -153,18 +129,6 @@ CLIENTS = [
         "a client counts a write as answered that is still in flight",
         (Patch(_OUTBOX, "Outbox._lowest_unanswered", "return call.sequence", "return self.next_sequence"),),
         _EXACTLY_ONCE,
-    ),
-    Mutant(
-        "a client counts a write that it has given up as unanswered for ever",
-        (
-            Patch(
-                _OUTBOX,
-                "Outbox._lowest_unanswered",
-                "call.state is not ENDED and call.session == self.session",
-                "call.session == self.session",
-            ),
-        ),
-        _GIVEN_UP,
     ),
     Mutant(
         "a later write overtakes one that was given up",
@@ -202,28 +166,6 @@ CLIENTS = [
         "a write is repeated after a change of rights and overwrites later ones",
         (Patch(_ANSWERS, "Answers._find_overtaken", "call.in_doubt and call.sequence < applied", "False"),),
         _EXACTLY_ONCE,
-    ),
-    Mutant(
-        "a write that was given up holds back all later ones for ever",
-        (Patch(_OUTBOX, "Outbox._end_of_numbers", "if number >= mark", ""),),
-        _GIVEN_UP,
-    ),
-    Mutant(
-        "a write that was given up holds back those behind it on its own stream",
-        (
-            Patch(
-                _OUTBOX,
-                "Outbox._end_of_numbers",
-                "self.given_up.difference(call.sequence for call in connection.writes_in_flight())",
-                "self.given_up",
-            ),
-        ),
-        _GIVEN_UP,
-    ),
-    Mutant(
-        "writes that were given up in a session hold back those of the next",
-        (Patch(_OUTBOX, "Outbox.begin_session", "self.given_up.clear()", "pass"),),
-        _GIVEN_UP,
     ),
     Mutant(
         "the state machine applies a write again that its client has counted as answered",
@@ -313,15 +255,6 @@ CLIENTS = [
             ),
         ),
         _EXACTLY_ONCE,
-    ),
-    Mutant(
-        "a client follows a former leader while the current one is silent",
-        (
-            Patch(
-                _SEARCH, "Search._end_round", "(self.leader is None or ended.best[0].term >= self._leader_term)", "True"
-            ),
-        ),
-        ("tests/client/test_search.py",),
     ),
     # What a caller is told
     Mutant(
@@ -492,60 +425,6 @@ CLIENTS = [
         ("tests/services/clients/test_client_stream.py",),
     ),
     Mutant(
-        "a client follows a leader that does not know its cluster's id yet",
-        (Patch(_SEARCH, "Search._take_status", "and reply.cluster_id", ""),),
-        ("tests/client/test_search.py",),
-    ),
-    Mutant(
-        "calls in the pipeline have no timeout",
-        (Patch(_PIPELINE, "Pipeline._end_late_calls", "call.deadline <= now and", "False and"),),
-        ("tests/client/pipeline/test_futures.py", "tests/client/test_search.py"),
-    ),
-    Mutant(
-        "the size of a client's waiting calls is not limited",
-        (Patch(_OUTBOX, "Outbox.add", "len(self.large) * SMALL_BYTES >= MAX_WAITING_BYTES", "False"),),
-        ("tests/client/pipeline/test_futures.py",),
-    ),
-    Mutant(
-        "a client counts calls as waiting that it has sent",
-        (Patch(_OUTBOX, "Outbox._take_first", "del self.large[: call.units]", "pass"),),
-        ("tests/client/pipeline/test_futures.py",),
-    ),
-    Mutant(
-        "repeated reads are not sorted by deadline",
-        (Patch(_OUTBOX, "Outbox.send_again", "self.reads[0].deadline < last", "False"),),
-        ("tests/client/pipeline/test_outbox.py",),
-    ),
-    Mutant(
-        "a done-callback that raises SystemExit ends the client's thread",
-        (
-            Patch(
-                _FUTURES,
-                "LeanFuture.run_callbacks",
-                "= BaseException",
-                "= Exception",
-            ),
-        ),
-        ("tests/client/pipeline/test_futures.py",),
-    ),
-    Mutant(
-        "a done-callback waits for an answer that its own thread has to bring",
-        (Patch("client/client.py", "Client._call", "if self._cluster.worker.is_own_thread():", "if False:"),),
-        ("tests/client/pipeline/test_futures.py",),
-    ),
-    Mutant(
-        "a future is done before its result is there",
-        (
-            Patch(
-                _FUTURES,
-                "LeanFuture.settle",
-                "self._result, self._exception = result, exception",
-                "self._state = state\nself.tell()\nself._result, self._exception = result, exception",
-            ),
-        ),
-        ("tests/client/pipeline/test_futures.py",),
-    ),
-    Mutant(
         "a write overtakes one that the session's limit may have refused",
         (Patch(_SENDER, "Sender._send_next", "connection.probe = message", "pass"),),
         ("tests/client/pipeline/test_pipeline.py",),
@@ -582,35 +461,6 @@ CLIENTS = [
         (Patch("cli/shell.py", "_interrupted", "OutcomeUnknown if isinstance(error, OutcomeUnknown) else", ""),),
         ("tests/cli/test_client.py",),
     ),
-    Mutant(
-        "a client repeats reads that were answered together with one that was not",
-        (
-            Patch(
-                _ANSWERS,
-                "Answers._handle_reads",
-                "self._outbox.send_again(again)",
-                "self._outbox.send_again(calls if again else [])",
-            ),
-        ),
-        ("tests/client/pipeline/test_pipeline.py",),
-    ),
-    Mutant(
-        "a late answer revives a read that was given up",
-        (Patch(_ANSWERS, "Answers._handle_reads", "if call.state is ENDED:\n    continue", "pass"),),
-        ("tests/client/pipeline/test_pipeline.py",),
-    ),
-    Mutant(
-        "a caller is not woken if its call fails",
-        (
-            Patch(
-                "client/pipeline/pipeline.py",
-                "Pipeline._deliver",
-                "for call, _ in finished:\n    call.wake()",
-                "for call, answer in finished:\n    isinstance(answer, Error) or call.wake()",
-            ),
-        ),
-        ("tests/client/test_client.py",),
-    ),
     # A client that is interrupted, forgotten, or left in another process
     Mutant(
         "a caller sends a call that another thread has already sent",
@@ -618,45 +468,33 @@ CLIENTS = [
         ("tests/client/pipeline/test_sender.py",),
     ),
     Mutant(
-        "a caller that is suspended while it sends blocks its client",
-        (
-            Patch(
-                _SENDER,
-                "Sender.revoke_permit",
-                "permit.is_broken or time.monotonic() >= permit.wanted_since + timeout",
-                "False",
-            ),
-        ),
-        ("tests/client/pipeline/test_sender.py",),
+        "two threads send the same bytes",
+        (Patch("rpc/channel.py", "Channel.push", "not data and self._sender != 0", "False"),),
+        ("tests/rpc/test_channel.py",),
     ),
     Mutant(
-        "futures that an interrupted wait has locked stay locked",
-        (Patch(_FUTURES, "_Conditions.acquire", "timeout=_LOCK_TIMEOUT_S", ""),),
-        ("tests/client/pipeline/test_futures.py",),
+        "a call that ends in the middle of a message is accepted",
+        (Patch("rpc/call.py", "Call.take", "if self._assembly is not None:", "if False:"),),
+        ("tests/rpc/test_clients.py",),
     ),
     Mutant(
-        "a future that ends while a signal handler runs is not noticed",
-        (Patch(_FUTURES, "_Waiters.append", "if not CONDITIONS.are_held():", "if False:"),),
-        ("tests/client/test_interrupts.py",),
+        "a new request overtakes those that wait on its stream",
+        (Patch("services/clients/client_stream.py", "ClientStream.received", "self._waiting or", ""),),
+        ("tests/services/test_budgets.py",),
     ),
     Mutant(
-        "a client in a forked process waits for threads of its parent",
-        (Patch(_WORKER, "Worker.is_inherited", "self._forks != _forks", "False"),),
-        ("tests/client/test_worker.py",),
+        "a new request overtakes one that another thread is processing",
+        (Patch("services/clients/client_stream.py", "ClientStream.received", "self._is_catching_up or", ""),),
+        ("tests/services/test_budgets.py",),
     ),
     Mutant(
-        "a call during the interpreter's shutdown waits for a thread that has ended",
-        (Patch(_WORKER, "Worker.loss", "sys.is_finalizing()", "False"),),
-        ("tests/client/test_worker.py",),
+        "a stream that the node closes still processes waiting requests",
+        (Patch("services/clients/client_stream.py", "ClientStream.close", "self._waiting.clear()", "pass"),),
+        ("tests/services/test_budgets.py",),
     ),
     Mutant(
-        "an unreferenced client keeps its threads",
-        (Patch(_PIPELINE, "Pipeline.close_when_idle", "self._closes_when_idle = True", "pass"),),
-        ("tests/client/test_worker.py",),
-    ),
-    Mutant(
-        "a client refuses members that were started with other names for the same addresses",
-        (Patch(_SEARCH, "Search._may_identify_cluster", "or _same_endpoints(reply, known)", ""),),
-        ("tests/client/test_search.py",),
+        "a client continues its stream after a member had no room for a write",
+        (Patch("client/pipeline/answers.py", "Answers._handle_refusal", "and not message.is_write", ""),),
+        ("tests/client/pipeline/test_pipeline.py", "tests/client/pipeline/test_answers.py"),
     ),
 ]

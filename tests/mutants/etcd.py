@@ -15,7 +15,6 @@ _HUB = "services/etcd/watches/hub.py"
 _STREAM = "services/etcd/watches/stream.py"
 _TEST_HISTORY = "tests/state/test_history.py"
 _TEST_TRANSACTIONS = "tests/state/etcd/test_transactions.py"
-_TEST_FAILOVER = "tests/etcd/test_failover.py"
 _TEST_LINK = "tests/services/etcd/test_leader_link.py"
 _TEST_LEASES = "tests/services/etcd/leases/test_lessor.py"
 _TEST_WATCHES = "tests/services/etcd/watches/test_hub.py"
@@ -99,12 +98,6 @@ _WATCHES = [
         (64,),
     ),
     _mutant(
-        "encoded events stay in the cache after their changes were freed",
-        *(_HUB, "WatchHub._deliver", "self._encoder.forget()", "pass"),
-        _TEST_WATCHES,
-        (16,),
-    ),
-    _mutant(
         "a watch of a future revision misses changes that come with a snapshot",
         *(
             _HUB,
@@ -120,18 +113,8 @@ _WATCHES = [
         _TEST_WATCHES,
     ),
     _mutant(
-        "a watch ends although all its changes were copied before they were compacted",
-        *(_HUB, "WatchHub._take", ", compacted=self.revision", ""),
-        _TEST_WATCHES,
-    ),
-    _mutant(
         "a watch ends because its changes are compacted in the round that applies them",
         *(_REQUESTS, "compact", "store.before_compaction()", "pass"),
-        _TEST_WATCHES,
-    ),
-    _mutant(
-        "changes from before the first watch are sent only with the next change",
-        *(_HUB, "WatchHub._read_soon", "self._has_to_read = True", "pass"),
         _TEST_WATCHES,
     ),
     _mutant(
@@ -147,14 +130,6 @@ _WATCHES = [
         "a client that reads on while it is served from history loses events",
         *(_HUB, "WatchHub._catch_up", "if watcher not in waiting:", "if not watcher.sink.is_full:"),
         _TEST_WATCHES,
-    ),
-    _mutant(
-        "watches with and without previous values get the same events",
-        "services/etcd/watches/responses.py",
-        "Encoder._encode",
-        "id(change.record), with_previous",
-        "id(change.record), True",
-        seeds=(16,),
     ),
     _mutant(
         "a watch gets only some of a revision's changes",
@@ -289,44 +264,6 @@ _FORWARDING = [
 ]
 
 _SERVICES = [
-    _mutant(
-        "a follower stays with a leader that has been replaced while it is paused",
-        *(_LINK, "LeaderLink.tick", "self._address not in (self._leader_addresses() or [self._address])", "False"),
-        _TEST_LINK,
-    ),
-    _mutant(
-        "a follower sends the leader writes in batches of any size",
-        *(_LINK, "LeaderLink._send_writes", "size + grown > self._max_batch_bytes", "False"),
-        _TEST_LINK,
-    ),
-    _mutant(
-        "a follower sends the leader any number of bytes before it answers",
-        *(_LINK, "LeaderLink._send_writes", "self._bytes_in_flight + size < _MAX_BYTES_IN_FLIGHT", "True"),
-        _TEST_LINK,
-    ),
-    _mutant(
-        "a change of the members is given up when its leader is lost",
-        "services/etcd/member_changes.py",
-        "MemberChanges.carry_out",
-        "failure, may_be_done = failures.TIMED_OUT, True",
-        "return failures.TIMED_OUT",
-        f"{_TEST_FAILOVER}::test_members_are_changed_though_the_leader_has_just_been_killed",
-    ),
-    _mutant(
-        "a watch that requires a leader stays open without one",
-        *("services/etcd/admission.py", "Admission.tick", "list(self._streams.items())", "()"),
-        f"{_TEST_FAILOVER}::test_client_that_requires_a_leader_is_told_that_there_is_none",
-    ),
-    _mutant(
-        "reflection names services differently from their paths",
-        *("services/standard/reflection.py", "_files", '.replace("raftkv.", "")', ""),
-        "tests/etcd/test_standard_services.py",
-    ),
-    _mutant(
-        "a client that has disconnected from the JSON gateway still waits for its lock",
-        *("services/http/gateway.py", "Gateway.handle", "response.ended = call.end", "pass"),
-        "tests/etcd/test_http.py",
-    ),
     _mutant(
         "a website whose name resolves to a node can use the JSON gateway",
         *("services/http/origins.py", "Origins._is_own", "name in map(_name, self._addresses())", "True"),

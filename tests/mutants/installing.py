@@ -210,30 +210,8 @@ INSTALLING = [
         _WAY,
     ),
     Mutant(
-        "a leader sends a whole snapshot without waiting for replies",
-        (
-            Patch(
-                _TRANSFER,
-                "OutgoingSnapshot.answered",
-                "self.acknowledged + self._window * self._chunk_bytes",
-                "1 << 62",
-            ),
-        ),
-        _WAY,
-    ),
-    Mutant(
-        "an interrupted snapshot transfer starts from the beginning",
-        (Patch(_TRANSFER, "OutgoingSnapshot.answered", "self._sent = reply.next_offset", "self._sent = 0"),),
-        _WAY,
-    ),
-    Mutant(
         "a deposed leader continues to send its snapshot",
         (Patch(_SENDER, "_Transfer._next_answer", "if not self._host.leads(self._message.term):", "if False:"),),
-        _STREAMS,
-    ),
-    Mutant(
-        "a leader sends a snapshot again and again to a follower that refuses it",
-        (Patch(_SENDER, "SnapshotSenders._run", "and transfer.is_refused", "and False"),),
         _STREAMS,
     ),
     Mutant(

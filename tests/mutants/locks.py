@@ -48,18 +48,6 @@ LOCKS = [
         ("tests/client/tools/coordination/test_lock_holders.py", *_TEST_LOCKS),
     ),
     Mutant(
-        "a release wakes all who wait for the lock",
-        (
-            Patch(
-                _LINE,
-                "Place.reach_front",
-                "self._wait_behind(places[1].key, revision)",
-                "self._wait_behind(bounds(self._name)[0], revision, bounds(self._name)[1])",
-            ),
-        ),
-        _TEST_LOCKS,
-    ),
-    Mutant(
         "a waiter takes the lock when the one before it gives up",
         (Patch(_LINE, "Place.reach_front", "while not is_alone:", "if not is_alone:"),),
         _TEST_LOCKS,

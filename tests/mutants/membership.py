@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_CORE = "raft/core.py"
 _LOG = "raft/log.py"
 _LEASE = "raft/tracker/lease.py"
 _ELECTIONS = "raft/elections.py"
@@ -96,35 +95,6 @@ MEMBERSHIP = [
         "a node that replaces a voter serves etcd's clients as that voter",
         (Patch("services/etcd/admission.py", "Admission._find_refusal", "status.belongs and ", ""),),
         ("tests/node/test_copied_cluster.py",),
-    ),
-    Mutant(
-        "a member gets no messages at its old address while it moves",
-        (
-            Patch(
-                "peers/registry.py",
-                "PeerRegistry.sender",
-                "return old",
-                "return sender",
-            ),
-        ),
-        ("tests/peers/test_registry.py",),
-    ),
-    Mutant(
-        "a member that has moved gets messages at its old address for ever",
-        (Patch("peers/registry.py", "PeerRegistry.sender", "if not sender.has_answered:", "if True:"),),
-        ("tests/peers/test_registry.py",),
-    ),
-    Mutant(
-        "a member that moves twice gets no messages where it still listens",
-        (
-            Patch(
-                "peers/registry.py",
-                "PeerRegistry._keep_old_sender",
-                "if older is not None and not sender.has_answered:",
-                "if False:",
-            ),
-        ),
-        ("tests/peers/test_registry.py",),
     ),
     Mutant(
         "a promoted learner may vote with any disk",
@@ -220,11 +190,6 @@ MEMBERSHIP = [
             ),
         ),
         _RULES,
-    ),
-    Mutant(
-        "a snapshot transfer to a member without an address never ends",
-        (Patch("node/node.py", "RaftNode._send", "self.unreachable(message.recipient)", "pass"),),
-        ("tests/node/test_node.py",),
     ),
     Mutant(
         "a member starts no election during its removal",

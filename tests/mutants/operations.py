@@ -76,11 +76,6 @@ OPERATIONS = [
         _TEST_BACKUP,
     ),
     _mutant(
-        "a failed backup leaves its unfinished file",
-        *(_BACKUP_FILE, "_write", "file.discard()", "pass"),
-        _TEST_BACKUP,
-    ),
-    _mutant(
         "a restored cluster has the id of the old one",
         *(_RESTORE, "make_directory", "state = replace(state, cluster_id=cluster_id, ", "state = replace(state, "),
         _TEST_RESTORE,
@@ -134,23 +129,6 @@ OPERATIONS = [
         "a restored directory gets its identity before the other files",
         *(_RESTORE, "make_directory", "name == IDENTITY)", "name != IDENTITY)"),
         _TEST_RESTORE,
-    ),
-    _mutant(
-        "a member sends to the old addresses after all members have moved",
-        *("peers/registry.py", "PeerRegistry.follow_configuration", "if self.new_addresses:", "if False:"),
-        _TEST_ADDRESSES,
-    ),
-    _mutant(
-        "the new addresses of all members are never written to the log",
-        *("peers/registry.py", "PeerRegistry.record_new_addresses"),
-        "self._raft.change_configuration(Relocate(self.new_addresses), now)",
-        "pass",
-        _TEST_ADDRESSES,
-    ),
-    _mutant(
-        "new addresses override later changes in the log",
-        *("peers/registry.py", "PeerRegistry.record_new_addresses", "self.new_addresses = {}", "pass"),
-        _TEST_ADDRESSES,
     ),
     _mutant(
         "new addresses may be given to another cluster's directory",

@@ -15,28 +15,13 @@ PROGRAMS = [
         _TEST_PROGRAMS,
     ),
     Mutant(
-        "a program is killed without a warning",
-        (Patch(_PROGRAMS, "_watch_over", "elif remaining < held.ttl / 3 and not is_warned:", "elif False:"),),
-        _TEST_PROGRAMS,
-    ),
-    Mutant(
         "a program that was ended because its lock was lost counts as successful",
         (Patch(_PROGRAMS, "_watch_over", "if is_warned:", "if False:"),),
-        _TEST_PROGRAMS,
-    ),
-    Mutant(
-        "a program does not get the client's signals",
-        (Patch(_PROGRAMS, "_watch_over", "if number not in not_passed_on:", "if False:"),),
         _TEST_PROGRAMS,
     ),
     Mutant(
         "a program goes on without the client that held its lock",
         (Patch(_PROGRAMS, "", "read -r _ || kill", "read -r _ && kill"),),
         _TEST_LOCKS,
-    ),
-    Mutant(
-        "a closed client begins to wait for a lock",
-        (Patch("client/tools/coordination/leases.py", "Keeper._check", "if self._is_closed:", "if False:"),),
-        ("tests/client/tools/coordination/test_leases.py",),
     ),
 ]

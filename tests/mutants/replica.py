@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.mutants.mutant import one_change
+from tests.mutants.mutant import Mutant, Patch, one_change
 
 _CORE_LOCK = "node/replica_lock.py"
 _SNAPSHOTS = "replica/snapshots.py"
@@ -144,5 +144,17 @@ REPLICA = [
         "configuration.voters",
         "tests/replica/test_snapshots.py",
         "tests/replica/test_saving.py",
+    ),
+    Mutant(
+        "the idle time before an entry counts towards its commit time",
+        (
+            Patch(
+                "replica/commit_times.py",
+                "CommitTimes.after_round",
+                "elif self._began is None and last_index > self._last_index:",
+                "elif self._began is None:",
+            ),
+        ),
+        ("tests/replica/test_commit_times.py",),
     ),
 ]

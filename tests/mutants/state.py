@@ -5,7 +5,6 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant, Patch, one_change
 
 _MACHINE = "state/machine.py"
-_LIMITS = "services/limits.py"
 _SESSION = "StateMachine._apply_in_session"
 _TESTS = "tests/state"
 
@@ -200,15 +199,5 @@ STATE = [
         'NotApplied(f"{NO_SPACE_TEXT}; the write was not applied", "RESOURCE_EXHAUSTED")',
         'call.error("RESOURCE_EXHAUSTED", NO_SPACE_TEXT)',
         "tests/client/test_full_store.py",
-    ),
-    one_change(
-        "a key of the greatest allowed length is refused",
-        *(_LIMITS, "ServiceLimits.check_key", "len(key) > longest", "len(key) >= longest"),
-        "tests/services/clients/test_client_calls.py",
-    ),
-    one_change(
-        "an expected value may have any size",
-        *(_LIMITS, "ServiceLimits.check_operation", "(operation.value, operation.expected)", "(operation.value,)"),
-        "tests/services/clients/test_client_calls.py",
     ),
 ]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.mutants.mutant import one_change
+from tests.mutants.mutant import Mutant, Patch, one_change
 
 _INDEX = "storage/log_index.py"
 _SEGMENT = "storage/segment_format.py"
@@ -82,5 +82,10 @@ STORAGE = [
         "a large file is deleted in a single step",
         *("storage/file_remover.py", "FileRemover.remove", "self._disk.shorten(path, self._piece_bytes)", "False"),
         "tests/storage",
+    ),
+    Mutant(
+        "a file that others could read stays readable when it is replaced",
+        (Patch("storage/disk.py", "OsDisk.create", "os.fchmod(descriptor, 0o600)", "pass"),),
+        ("tests/storage/test_disk.py",),
     ),
 ]

@@ -7,7 +7,7 @@ from tests.mutants.mutant import Mutant, Patch
 _REQUESTS, _STORE = "state/etcd/requests.py", "client/tools/store.py"
 _LOST, _PORTAL, _UPDATES = "client/tools/lost_response.py", "client/tools/portal.py", "client/tools/updates.py"
 _STORES, _PORTALS = ("tests/client/tools/test_store.py",), ("tests/client/tools/test_portal.py",)
-_KEYS, _CONTENDED = ("tests/client/tools/test_keys.py",), ("tests/client/tools/test_updates.py",)
+_KEYS = ("tests/client/tools/test_keys.py",)
 
 
 def _mutant(name: str, *patch: str, tests: tuple[str, ...] = _STORES) -> Mutant:
@@ -42,16 +42,6 @@ TRANSACTIONS = [
         tests=_KEYS,
     ),
     _mutant(
-        "updates of one key do not wait for each other",
-        *(_UPDATES, "Update._wait_for_turn", "if before is None:", "if True:"),
-        tests=_CONTENDED,
-    ),
-    _mutant(
-        "a thread that was interrupted keeps its turn to change a key",
-        *(_UPDATES, "Update._limit_turn", "call_later(_LONGEST_TURN_S, self.end)", "call_later(1e6, self.end)"),
-        tests=_CONTENDED,
-    ),
-    _mutant(
         "the call of an interrupted thread goes on",
         *(_PORTAL, "Portal.run", "tasks[0].cancel()", "pass"),
         tests=_PORTALS,
@@ -59,11 +49,6 @@ TRANSACTIONS = [
     _mutant(
         "an interrupted thread keeps a lock that it does not know of",
         *(_PORTAL, "Portal.run", "tasks[0].add_done_callback(take_back)", "pass"),
-        tests=_PORTALS,
-    ),
-    _mutant(
-        "the tools of an unreferenced client keep their thread",
-        *("client/client.py", "Client.__del__", "self._end_portal(waits=False)", "pass"),
         tests=_PORTALS,
     ),
 ]

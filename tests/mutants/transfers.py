@@ -21,11 +21,6 @@ _RULES, _3_10 = (
 )
 
 
-_WAITING_TRANSFERS = Patch(_TRANSFER, "begin_transfer", "if not raft.is_serving:", "if False:")
-_RELEASED_IS_ALL = Patch(
-    *(_LEASE, "Promises.until", "if whom != released)", "if released is None)"),
-)
-
 TRANSFERS = [
     Mutant(
         "TimeoutNow is sent with a valid lease",
@@ -315,17 +310,6 @@ TRANSFERS = [
         "a stalled leader does not transfer its leadership",
         (Patch(_TRANSFER, "transfer_after_stall", "begin_transfer(member, leader, 0)", "pass"),),
         _3_10,
-    ),
-    Mutant(
-        "a client asks a leader that does not answer to transfer its leadership",
-        (
-            Patch(
-                *("client/administration.py", "Administration.transfer_leadership"),
-                "if not self._leads(leader, deadline):",
-                "if False:",
-            ),
-        ),
-        ("tests/client/test_administration.py",),
     ),
     Mutant(
         "a client reports a transfer as refused although an earlier attempt is in doubt",
