@@ -39,9 +39,15 @@ GROUPS = {
     ],
     "raftkv._state": [
         *("raftkv/state/copy_on_write_dict.py", "raftkv/state/history.py", "raftkv/state/key_index.py"),
-        *("raftkv/state/machine.py", "raftkv/state/operations.py", "raftkv/state/record.py", "raftkv/state/store.py"),
-        *("raftkv/state/etcd/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
-        *("raftkv/state/etcd/writes.py", "raftkv/state/increments.py", "raftkv/state/term_settings.py"),
+        *(
+            "raftkv/state/machine.py",
+            "raftkv/protocol/operations.py",
+            "raftkv/state/record.py",
+            "raftkv/state/store.py",
+        ),
+        *("raftkv/protocol/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
+        *("raftkv/protocol/requests.py", "raftkv/state/etcd/writes.py"),
+        *("raftkv/state/increments.py", "raftkv/state/term_settings.py"),
     ],
     "raftkv._client": [
         *("raftkv/client/pipeline/answers.py", "raftkv/client/pipeline/calls.py"),
@@ -49,14 +55,15 @@ GROUPS = {
         *("raftkv/client/pipeline/pipeline.py", "raftkv/client/pipeline/sender.py", "raftkv/client/worker.py"),
     ],
     "raftkv._services": [
-        *("raftkv/services/limits.py", "raftkv/services/etcd/admission.py", "raftkv/services/etcd/backend.py"),
-        *("raftkv/services/etcd/encoding.py", "raftkv/services/etcd/kv.py", "raftkv/services/etcd/methods.py"),
+        *("raftkv/server/limits.py", "raftkv/server/methods.py"),
+        *("raftkv/api/etcd/admission.py", "raftkv/server/backend.py"),
+        *("raftkv/server/encoding.py", "raftkv/server/kv.py", "raftkv/api/etcd/methods.py"),
     ],
     "raftkv._node": [
         *("raftkv/node/clock.py", "raftkv/node/node.py", "raftkv/node/replica_lock.py"),
-        *("raftkv/services/etcd/leader_link.py", "raftkv/services/etcd/watches/hub.py"),
-        *("raftkv/services/etcd/watches/responses.py", "raftkv/services/etcd/watches/stream.py"),
-        *("raftkv/services/etcd/watches/watchers.py", "raftkv/services/peer_calls.py"),
+        *("raftkv/server/leader_link.py", "raftkv/server/watches/hub.py"),
+        *("raftkv/server/watches/responses.py", "raftkv/api/etcd/watch_stream.py"),
+        *("raftkv/server/watches/watchers.py", "raftkv/api/peer_calls.py"),
     ],
 }
 """Library -> its modules. The libraries are compiled at the same time."""

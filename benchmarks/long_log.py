@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.work import key, value
+from raftkv.protocol.operations import Code, Operation, encode_operations
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.operations import Code, Operation, encode_operations
 from raftkv.storage import Storage
 from raftkv.storage.disk import File, OsDisk
 

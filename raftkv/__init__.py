@@ -23,19 +23,19 @@ if TYPE_CHECKING:
     from raftkv.client.async_client import AsyncClient
     from raftkv.client.backup_file import BackupInfo
     from raftkv.client.client import Client
+    from raftkv.client.coordination.elections import AsyncElection, Election
+    from raftkv.client.coordination.leases import AsyncLease, Lease
+    from raftkv.client.coordination.locks import AsyncLock, Lock
+    from raftkv.client.coordination.queues import AsyncJob, AsyncQueue, Job, Queue
+    from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore
     from raftkv.client.errors import Compacted, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
-    from raftkv.client.tools.coordination.elections import AsyncElection, Election
-    from raftkv.client.tools.coordination.leases import AsyncLease, Lease
-    from raftkv.client.tools.coordination.locks import AsyncLock, Lock
-    from raftkv.client.tools.coordination.queues import AsyncJob, AsyncQueue, Job, Queue
-    from raftkv.client.tools.coordination.semaphores import AsyncSemaphore, Semaphore
-    from raftkv.client.tools.keys import Entries, Entry
-    from raftkv.client.tools.transactions import Absent, Delete, Equals, Exists, Get, Outcome, Put, Unchanged
-    from raftkv.client.tools.users import AsyncUsers, Permission, Users
-    from raftkv.client.tools.views import AsyncView, AsyncViewMirror, View, ViewMirror
-    from raftkv.client.tools.watches.feed import Event
-    from raftkv.client.tools.watches.mirror import AsyncMirror, Mirror
-    from raftkv.client.tools.watches.watch import AsyncWatch, Watch
+    from raftkv.client.keys.entries import Entries, Entry
+    from raftkv.client.keys.transactions import Absent, Delete, Equals, Exists, Get, Outcome, Put, Unchanged
+    from raftkv.client.keys.views import AsyncView, AsyncViewMirror, View, ViewMirror
+    from raftkv.client.users import AsyncUsers, Permission, Users
+    from raftkv.client.watches.feed import Event
+    from raftkv.client.watches.mirror import AsyncMirror, Mirror
+    from raftkv.client.watches.watch import AsyncWatch, Watch
     from raftkv.node.embedded import RaftNode as RaftNode
 
 __all__ = [
@@ -93,18 +93,18 @@ _NAMES = {
     "backup_file": "BackupInfo",
     "client": "Client",
     "errors": "Compacted Error NotApplied NotHeld OutcomeUnknown WrongType WrongValue",
-    "tools.coordination.elections": "AsyncElection Election",
-    "tools.coordination.leases": "AsyncLease Lease",
-    "tools.coordination.locks": "AsyncLock Lock",
-    "tools.coordination.queues": "AsyncJob AsyncQueue Job Queue",
-    "tools.coordination.semaphores": "AsyncSemaphore Semaphore",
-    "tools.keys": "Entries Entry",
-    "tools.transactions": "Absent Delete Equals Exists Get Outcome Put Unchanged",
-    "tools.users": "AsyncUsers Permission Users",
-    "tools.views": "AsyncView AsyncViewMirror View ViewMirror",
-    "tools.watches.feed": "Event",
-    "tools.watches.mirror": "AsyncMirror Mirror",
-    "tools.watches.watch": "AsyncWatch Watch",
+    "coordination.elections": "AsyncElection Election",
+    "coordination.leases": "AsyncLease Lease",
+    "coordination.locks": "AsyncLock Lock",
+    "coordination.queues": "AsyncJob AsyncQueue Job Queue",
+    "coordination.semaphores": "AsyncSemaphore Semaphore",
+    "keys.entries": "Entries Entry",
+    "keys.transactions": "Absent Delete Equals Exists Get Outcome Put Unchanged",
+    "users": "AsyncUsers Permission Users",
+    "keys.views": "AsyncView AsyncViewMirror View ViewMirror",
+    "watches.feed": "Event",
+    "watches.mirror": "AsyncMirror Mirror",
+    "watches.watch": "AsyncWatch Watch",
 }
 """Module in raftkv.client -> its public names."""
 

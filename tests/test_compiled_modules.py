@@ -35,7 +35,9 @@ def test_names_of_exceptions_have_one_type_in_a_function() -> None:
 
 def test_methods_take_the_calls_of_both_transports() -> None:
     """In C, a parameter of the type `Call` accepts only that class, and so none of grpcio's calls."""
-    methods = [module for module in MODULES if module.startswith(("raftkv/services/", "raftkv/rpc/methods.py"))]
+    methods = [
+        module for module in MODULES if module.startswith(("raftkv/server/", "raftkv/api/", "raftkv/rpc/methods.py"))
+    ]
     assert [module for module in methods if re.search(r"\w: Call\b", (ROOT / module).read_text())] == []
 
 

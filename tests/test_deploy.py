@@ -9,7 +9,7 @@ import yaml
 from raftkv.cli.process.arguments import AUTO, parse_arguments
 from raftkv.node.config import load_config
 from raftkv.node.discovery import find_id
-from raftkv.peers.addresses import parse_members
+from raftkv.protocol.addresses import parse_members
 from tests.support.processes import ROOT
 
 DEPLOY = ROOT / "deploy"

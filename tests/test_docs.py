@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import AsyncClient, Client, Delete
-from raftkv.client.tools.users import Users
+from raftkv.client.users import Users
 from raftkv.node.config import NodeConfig, load_config
 from raftkv.node.config.fields import expected as expected_words
 from tests.support.long_tests import long_test

@@ -18,15 +18,14 @@ from pathlib import Path
 PACKAGE = Path(__file__).resolve().parent.parent / "raftkv"
 LAYERS = {
     "": (
-        *("playground", "testing", "cli", "node", "services", "doctor", "client", "peers", "view", "replica"),
-        *("state", "storage", "raft", "rpc", "wire"),
+        *("playground", "testing", "cli", "node", "api", "server", "doctor", "client", "peers", "view", "replica"),
+        *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
-    "cli": ("top", "tools", "process"),
-    "client": ("tools", "pipeline", "access"),
-    "client/tools": ("coordination", "watches"),
+    "api": ("http", "standard", "native", "etcd"),
+    "cli": ("commands", "top", "process"),
+    "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
-    "services": ("http", "standard", "clients", "etcd", "access"),
-    "services/etcd": ("watches", "leases", "database"),
+    "server": ("watches", "leases", "access"),
     "state": ("etcd", "auth"),
 }
 """Folder -> the folders in it, from the top down."""
@@ -104,7 +103,7 @@ def test_modules_import_only_downwards() -> None:
 
 
 def test_node_opens_its_streams_by_the_chosen_transport() -> None:
-    of_node = [path for path in MODULES if folder_of(path).partition("/")[0] not in ("rpc", "client")]
+    of_node = [path for path in MODULES if folder_of(path).partition("/")[0] not in ("rpc", "protocol", "client")]
     built_in = "raftkv.rpc.stream.Stream"
     assert [path.name for path in of_node if built_in in imported_names(path.read_text("utf-8"), folder_of(path))] == []
 
@@ -126,10 +125,10 @@ def test_upward_import_is_named() -> None:
 
 
 def test_upward_import_inside_a_folder_is_named() -> None:
-    source = "from raftkv.services.etcd.kv import KV\nfrom raftkv.services.limits import invalid"
-    assert violations(source, "services/access") == ["raftkv.services.etcd.kv.KV"]
-    assert violations("from ..etcd import kv", "services/access") == ["raftkv.services.etcd.kv"]
-    assert violations(source, "services/http") == []
+    source = "from raftkv.server.watches.hub import WatchHub"
+    assert violations(source, "server/access") == ["raftkv.server.watches.hub.WatchHub"]
+    assert violations("from ..watches import hub", "server/access") == ["raftkv.server.watches.hub"]
+    assert violations(source, "server") == []
 
 
 def test_names_of_the_package_count_as_imports_from_the_client_library() -> None:

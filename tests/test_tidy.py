@@ -101,7 +101,7 @@ def test_the_algorithm_is_pure() -> None:
     "source",
     [
         *("import time", "import os.path", "from threading import Lock", "def f():\n    import socket"),
-        *("from raftkv import node", "from raftkv.state.operations import Batch", "from ..storage import Storage"),
+        *("from raftkv import node", "from raftkv.protocol.operations import Batch", "from ..storage import Storage"),
         *("from random import random", "import random\nx = random.random()", "import random\nx = random.Random(1)"),
         *("print(1)", "open('x')"),
     ],

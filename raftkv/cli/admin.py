@@ -44,7 +44,7 @@ from raftkv.cli.restore import (
     read_survivor,
 )
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
-from raftkv.peers.addresses import AddressError, canonical, check_reachable, parse_members
+from raftkv.protocol.addresses import AddressError, canonical, check_reachable, parse_members
 from raftkv.raft.log import configurations_of
 from raftkv.raft.types import Configuration
 

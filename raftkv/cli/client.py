@@ -17,12 +17,12 @@ from typing import Final, TextIO
 
 from raftkv.cli import words
 from raftkv.cli.arguments import Parser, WrongUsage, access_in, add_access, program_name, seconds, version
-from raftkv.cli.commands import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
+from raftkv.cli.commands.options import option_in, split_program
+from raftkv.cli.commands.programs import Terminated
+from raftkv.cli.commands.table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
+from raftkv.cli.commands.users import ask_password
 from raftkv.cli.shell import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
-from raftkv.cli.tools.options import option_in, split_program
-from raftkv.cli.tools.programs import Terminated
-from raftkv.cli.tools.users import ask_password
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus
 from raftkv.node.text_file import NotText, has_foreign_bytes, read_lines

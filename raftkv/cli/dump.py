@@ -21,11 +21,11 @@ from typing import Final
 from raftkv.cli.arguments import Parser, WrongUsage, path
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.cli.words import QUOTES, printable, quoted
+from raftkv.protocol.operations import Code, Operation, decode_batch
+from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.state.auth.checked_batch import split_checked
-from raftkv.state.etcd.requests import describe_request, lease_of_put
-from raftkv.state.operations import Code, Operation, decode_batch
 from raftkv.state.snapshot_format import decode
 from raftkv.state.text_commands import format_text, parse_text
 from raftkv.storage.data_directory import DataDirectory, stopped_node

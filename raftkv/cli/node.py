@@ -35,7 +35,7 @@ from raftkv.node.discovery import find_id
 from raftkv.node.joining import CannotJoin
 from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
-from raftkv.peers.addresses import (
+from raftkv.protocol.addresses import (
     AddressError,
     are_same,
     check_reachable,

@@ -13,12 +13,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.commands import COMMANDS, Request
+from raftkv.cli.commands.table import COMMANDS, Request
+from raftkv.cli.commands.users import has_password
 from raftkv.cli.replies import Value
-from raftkv.cli.tools.users import has_password
 from raftkv.cli.words import needs_quotes, to_text
 from raftkv.client.client import ClusterMember, NodeStatus
-from raftkv.client.tools.keys import Entry
+from raftkv.client.keys.entries import Entry
 
 if TYPE_CHECKING:
     from prompt_toolkit import PromptSession

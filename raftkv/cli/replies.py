@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple, TextIO
 from raftkv.cli.top.live import text_of
 from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
-from raftkv.client.tools.keys import Entry
-from raftkv.client.tools.watches.feed import Event
+from raftkv.client.keys.entries import Entry
+from raftkv.client.watches.feed import Event
 from raftkv.doctor.report import Report, lease_wait_text
 from raftkv.view.moment import Moment
 

@@ -22,14 +22,14 @@ from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Final
 
-from raftkv.peers.addresses import canonical
+from raftkv.api.etcd.database.bolt_file import PAGE_BYTES, is_database
+from raftkv.protocol.addresses import canonical
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.types import Configuration, HardState, LogPosition
-from raftkv.services.etcd.database.bolt_file import PAGE_BYTES, is_database
-from raftkv.services.etcd.sorting import replay
 from raftkv.state.history import History
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode, meta_of
+from raftkv.state.sorting import replay
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import IDENTITY, LOST_AND_FOUND, METADATA, NoStoppedNode, stopped_node
 from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors

@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftkv.client.cluster import NO_EFFECT, NOT_READ, CallFailed, Cluster
 from raftkv.client.errors import NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.search import NOT_ASKED, Backoff, Member, same_cluster
-from raftkv.peers.addresses import AddressError, parse_members
+from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_DISK
 from raftkv.rpc import StatusCode
 from raftkv.wire import raft_pb2 as wire

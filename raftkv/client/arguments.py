@@ -10,7 +10,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from raftkv.client.errors import WrongType, WrongValue
-from raftkv.peers.addresses import AddressError, parse_members
+from raftkv.protocol.addresses import AddressError, parse_members
+from raftkv.protocol.key_ranges import prefix_range
 
 DEFAULT_ADDRESS = "127.0.0.1:50051"
 """Where `raftkv serve` listens. Not Final: tests replace it."""
@@ -52,9 +53,7 @@ def encoded_amount(amount: int) -> bytes:
 
 def range_of_prefix(prefix: str | bytes) -> tuple[bytes, bytes]:
     """Return `key` and `range_end` of a request of etcd's API for all keys with this prefix."""
-    start = as_bytes("prefix", prefix)
-    head = start.rstrip(b"\xff")
-    return start or b"\0", head[:-1] + bytes([head[-1] + 1]) if head else b"\0"
+    return prefix_range(as_bytes("prefix", prefix))
 
 
 def checked_range(key: str | bytes | None, end: str | bytes | None, prefix: str | bytes | None) -> tuple[bytes, bytes]:

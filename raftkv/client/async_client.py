@@ -21,19 +21,19 @@ from raftkv.client.administration import Administration, ClusterMember, NodeStat
 from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout, encoded_amount
 from raftkv.client.client import forget
 from raftkv.client.cluster import Cluster
+from raftkv.client.coordination.methods import AsyncCoordinationMethods
 from raftkv.client.errors import Error, NotApplied
+from raftkv.client.keys.methods import AsyncKeyMethods
+from raftkv.client.keys.transactions import Absent, Put
 from raftkv.client.pipeline.calls import GET, KEYS, Call
 from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.client.threads import in_thread
-from raftkv.client.tools.coordination_methods import AsyncCoordinationMethods
-from raftkv.client.tools.key_methods import AsyncKeyMethods
-from raftkv.client.tools.transactions import Absent, Put
-from raftkv.client.tools.watch_methods import AsyncWatchMethods
-from raftkv.state.operations import Code
+from raftkv.client.watches.methods import AsyncWatchMethods
+from raftkv.protocol.operations import Code
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
-    from raftkv.client.tools.users import AsyncUsers
+    from raftkv.client.users import AsyncUsers
 
 T = TypeVar("T")
 
@@ -193,7 +193,7 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
     @property
     def users(self) -> AsyncUsers:
         """The users of the cluster and their roles, as in `await client.users.add("alice", "password")`."""
-        from raftkv.client.tools.users import AsyncUsers  # here, because most programs do not need it
+        from raftkv.client.users import AsyncUsers  # here, because most programs do not need it
 
         return AsyncUsers(self._store)
 

@@ -1,6 +1,6 @@
 """Writes a backup of a running cluster to a file.
 
-The client writes the leader's data (raftkv/services/backup.py) to `<path>.part`. When all data has arrived, it syncs
+The client writes the leader's data (raftkv/api/native/backup.py) to `<path>.part`. When all data has arrived, it syncs
 the file, and reads it again to check that it can be restored. Only then does it rename the file to `<path>`. So a file
 with this name is always complete, even if the client or its machine has crashed. The next backup overwrites a remaining
 `.part`.

@@ -18,20 +18,20 @@ from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.administration import Administration, ClusterMember, NodeStatus
 from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout, encoded_amount
 from raftkv.client.cluster import Cluster
+from raftkv.client.coordination.methods import CoordinationMethods
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.keys.methods import KeyMethods
+from raftkv.client.keys.transactions import Absent, Put
 from raftkv.client.pipeline.calls import GET, KEYS, SET, BlockingCall
 from raftkv.client.pipeline.futures import FutureCall
 from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.client.threads import why_own_thread
-from raftkv.client.tools.coordination_methods import CoordinationMethods
-from raftkv.client.tools.key_methods import KeyMethods
-from raftkv.client.tools.transactions import Absent, Put
-from raftkv.client.tools.watch_methods import WatchMethods
-from raftkv.state.operations import Code
+from raftkv.client.watches.methods import WatchMethods
+from raftkv.protocol.operations import Code
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
-    from raftkv.client.tools.users import Users
+    from raftkv.client.users import Users
 
 T = TypeVar("T")
 
@@ -255,7 +255,7 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
     @property
     def users(self) -> Users:
         """The users of the cluster and their roles, as in `client.users.add("alice", "password")`."""
-        from raftkv.client.tools.users import Users  # here, because most programs do not need it
+        from raftkv.client.users import Users  # here, because most programs do not need it
 
         return Users(self._portal)
 

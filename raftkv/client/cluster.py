@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from raftkv.client.access.access import PLAIN, Access
 from raftkv.client.errors import NotApplied
-from raftkv.client.member_call import MemberCall
 from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, Member, Search
 from raftkv.client.threads import new_queue, why_own_thread
 from raftkv.client.worker import NEVER, Worker
+from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import StatusReply
 

@@ -30,8 +30,8 @@ from google.protobuf.message import DecodeError
 
 from raftkv.client.access.access import Access
 from raftkv.client.access.refusals import CERTAIN, REFUSALS, count_refusals, explain
-from raftkv.client.member_call import MemberCall
 from raftkv.client.worker import Worker
+from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.connecting import avoid
 from raftkv.wire import raft_pb2 as wire

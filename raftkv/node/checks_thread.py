@@ -20,7 +20,7 @@ from raftkv.peers.membership import Membership
 from raftkv.replica.comparison import TICK, Comparison, HashJob, HashReply, HashRequest
 from raftkv.replica.inputs import Caller, Input, LocalQuery
 from raftkv.replica.replica import Replica
-from raftkv.services.host import BlockingCaller
+from raftkv.server.host import BlockingCaller
 from raftkv.state.state_hash import hash_state
 from raftkv.storage.interface import LogStorage
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from raftkv.peers.addresses import RANGE, AddressError, canonical
+from raftkv.protocol.addresses import RANGE, AddressError, canonical
 
 
 def find_id(host_name: str, words: Sequence[str], founders: Mapping[int, str]) -> int:

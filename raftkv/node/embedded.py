@@ -20,7 +20,7 @@ from raftkv.node.config.sources import parse_config
 from raftkv.node.joining import CannotJoin
 from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, server_tls
-from raftkv.peers.addresses import check_reachable, parse_members
+from raftkv.protocol.addresses import check_reachable, parse_members
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.interface import StorageError

@@ -30,8 +30,8 @@ from raftkv.client.cluster import CallFailed, Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.search import Backoff, listed
 from raftkv.client.search import Member as Asked
-from raftkv.peers.addresses import canonical
 from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER, digest_of
+from raftkv.protocol.addresses import canonical
 from raftkv.raft.types import LOST_DISK, NO_DISK
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN

@@ -7,17 +7,17 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
+from raftkv.api.http.exposition import Metric, values
+from raftkv.api.listener import Server
 from raftkv.node.config import NodeConfig
-from raftkv.peers.addresses import is_loopback
 from raftkv.peers.sender import PeerSender
+from raftkv.protocol.addresses import is_loopback
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.replica.commit_times import CommitTimes
 from raftkv.replica.comparison import Comparison
 from raftkv.replica.replica import Replica
-from raftkv.services.host import Measurements, PeerLink, PeerState
-from raftkv.services.http.exposition import Metric, values
-from raftkv.services.server import Server
+from raftkv.server.host import Measurements, PeerLink, PeerState
 from raftkv.state.machine import StateMachine
 from raftkv.storage.interface import LogStorage
 from raftkv.wire import raft_pb2 as wire

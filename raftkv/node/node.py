@@ -11,14 +11,14 @@ Its threads:
     stream             one for each connection to a peer: reads its replies (rpc/stream.py)
     timer              runs the replica at its deadlines, or when another thread delegates work (replica_lock.py)
     peer_*, client_*, aside_*, install_*, backup_*
-                       answer the calls that may block; there is a pool for each kind (services/server.py)
+                       answer the calls that may block; there is a pool for each kind (api/listener.py)
     observer           asks the members for what the web page shows, while a browser has it open (view/observer.py)
-    overdue            ends clients' calls that wait for too long (services/context.py)
-    etcd               does the periodic work of etcd's API (services/etcd_api.py)
-    sorter             merges changed keys into the sorted index of keys (services/etcd/sorting.py)
-    watches            sends the changes of keys to their watchers (services/etcd/watches/hub.py)
-    leases             revokes clients' leases that have expired (services/etcd/leases/lessor.py)
-    passwords_*        hash and check passwords (services/access/passwords.py)
+    overdue            ends clients' calls that wait for too long (api/native/context.py)
+    etcd               does the periodic work of etcd's API (api/etcd_api.py)
+    sorter             merges changed keys into the sorted index of keys (state/sorting.py)
+    watches            sends the changes of keys to their watchers (server/watches/hub.py)
+    leases             revokes clients' leases that have expired (server/leases/lessor.py)
+    passwords_*        hash and check passwords (server/access/passwords.py)
     resolve            looks up a peer's host name (rpc/sockets/connecting.py)
     addresses          asks who the members are, when a certificate is for an unknown host (member_addresses.py)
     watchdog           tells the service manager that the node works (cli/process/service_manager.py)
@@ -46,6 +46,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from raftkv.api.etcd_api import EtcdApi
+from raftkv.api.listener import Server
+from raftkv.api.native.backup import Backups
+from raftkv.api.native.client_calls import ClientCalls
+from raftkv.api.native.cluster_calls import ClusterCalls
+from raftkv.api.native.context import ClientContext
+from raftkv.api.peer_calls import PeerCalls
 from raftkv.compiling import mypyc_attr
 from raftkv.node import clock
 from raftkv.node.checks_thread import ChecksThread
@@ -81,17 +88,10 @@ from raftkv.replica.inputs import (
 from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.rpc.channel import SentTogether
-from raftkv.services.backup import Backups
-from raftkv.services.clients.client_calls import ClientCalls
-from raftkv.services.cluster_calls import ClusterCalls
-from raftkv.services.context import ClientContext
-from raftkv.services.etcd.sorting import replay
-from raftkv.services.etcd_api import EtcdApi
-from raftkv.services.host import BlockingCaller, Counts, Measurements, Slot
-from raftkv.services.peer_calls import PeerCalls
-from raftkv.services.server import Server
+from raftkv.server.host import BlockingCaller, Counts, Measurements, Slot
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.machine import StateMachine
+from raftkv.state.sorting import replay
 from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.storage.interface import LogStorage, SnapshotReader
 from raftkv.view.member_view import encode_view

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from typing import Final
 
+from raftkv.api.listener import Server
 from raftkv.node.config import NodeConfig
 from raftkv.node.joining import CannotJoin, Place, find_place, find_repair, place_of_founder
 from raftkv.node.member_addresses import MemberAddresses
@@ -20,7 +21,6 @@ from raftkv.node.settings import server_limits
 from raftkv.node.tls import check_own_certificate
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.tls.server import ServerTls
-from raftkv.services.server import Server
 from raftkv.state.machine import StateMachine
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory

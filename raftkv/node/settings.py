@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from raftkv.api.listener import ServerLimits
 from raftkv.node.config import NodeConfig
 from raftkv.peers.sender import SLOWEST_LINK, SendingLimits
 from raftkv.raft.types import Config
 from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.services.limits import ServiceLimits
-from raftkv.services.server import ServerLimits
+from raftkv.server.limits import ServiceLimits
 from raftkv.state.term_settings import TermSettings, encode_settings
 
 _ENTRY_OVERHEAD: Final = 10

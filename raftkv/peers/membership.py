@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final
 
-from raftkv.peers.addresses import canonical
 from raftkv.peers.conversion import Malformed, WireRequest
+from raftkv.protocol.addresses import canonical
 from raftkv.raft.types import Configuration
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN

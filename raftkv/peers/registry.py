@@ -18,10 +18,10 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, pairwise
 
-from raftkv.peers.addresses import canonical, is_numeric
 from raftkv.peers.conversion import STATE_VERSION
 from raftkv.peers.membership import Membership, members_to_wire
 from raftkv.peers.sender import PeerSender
+from raftkv.protocol.addresses import canonical, is_numeric
 from raftkv.raft.configuration import ChangeRefused, Relocate, changed
 from raftkv.raft.core import NotLeader, Raft
 from raftkv.raft.messages import RequestVote, RequestVoteReply

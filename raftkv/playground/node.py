@@ -19,7 +19,7 @@ from raftkv.raft.member import Candidate, Follower, Leader, Role
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Message
 from raftkv.raft.types import ORIGIN, Entry, EntryKind
 from raftkv.replica.inputs import Input, LocalQuery
-from raftkv.services.host import BlockingCaller
+from raftkv.server.host import BlockingCaller
 from raftkv.state.text_commands import parse_text
 from raftkv.testing.node import Links, run
 from raftkv.wire.raft_pb2 import ViewRequest

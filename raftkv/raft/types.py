@@ -21,7 +21,7 @@ class EntryKind(IntEnum):
     TEXT = 1
     """One operation as UTF-8 text, as simple clients send it: `SET key value`."""
     BATCH = 2
-    """A client's batch of operations, as the client encoded it (`raftkv.state.operations`)."""
+    """A client's batch of operations, as the client encoded it (`raftkv.protocol.operations`)."""
     CONFIGURATION = 3
     """The members of the cluster from this entry on (dissertation, 4.1), as `raftkv.raft.configuration` encodes
     them."""

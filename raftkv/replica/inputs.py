@@ -6,12 +6,12 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from raftkv.compiling import dataclass
+from raftkv.protocol.operations import Result
 from raftkv.raft.configuration import Change
 from raftkv.raft.messages import InstallSnapshot, Message
 from raftkv.raft.types import Proposal
 from raftkv.replica.saving import SnapshotFailed, SnapshotSaved
 from raftkv.state.machine import FrozenState, StateMachine
-from raftkv.state.operations import Result
 from raftkv.storage.interface import SnapshotReader, SnapshotWriter
 
 # ---- answers ---------------------------------------------------------------------------------------------------------

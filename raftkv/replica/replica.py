@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from raftkv.compiling import mypyc_attr
+from raftkv.protocol.operations import Operation
 from raftkv.raft import core, disks
 from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import Diverged, InvariantBroken
@@ -46,7 +47,6 @@ from raftkv.replica.inputs import (
 from raftkv.replica.saving import Saver, SnapshotFailed, SnapshotSaved
 from raftkv.replica.snapshots import SnapshotPolicy, Snapshots
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Operation
 from raftkv.state.store import Found
 from raftkv.storage.interface import LogStorage
 

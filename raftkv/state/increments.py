@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from raftkv.state.etcd.errors import RequestError, RequestFailed
-from raftkv.state.operations import Result, Status
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.operations import Result, Status
 from raftkv.state.record import lease_of, value_of
 from raftkv.state.store import MALFORMED, Store
 

@@ -18,15 +18,15 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from raftkv.compiling import mypyc_attr
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import DONE, Code, Fields, Malformed, Result, Status, decode_fields
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.state.auth.auth import Auth
 from raftkv.state.auth.checked_batch import UNCHECKED, split_checked
 from raftkv.state.copy_on_write_dict import ShardedDict
-from raftkv.state.etcd.errors import RequestError
 from raftkv.state.etcd.leases import Lease, Leases
 from raftkv.state.history import History
 from raftkv.state.increments import increment
-from raftkv.state.operations import DONE, Code, Fields, Malformed, Result, Status, decode_fields
 from raftkv.state.sessions import Session, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
 from raftkv.state.term_settings import TermSettings, decode_settings, decode_version

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from raftkv.state.operations import DONE, Fields, Result
+from raftkv.protocol.operations import DONE, Fields, Result
 
 
 @dataclass(slots=True)

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import google_crc32c
 
+from raftkv.protocol.operations import Result, Status
 from raftkv.raft.types import LogPosition, SnapshotMeta
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.auth.auth_format import decode_auth, encode_auth
@@ -28,7 +29,6 @@ from raftkv.state.etcd.leases import Lease
 from raftkv.state.history import NOTHING_COMPACTED
 from raftkv.state.history_format import HistoryDecoder, decode_leases, encode_changes, encode_leases
 from raftkv.state.machine import BEFORE_SETTINGS, FrozenState
-from raftkv.state.operations import Result, Status
 from raftkv.state.record import is_record
 from raftkv.state.sessions import Session
 from raftkv.state.store import count_state_bytes

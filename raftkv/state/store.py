@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from raftkv.compiling import mypyc_attr
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.operations import DONE, Code, Fields, Operation, Result, Status
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, CopyOnWriteDict, ShardedDict
-from raftkv.state.etcd.errors import RequestError, RequestFailed
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import CHANGE_BYTES, History
 from raftkv.state.key_index import KeyIndex
-from raftkv.state.operations import DONE, Code, Fields, Operation, Result, Status
 from raftkv.state.record import (
     FLAGS_AT,
     LEASED,

@@ -13,7 +13,7 @@ import struct
 from typing import Final
 
 from raftkv.compiling import dataclass
-from raftkv.state.operations import Malformed
+from raftkv.protocol.operations import Malformed
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.state.operations import Code, Malformed, Operation
+from raftkv.protocol.operations import Code, Malformed, Operation
 
 _USAGE: Final = {
     Code.SET: "SET key value",

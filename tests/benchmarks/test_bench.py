@@ -31,9 +31,9 @@ from benchmarks.rows import OPEN, Case, Round, Row, best_twin, find, percentile,
 from benchmarks.runner import Failure, latencies_of
 from benchmarks.singles import start_on_log
 from benchmarks.work import Order, Record
+from raftkv.protocol.operations import Status
 from raftkv.raft.types import Entry, EntryKind, HardState
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Status
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.storage import Storage
 from raftkv.wire import raft_pb2 as wire

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.commands import COMMANDS, Request, parse
+from raftkv.cli.commands.table import COMMANDS, Request, parse
 from raftkv.cli.dump import describe, main
+from raftkv.protocol import operations
+from raftkv.protocol.operations import Batch, Code, Operation
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.raft.types import Entry, EntryKind, HardState
-from raftkv.state import operations
-from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Operation
 from raftkv.state.snapshot_format import encode, meta_of
 from raftkv.storage import Storage
 from raftkv.storage.segment_format import HEADER_BYTES

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.commands import COMMANDS, parse
+from raftkv.cli.commands.table import COMMANDS, parse
 from raftkv.cli.prompt import MAX_KEYS, CompletionWords
 from raftkv.client.client import ClusterMember, NodeStatus
-from raftkv.client.tools.keys import Entry
+from raftkv.client.keys.entries import Entry
 from tests.support.fake_cluster import FakeCluster, hang_undone
 from tests.support.fake_users import FakeUsers
 from tests.support.processes import free_addresses, wait_until

@@ -11,20 +11,20 @@ from typing import NoReturn
 
 import pytest
 
+from raftkv.api.etcd.database.bolt_file import write_database
 from raftkv.cli.admin import CONFIRMATION, main
 from raftkv.cli.restore import UNFINISHED, read_survivor
 from raftkv.node.node import recover
+from raftkv.protocol.errors import RequestFailed
+from raftkv.protocol.operations import Batch, Status, encode_batch
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.configuration import decode_configuration
 from raftkv.raft.types import EntryKind, HardState
 from raftkv.replica.saving import load_snapshot
-from raftkv.services.etcd.database.bolt_file import write_database
 from raftkv.state.auth.auth import Auth, Role, User
 from raftkv.state.etcd import transactions
-from raftkv.state.etcd.errors import RequestFailed
 from raftkv.state.etcd.ranges import require_readable
-from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Status, encode_batch
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.state.term_settings import encode_settings
 from raftkv.storage import Storage

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.cli.admin import main
 from raftkv.client.client import Client
-from raftkv.peers.addresses import parse_members
+from raftkv.protocol.addresses import parse_members
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.types import Configuration, Entry, EntryKind, HardState
 from raftkv.storage import Storage

@@ -15,7 +15,7 @@ import pytest
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client, ClusterMember, NotApplied, OutcomeUnknown
 from raftkv.client.pipeline import pipeline as pipeline_module
-from raftkv.client.tools.users import AsyncUsers, Users
+from raftkv.client.users import AsyncUsers, Users
 from raftkv.wire.raft_pb2 import ClientReply
 from tests.support.fake_cluster import Context, FakeCluster, FakeMember
 from tests.support.long_tests import slow_test

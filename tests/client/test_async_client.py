@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
-from raftkv.state.operations import Code
+from raftkv.protocol.operations import Code
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.processes import wait_until
 from tests.support.state_driver import SETTINGS, Driver
@@ -167,7 +167,7 @@ def test_end_of_the_block_waits_for_writes_after_the_first_put(new_cluster: Fake
 def test_writes_do_not_wait_for_the_upgrade_of_the_cluster(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftkv.client.tools.store._PATIENCE_S", 0.0)
+    monkeypatch.setattr("raftkv.client.store._PATIENCE_S", 0.0)
 
     async def main() -> None:
         async with AsyncClient(cluster.addresses) as client:

@@ -9,13 +9,13 @@ from contextlib import suppress
 
 import google_crc32c
 
+from raftkv.protocol.operations import Code, Operation, encode_operations
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.raft.configuration import MalformedConfiguration, decode_configuration, encode_configuration
 from raftkv.raft.types import Configuration, Entry, EntryKind, HardState, LogPosition, SnapshotMeta
 from raftkv.state import snapshot_format
 from raftkv.state.auth.auth import Auth, Role, User
-from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation, encode_operations
 from raftkv.state.record import decode_record
 from raftkv.state.term_settings import encode_settings
 from raftkv.storage import metadata, segment_format

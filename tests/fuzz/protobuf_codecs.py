@@ -7,10 +7,11 @@ encoded again as the library encodes it.
 import struct
 
 from raftkv.peers import append_format
+from raftkv.protocol.requests import put_operation
 from raftkv.raft.types import EntryKind
-from raftkv.services.etcd import encoding
+from raftkv.server import encoding
 from raftkv.state.etcd.ranges import key_value
-from raftkv.state.etcd.requests import put_operation, usual_put
+from raftkv.state.etcd.requests import usual_put
 from raftkv.state.record import encode_record
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_GUARD = "services/access/guard.py"
-_STREAMS = "services/clients/checked_requests.py"
-_USES = "services/access/uses.py"
-_WATCHES = "services/etcd/watches/checked_stream.py"
-_USERS = "services/etcd/users.py"
-_PASSWORDS = "services/access/passwords.py"
+_GUARD = "api/guard.py"
+_STREAMS = "api/native/checked_requests.py"
+_USES = "server/access/permissions.py"
+_WATCHES = "api/etcd/checked_watch_stream.py"
+_USERS = "server/users.py"
+_PASSWORDS = "server/access/passwords.py"
 _TEST_PASSWORDS = "tests/services/access/test_setting_passwords.py"
 _TEST_GUARD = "tests/services/access/test_guard.py"
 _TEST_RANDOM = "tests/services/access/test_random_requests.py"
@@ -59,12 +59,12 @@ ACCESS = [
     ),
     _mutant(
         "a user can use the session of another one",
-        *("services/access/session_ids.py", "SessionIds.__init__", 'b"session" + user.encode()', 'b"session"'),
+        *("server/access/session_ids.py", "SessionIds.__init__", 'b"session" + user.encode()', 'b"session"'),
         "tests/services/access/test_session_ids.py",
     ),
     _mutant(
         "a read that began without a user is answered after users have to log in",
-        *("services/clients/client_calls.py", "_WaitingCall._reply_to", "not self._is_checked and", "False and"),
+        *("api/native/client_calls.py", "_WaitingCall._reply_to", "not self._is_checked and", "False and"),
         _TEST_GUARD,
     ),
     _mutant(
@@ -89,22 +89,22 @@ ACCESS = [
     ),
     _mutant(
         "a token in use expires at the other members",
-        *("services/etcd_api.py", "EtcdApi.tick", "self._token_exchange.tick()", "pass"),
+        *("api/etcd_api.py", "EtcdApi.tick", "self._token_exchange.tick()", "pass"),
         "tests/services/access/test_token_exchange.py",
     ),
     _mutant(
         "members keep a token valid for ever by reporting it to each other",
-        *("services/access/tokens.py", "Tokens.add_uses", "now - age", "now"),
+        *("server/access/tokens.py", "Tokens.add_uses", "now - age", "now"),
         "tests/services/access/test_tokens.py",
     ),
     _mutant(
         "any user learns which tokens are in use",
-        *("services/cluster_calls.py", "ClusterCalls._token_uses", " or not clients.callers.is_member(call)", ""),
+        *("api/native/cluster_calls.py", "ClusterCalls._token_uses", " or not clients.callers.is_member(call)", ""),
         "tests/services/access/test_token_exchange.py",
     ),
     _mutant(
         "a page of any site logs in with the browser's certificate",
-        *("services/http/session.py", "HttpCaller.__init__", 'b"origin" in self._headers', "False"),
+        *("api/http/session.py", "HttpCaller.__init__", 'b"origin" in self._headers', "False"),
         "tests/services/access/test_certificates.py",
     ),
     _mutant(
@@ -116,7 +116,7 @@ ACCESS = [
         "the page shows the cluster's data without a login",
         (
             Patch(
-                "services/http/observation.py",
+                "api/http/observation.py",
                 "Observation._admit",
                 "if self._callers.state.auth.enabled:",
                 "if False:",

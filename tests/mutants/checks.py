@@ -56,7 +56,7 @@ CHECKS = [
     ),
     _mutant(
         "a damaged snapshot is sent as a backup",
-        ("services/backup.py", _NODES),
+        ("api/native/backup.py", _NODES),
         "",
         "yield from _check(answer)",
         "pass",

@@ -7,9 +7,9 @@ from tests.mutants.mutant import Mutant, Patch
 _CORE = "raft/core.py"
 _KV = "state/machine.py"
 _REPLICA = "replica/replica.py"
-_CALLS = "services/clients/client_calls.py"
+_CALLS = "api/native/client_calls.py"
 _ELECTIONS = "raft/elections.py"
-_STREAM = "services/clients/stream_requests.py"
+_STREAM = "api/native/stream_requests.py"
 _PIPELINE = "client/pipeline/pipeline.py"
 _OUTBOX = "client/pipeline/outbox.py"
 _ANSWERS = "client/pipeline/answers.py"
@@ -479,17 +479,17 @@ CLIENTS = [
     ),
     Mutant(
         "a new request overtakes those that wait on its stream",
-        (Patch("services/clients/client_stream.py", "ClientStream.received", "self._waiting or", ""),),
+        (Patch("api/native/client_stream.py", "ClientStream.received", "self._waiting or", ""),),
         ("tests/services/test_budgets.py",),
     ),
     Mutant(
         "a new request overtakes one that another thread is processing",
-        (Patch("services/clients/client_stream.py", "ClientStream.received", "self._is_catching_up or", ""),),
+        (Patch("api/native/client_stream.py", "ClientStream.received", "self._is_catching_up or", ""),),
         ("tests/services/test_budgets.py",),
     ),
     Mutant(
         "a stream that the node closes still processes waiting requests",
-        (Patch("services/clients/client_stream.py", "ClientStream.close", "self._waiting.clear()", "pass"),),
+        (Patch("api/native/client_stream.py", "ClientStream.close", "self._waiting.clear()", "pass"),),
         ("tests/services/test_budgets.py",),
     ),
     Mutant(

@@ -148,7 +148,7 @@ DISKS = [
     ),
     one_change(
         "a copy of a member gets votes",
-        *("services/peer_calls.py", "PeerCalls._admit"),
+        *("api/peer_calls.py", "PeerCalls._admit"),
         *("self._require_original(request)", "pass"),
         f"{_REPAIR}::test_copy_beside_its_original_is_not_elected",
     ),

@@ -7,12 +7,12 @@ from tests.mutants.mutant import Mutant, Patch
 _HISTORY = "state/history.py"
 _REQUESTS = "state/etcd/requests.py"
 _TRANSACTIONS, _WRITES = "state/etcd/transactions.py", "state/etcd/writes.py"
-_LINK = "services/etcd/leader_link.py"
-_BACKEND = "services/etcd/backend.py"
-_LESSOR = "services/etcd/leases/lessor.py"
-_LEASES = "services/etcd/leases/service.py"
-_HUB = "services/etcd/watches/hub.py"
-_STREAM = "services/etcd/watches/stream.py"
+_LINK = "server/leader_link.py"
+_BACKEND = "server/backend.py"
+_LESSOR = "server/leases/lessor.py"
+_LEASES = "server/leases/service.py"
+_HUB = "server/watches/hub.py"
+_STREAM = "api/etcd/watch_stream.py"
 _TEST_HISTORY = "tests/state/test_history.py"
 _TEST_TRANSACTIONS = "tests/state/etcd/test_transactions.py"
 _TEST_LINK = "tests/services/etcd/test_leader_link.py"
@@ -205,7 +205,7 @@ _OF_LEASES = [
     ),
     _mutant(
         "a lock is granted for a key that was created again",
-        *("services/etcd/concurrency.py", "Place._confirm", "response.kvs[0].create_revision == self.revision", "True"),
+        *("server/locks.py", "Place._confirm", "response.kvs[0].create_revision == self.revision", "True"),
         "tests/services/etcd/test_concurrency.py",
     ),
     _mutant(
@@ -266,17 +266,17 @@ _FORWARDING = [
 _SERVICES = [
     _mutant(
         "a website whose name resolves to a node can use the JSON gateway",
-        *("services/http/origins.py", "Origins._is_own", "name in map(_name, self._addresses())", "True"),
+        *("api/http/origins.py", "Origins._is_own", "name in map(_name, self._addresses())", "True"),
         "tests/services/http/test_origins.py",
     ),
     _mutant(
         "a read of one key does not ask the leader",
-        *("services/etcd/kv.py", "KV.encoded_range", "read, reply, is_serializable", "read, reply, True"),
+        *("server/kv.py", "KV.encoded_range", "read, reply, is_serializable", "read, reply, True"),
         "tests/services/etcd/test_kv.py",
     ),
     _mutant(
         "a read of one key ignores a short option, such as its revision",
-        *("services/etcd/kv.py", "KV.encoded_range", "!= len(key) + (4 if is_serializable else 2)", "> len(key) + 4"),
+        *("server/kv.py", "KV.encoded_range", "!= len(key) + (4 if is_serializable else 2)", "> len(key) + 4"),
         "tests/services/etcd/test_kv.py",
     ),
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_QUEUES = "client/tools/coordination/queues.py"
+_QUEUES = "client/coordination/queues.py"
 _TEST_QUEUES = ("tests/client/tools/coordination/test_queues.py",)
 _TEST_DATA = ("tests/client/tools/test_everyday_data.py",)
 _TEST_FORKS = (
@@ -14,7 +14,7 @@ _TEST_FORKS = (
 EVERYDAY_DATA = [
     Mutant(
         "an increment needs no right to read",
-        (Patch("services/access/uses.py", "uses_of_operation", " | Code.INCREMENT", ""),),
+        (Patch("server/access/permissions.py", "uses_of_operation", " | Code.INCREMENT", ""),),
         _TEST_DATA,
     ),
     Mutant(
@@ -41,7 +41,7 @@ EVERYDAY_DATA = [
         "a forked process can write with its parent's lock",
         (
             Patch(
-                "client/tools/coordination/holding.py",
+                "client/coordination/holding.py",
                 "AsyncHolding.holder",
                 "self._keeper.is_inherited(self._epoch)",
                 "False",
@@ -51,7 +51,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "a forked process reads its parent's old mirror",
-        (Patch("client/tools/watches/mirror.py", "_Copy._current", "if self._is_inherited():", "if False:"),),
+        (Patch("client/watches/mirror.py", "_Copy._current", "if self._is_inherited():", "if False:"),),
         _TEST_FORKS,
     ),
 ]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_LEASES = "client/tools/coordination/leases.py"
+_LEASES = "client/coordination/leases.py"
 _CLOCK = "client/clock.py"
-_LINE = "client/tools/coordination/line.py"
-_CHANGE = "client/tools/watches/change.py"
-_ELECTIONS = "client/tools/coordination/elections.py"
-_METHODS = "client/tools/coordination_methods.py"
-_HOLDING = "client/tools/coordination/holding.py"
+_LINE = "client/coordination/line.py"
+_CHANGE = "client/watches/change.py"
+_ELECTIONS = "client/coordination/elections.py"
+_METHODS = "client/coordination/methods.py"
+_HOLDING = "client/coordination/holding.py"
 _TEST_LEASES = ("tests/client/tools/coordination/test_leases.py",)
 _TEST_LOCKS = ("tests/client/tools/coordination/test_locks.py",)
 

@@ -93,7 +93,7 @@ MEMBERSHIP = [
     ),
     Mutant(
         "a node that replaces a voter serves etcd's clients as that voter",
-        (Patch("services/etcd/admission.py", "Admission._find_refusal", "status.belongs and ", ""),),
+        (Patch("api/etcd/admission.py", "Admission._find_refusal", "status.belongs and ", ""),),
         ("tests/node/test_copied_cluster.py",),
     ),
     Mutant(

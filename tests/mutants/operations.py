@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_BACKUP = "services/backup.py"
+_BACKUP = "api/native/backup.py"
 _BACKUP_FILE = "client/backup_file.py"
 _RESTORE = "cli/restore.py"
 _ADMIN = "cli/admin.py"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_PROGRAMS = "cli/tools/programs.py"
-_TEST_PROGRAMS = ("tests/cli/tools/test_programs.py",)
-_TEST_LOCKS = ("tests/cli/tools/test_locks.py",)
+_PROGRAMS = "cli/commands/programs.py"
+_TEST_PROGRAMS = ("tests/cli/commands/test_programs.py",)
+_TEST_LOCKS = ("tests/cli/commands/test_locks.py",)
 
 PROGRAMS = [
     Mutant(

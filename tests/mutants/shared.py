@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant, Patch
 
 _LOG = "storage/segmented_log.py"
-_PEER_CALLS = "services/peer_calls.py"
+_PEER_CALLS = "api/peer_calls.py"
 _STORAGE, _MEMBERSHIP, _CORE_LOCK = "storage/storage.py", "peers/membership.py", "node/replica_lock.py"
 _PEER_SENDER = "peers/sender.py"
 _TEST_MEMBERSHIP = ("tests/peers/test_membership.py",)

@@ -127,7 +127,7 @@ STATE = [
     ),
     one_change(
         "a batch with an unknown operation is accepted",
-        *("state/operations.py", "_decode_headers", "if unknown:", "if len(unknown) > 1:"),
+        *("protocol/operations.py", "_decode_headers", "if unknown:", "if len(unknown) > 1:"),
         _TESTS,
     ),
     # Keys, and the limit on the state
@@ -190,7 +190,7 @@ STATE = [
     # What callers are told
     one_change(
         "a text command that was refused for want of space is reported as done",
-        *("services/text_form.py", "show_result", "if result.status is Status.NO_SPACE:", "if False:"),
+        *("server/text_form.py", "show_result", "if result.status is Status.NO_SPACE:", "if False:"),
         "tests/services/clients/test_client_calls.py",
     ),
     one_change(

@@ -14,7 +14,7 @@ def _mutant(name: str, *patch: str, by: str) -> Mutant:
 TLS = [
     _mutant(
         "anyone can vote although members have TLS",
-        "services/peer_calls.py",
+        "api/peer_calls.py",
         "PeerCalls._require_member",
         "self._needs_proof and not call.is_member",
         "False",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_REQUESTS, _STORE = "state/etcd/requests.py", "client/tools/store.py"
-_LOST, _PORTAL, _UPDATES = "client/tools/lost_response.py", "client/tools/portal.py", "client/tools/updates.py"
+_REQUESTS, _STORE = "state/etcd/requests.py", "client/store.py"
+_LOST, _PORTAL, _UPDATES = "client/keys/lost_response.py", "client/portal.py", "client/keys/updates.py"
 _STORES, _PORTALS = ("tests/client/tools/test_store.py",), ("tests/client/tools/test_portal.py",)
 _KEYS = ("tests/client/tools/test_keys.py",)
 

@@ -7,7 +7,7 @@ from tests.mutants.mutant import Mutant, Patch
 _MACHINE = "state/machine.py"
 _CHANGES = "state/etcd/auth_changes.py"
 _RIGHTS = "state/auth/rights.py"
-_TOKENS = "services/access/tokens.py"
+_TOKENS = "server/access/tokens.py"
 _TEST_CHANGES = "tests/state/etcd/test_auth_changes.py"
 _TEST_RIGHTS = "tests/state/auth/test_rights.py"
 _TEST_TOKENS = "tests/services/access/test_tokens.py"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant, Patch
 
-_HUB = "client/tools/watches/hub.py"
-_MIRROR = "client/tools/watches/mirror.py"
+_HUB = "client/watches/hub.py"
+_MIRROR = "client/watches/mirror.py"
 _HUBS = ("tests/client/tools/watches/test_hub.py",)
 _MIRRORS = ("tests/client/tools/watches/test_mirror.py",)
 

@@ -21,11 +21,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv import Error
+from raftkv.protocol.operations import Batch, Code, Malformed, decode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.replica.saving import load_snapshot
 from raftkv.state.auth.checked_batch import split_checked
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Malformed, decode_batch
 from raftkv.state.text_commands import parse_text
 from raftkv.storage import Storage
 from raftkv.storage.interface import StorageError

@@ -15,8 +15,8 @@ import time
 from typing import Final, TextIO
 
 from raftkv import Client, Error
-from raftkv.client.tools.coordination.elections import Election
-from raftkv.client.tools.coordination.locks import Lock
+from raftkv.client.coordination.elections import Election
+from raftkv.client.coordination.locks import Lock
 
 LOCK: Final = b"locks/lock"
 ELECTION: Final = b"locks/election"

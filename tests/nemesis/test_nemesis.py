@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
+from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.operations import Batch, Code, Operation, encode_batch
 from raftkv.storage import Storage
 from tests.linearizability.history import Kind, Outcome, Recorder, load
 from tests.linearizability.history import Operation as Recorded

@@ -15,13 +15,13 @@ import grpc
 import pytest
 
 from raftkv import Client
+from raftkv.api.listener import Server
 from raftkv.cli.admin import main as admin
 from raftkv.node.joining import find_place
 from raftkv.node.node import RaftNode, recover
 from raftkv.node.settings import server_limits
 from raftkv.raft.messages import AppendEntries
 from raftkv.replica.inputs import Input
-from raftkv.services.server import Server
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.wire import raft_pb2 as wire

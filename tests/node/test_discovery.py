@@ -9,7 +9,7 @@ import pytest
 from raftkv import Client
 from raftkv.node.discovery import find_id
 from raftkv.node.joining import CannotJoin, place_of_founder
-from raftkv.peers.addresses import AddressError, parse_members
+from raftkv.protocol.addresses import AddressError, parse_members
 from tests.support.nodes import QUICK, STEADY, Members
 from tests.support.processes import wait_until
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.api.listener import Server
 from raftkv.client.client import Client
 from raftkv.node.joining import find_place
 from raftkv.node.node import RaftNode, recover
@@ -16,7 +17,6 @@ from raftkv.node.settings import server_limits
 from raftkv.raft.member import Follower
 from raftkv.raft.messages import RequestVoteReply
 from raftkv.replica.inputs import Unreachable
-from raftkv.services.server import Server
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from tests.support.nodes import STEADY, Members

@@ -18,14 +18,14 @@ from raftkv.node.config import NodeConfig
 from raftkv.node.node import RaftNode, recover
 from raftkv.node.settings import server_limits
 from raftkv.peers.conversion import request_to_wire
+from raftkv.protocol.operations import Batch, Code, Operation, encode_batch, encode_operations
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.raft.messages import AppendEntries, InstallSnapshot
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, HardState, LogPosition, SnapshotMeta
 from raftkv.replica.inputs import Input, Unreachable
-from raftkv.services.failures import Failure
+from raftkv.server.failures import Failure
 from raftkv.state.etcd import transactions
-from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Operation, encode_batch, encode_operations
 from raftkv.state.snapshot_format import encode, meta_of
 from raftkv.state.term_settings import encode_settings
 from raftkv.storage.interface import StorageError

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.api.listener import ServerLimits
 from raftkv.node.config import NodeConfig
 from raftkv.node.settings import (
     core_config,
@@ -19,8 +20,7 @@ from raftkv.node.settings import (
 from raftkv.peers.sender import SLOWEST_LINK, SendingLimits
 from raftkv.raft.types import Config
 from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.services.limits import ServiceLimits
-from raftkv.services.server import ServerLimits
+from raftkv.server.limits import ServiceLimits
 from raftkv.state.term_settings import TermSettings, decode_settings
 
 CLUSTER = b"c" * 16

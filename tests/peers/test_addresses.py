@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from raftkv.peers.addresses import AddressError, are_same, canonical, check_reachable, is_loopback, parse_members
+from raftkv.protocol.addresses import AddressError, are_same, canonical, check_reachable, is_loopback, parse_members
 
 
 def test_the_kth_address_belongs_to_member_k():

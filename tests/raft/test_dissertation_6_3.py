@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 import pytest
 
+from raftkv.protocol.operations import Code, Operation, Result, Status
 from raftkv.raft.types import Config
 from raftkv.replica.inputs import Applied, Unknown
-from raftkv.state.operations import Code, Operation, Result, Status
 from raftkv.state.term_settings import TermSettings, encode_settings
 from tests.support.machines import digest_of
 from tests.support.raft_cluster import Cluster

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
+from raftkv.protocol.operations import Code, Operation
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.messages import AppendEntries
 from raftkv.raft.types import Config
 from raftkv.replica.inputs import NotLeader, Served
 from raftkv.state.etcd import transactions
-from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.etcd.writes import put_key
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.lone_member import DEFAULTS, NO_LEASES, LoneMember, only
 from tests.support.raft_cluster import Cluster

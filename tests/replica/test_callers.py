@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from raftkv.protocol.operations import Status
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -20,8 +22,6 @@ from raftkv.replica.inputs import (
 )
 from raftkv.state.etcd import transactions
 from raftkv.state.etcd.ranges import read_range
-from raftkv.state.etcd.requests import RequestKind, request_operation
-from raftkv.state.operations import Status
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.lone_replica import DONE, NO_LEASES, LoneReplica, leading
 from tests.support.raft_cluster import Cluster

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.protocol.operations import Code, Operation
 from raftkv.raft.log import InvariantBroken
 from raftkv.raft.messages import (
     AppendEntries,
@@ -27,7 +28,6 @@ from raftkv.replica.inputs import (
 )
 from raftkv.state.copy_on_write_dict import CopyOnWriteDict
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation
 from raftkv.state.store import KEY_OVERHEAD_BYTES
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.storage.interface import StorageError

@@ -11,9 +11,9 @@ from typing import Any
 import grpc
 import pytest
 
+from raftkv.api.native.backup import MAX_BACKUPS
 from raftkv.client.backup_file import BackupInfo
 from raftkv.client.client import Client
-from raftkv.services.backup import MAX_BACKUPS
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode
 from raftkv.storage.disk import OS_DISK
@@ -93,7 +93,7 @@ def test_follower_refuses_a_backup(members: Members) -> None:
 
 def test_number_of_backups_is_limited_until_one_is_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
     """The backups never end here, because no snapshot is saved."""
-    monkeypatch.setattr("raftkv.services.backup._KEEPALIVE", 0.05)
+    monkeypatch.setattr("raftkv.api.native.backup._KEEPALIVE", 0.05)
     with fake_node() as node:
         begin: Any = node.channel.unary_stream(
             "/RaftNode/Backup", wire.BackupRequest.SerializeToString, wire.BackupReply.FromString

@@ -16,18 +16,19 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
+from raftkv.api.listener import _Response
+from raftkv.api.native import budgets as bounds
+from raftkv.api.native.budgets import SMALL_ANSWER_BYTES, AnswerBudget, RequestBudget
+from raftkv.api.native.client_stream import MAX_UNANSWERED_REQUESTS, ClientStream
+from raftkv.api.native.context import ClientContext
+from raftkv.protocol.operations import ASK_AGAIN, FOUND, Code, Operation, decode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.replica.inputs import Query, Served, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Refusal
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
-from raftkv.services import budgets as bounds
-from raftkv.services.budgets import SMALL_ANSWER_BYTES, AnswerBudget, RequestBudget
-from raftkv.services.clients.client_stream import MAX_UNANSWERED_REQUESTS, ClientStream
-from raftkv.services.context import ClientContext, RunInBackground
-from raftkv.services.server import _Response
-from raftkv.state.operations import ASK_AGAIN, FOUND, Code, Operation, decode_batch
+from raftkv.server.host import RunInBackground
 from raftkv.wire import raft_pb2 as wire
 from tests.services.clients.test_client_stream import LARGE, Client, batch
 from tests.support.compiled import plain_only

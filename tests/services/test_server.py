@@ -15,6 +15,7 @@ from typing import Any
 import grpc
 import pytest
 
+from raftkv.api.listener import Server, ServerLimits
 from raftkv.node import clock
 from raftkv.peers.conversion import request_to_wire
 from raftkv.peers.membership import CLUSTER_HEADER, Membership
@@ -24,7 +25,6 @@ from raftkv.replica.inputs import Input, NotLeader, Write
 from raftkv.rpc import frames
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.rpc.stream import Stream
-from raftkv.services.server import Server, ServerLimits
 from raftkv.storage.interface import StorageError
 from raftkv.wire import raft_pb2 as wire
 from tests.support.bare_rpc import Bare
@@ -224,13 +224,13 @@ def four_clients(node: FakeNode) -> Iterator[list[FakeNode]]:
 @pytest.fixture
 def one_waits_for_each(monkeypatch: pytest.MonkeyPatch) -> None:
     """As many calls may wait for their turn as are worked on."""
-    monkeypatch.setattr("raftkv.services.server._WAITING_FOR_EACH", 1)
+    monkeypatch.setattr("raftkv.api.listener._WAITING_FOR_EACH", 1)
 
 
 @pytest.fixture
 def none_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     """All calls beyond those that are worked on are refused."""
-    monkeypatch.setattr("raftkv.services.server._WAITING_FOR_EACH", 0)
+    monkeypatch.setattr("raftkv.api.listener._WAITING_FOR_EACH", 0)
 
 
 def test_calls_of_several_clients_wait_for_their_turn() -> None:

@@ -1,7 +1,7 @@
 """Requests backups during the run.
 
 Now and then a member is asked for a snapshot that is at least as new as its applied index, as a backup does
-(raftkv/services/backup.py). The snapshot must hold the state that all members had after its last entry.
+(raftkv/api/native/backup.py). The snapshot must hold the state that all members had after its last entry.
 """
 
 from __future__ import annotations

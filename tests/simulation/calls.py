@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from raftkv.protocol.operations import Code, Malformed, Operation, decode_batch
+from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
 from raftkv.raft.messages import (
     AppendEntries,
@@ -18,9 +20,7 @@ from raftkv.raft.messages import (
 )
 from raftkv.raft.types import Entry, EntryKind, Proposal
 from raftkv.replica.inputs import Applied, NotLeader, Outcome, Refused, Served, Unknown
-from raftkv.state.etcd.requests import describe_request, lease_of_put
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Malformed, Operation, decode_batch
 from raftkv.state.text_commands import format_text
 from tests.simulation.snapshot_streams import ToFollower, ToLeader
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from raftkv.protocol.operations import Operation, decode_batch
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -25,7 +26,6 @@ from raftkv.raft.messages import (
 )
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Operation, decode_batch
 from raftkv.state.snapshot_format import decode
 from raftkv.state.store import KEY_OVERHEAD_BYTES
 from raftkv.state.text_commands import parse_text

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from raftkv.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Applied, NotLeader, Outcome, Served
-from raftkv.state.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.state.text_commands import format_text
 from tests.linearizability import history
 from tests.linearizability.history import Kind, Recorder

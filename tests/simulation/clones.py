@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Final
 
+from raftkv.api import peer_calls
 from raftkv.peers.conversion import request_to_wire
 from raftkv.peers.membership import Membership, MisdirectedRequest
 from raftkv.raft.messages import Message, RequestVote
@@ -17,7 +18,6 @@ from raftkv.raft.types import Configuration
 from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.services import peer_calls
 from raftkv.state.machine import StateMachine
 from raftkv.storage import Storage
 from raftkv.wire import raft_pb2 as wire

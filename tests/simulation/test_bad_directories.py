@@ -7,11 +7,11 @@ from itertools import count, islice
 
 import pytest
 
+from raftkv.api.peer_calls import PeerCalls
 from raftkv.raft.core import Raft
 from raftkv.raft.log import Diverged
 from raftkv.raft.types import Configuration
 from raftkv.replica.comparison import Comparison
-from raftkv.services.peer_calls import PeerCalls
 from tests.simulation.plan import BAD_DIRECTORIES_FROM, OF_DIRECTORIES, Fault, draw
 from tests.simulation.simulation import Report, simulate
 from tests.simulation.summary import replay_command, summarize

@@ -6,10 +6,10 @@ from contextlib import nullcontext
 
 import pytest
 
+from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
 from raftkv.raft.types import ORIGIN, Configuration, Entry, EntryKind, HardState
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Operation, encode_batch
 from tests.simulation.checks import Checks
 from tests.simulation.world import Clock, Violation, World
 from tests.support.memory_storage import MemoryStorage

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from raftkv.node.joining import Place
+from raftkv.protocol.operations import Result
 from raftkv.raft.core import Ready
 from raftkv.raft.types import Entry, HardState, SnapshotMeta
 from raftkv.replica.inputs import Input, Outcome, Query
 from raftkv.replica.replica import Replica
 from raftkv.state.machine import FrozenState, StateMachine
-from raftkv.state.operations import Result
 from raftkv.storage import Storage
 from raftkv.storage.interface import SnapshotWriter
 from tests.simulation.calls import READ_INDEX, WITH_LOCK, Call

@@ -6,8 +6,8 @@ It keeps every result, checks all sessions at every entry, and finds the oldest 
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from raftkv.protocol.operations import Code, Malformed, Operation, Result, Status, decode_batch
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.operations import Code, Malformed, Operation, Result, Status, decode_batch
 from raftkv.state.record import Record
 from raftkv.state.term_settings import TermSettings, decode_settings
 from raftkv.state.text_commands import parse_text

@@ -3,9 +3,9 @@
 import random
 from dataclasses import replace
 
+from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Operation, encode_batch
 from raftkv.state.term_settings import TermSettings, encode_settings
 from tests.support.state_driver import CLOSE, OPEN, SETTINGS
 

@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from raftkv.state.etcd.errors import RequestError, RequestFailed
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.operations import Code, Operation
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.state.etcd.ranges import read_range
-from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.history import History
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation
 from raftkv.state.snapshot_format import decode
 from raftkv.wire.etcd.rpc_pb2 import CompactionRequest, DeleteRangeRequest, RangeRequest
 from tests.support.request_machine import Machine

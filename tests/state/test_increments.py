@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import Code, Operation, Result, Status, encode_operations
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import EntryKind
 from raftkv.state.auth.checked_batch import batch_with_increments
-from raftkv.state.etcd.errors import RequestError
-from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation, Result, Status, encode_operations
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.wire.etcd import rpc_pb2 as rpc

@@ -12,10 +12,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.protocol.operations import Batch, Code, Result, Status, encode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, CopyOnWriteDict, ShardedDict
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Result, Status, encode_batch
 from raftkv.state.sessions import Session
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.state.term_settings import encode_settings

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from raftkv.state.operations import (
+from raftkv.protocol.operations import (
     Batch,
     Code,
     Malformed,

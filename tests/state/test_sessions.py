@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.protocol.operations import Batch, Code, Operation, Status, encode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Operation, Status, encode_batch
 from tests.support.state_driver import (
     CLOSE,
     DONE,

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.state.auth.auth import Auth, User
 from raftkv.state.etcd.leases import Lease
-from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode
 from raftkv.state.state_hash import HASH_VERSION, hash_state

@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from raftkv.state.operations import Malformed
+from raftkv.protocol.operations import Malformed
 from raftkv.state.term_settings import TermSettings, decode_settings, encode_settings
 
 SETTINGS = TermSettings(b"0123456789abcdef", 1, 2, 2**64 - 1, max_state_bytes=5)

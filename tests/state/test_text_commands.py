@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.state.operations import Code, Malformed, Operation
+from raftkv.protocol.operations import Code, Malformed, Operation
 from raftkv.state.text_commands import format_text, is_text_write, is_word, parse_text
 
 

@@ -22,11 +22,11 @@ from pathlib import Path
 import pytest
 
 from raftkv.node.config import load_config
+from raftkv.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.raft.configuration import decode_configuration
 from raftkv.raft.types import Configuration, Entry, EntryKind, HardState, LogPosition
 from raftkv.replica.saving import load_snapshot
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.state.snapshot_format import decode
 from raftkv.storage import Storage
 from raftkv.storage.disk import OS_DISK

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from typing import Any
 
+from raftkv.protocol.operations import Operation, encode_operations
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import Proposal
 from raftkv.state.auth.checked_batch import checked_batch
-from raftkv.state.etcd.requests import RequestKind, request_operation
-from raftkv.state.operations import Operation, encode_operations
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _NAMES = ["root", "a", "b", ""]

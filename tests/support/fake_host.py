@@ -11,10 +11,17 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from raftkv.api.listener import Server, ServerLimits
+from raftkv.api.native.backup import Backups
+from raftkv.api.native.client_calls import ClientCalls
+from raftkv.api.native.cluster_calls import ClusterCalls
+from raftkv.api.native.context import ClientContext
+from raftkv.api.peer_calls import PeerCalls
 from raftkv.peers.conversion import Request
 from raftkv.peers.membership import Membership
 from raftkv.peers.snapshot_protocol import IncomingSnapshot
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
+from raftkv.protocol.operations import Operation, Result
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -29,16 +36,9 @@ from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, Snap
 from raftkv.replica.replica import Status
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
-from raftkv.services.backup import Backups
-from raftkv.services.clients.client_calls import ClientCalls
-from raftkv.services.cluster_calls import ClusterCalls
-from raftkv.services.context import ClientContext
-from raftkv.services.host import Counts
-from raftkv.services.limits import ServiceLimits
-from raftkv.services.peer_calls import PeerCalls
-from raftkv.services.server import Server, ServerLimits
+from raftkv.server.host import Counts
+from raftkv.server.limits import ServiceLimits
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Operation, Result
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 from tests.support.memory_storage import MemoryStorage

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from raftkv.protocol.operations import Code, Operation, Result, Status, encode_operations
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import (
     AppendEntries,
@@ -32,7 +33,6 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.saving import Save, SnapshotFailed, SnapshotSaved, load_snapshot, write_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation, Result, Status, encode_operations
 from raftkv.storage.interface import LogStorage
 from tests.support.memory_storage import MemoryStorage
 from tests.support.raft_member import Answer, Machine

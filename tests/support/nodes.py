@@ -8,12 +8,12 @@ from typing import Any
 
 import grpc
 
+from raftkv.api.listener import Server
 from raftkv.node.config import NodeConfig
 from raftkv.node.node import RaftNode, recover
 from raftkv.node.settings import server_limits
 from raftkv.raft.member import Follower, PreCandidate
 from raftkv.replica.inputs import Unreachable
-from raftkv.services.server import Server
 from raftkv.storage import Storage
 from raftkv.storage.interface import LogStorage
 from raftkv.wire import raft_pb2 as wire

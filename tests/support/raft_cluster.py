@@ -24,6 +24,7 @@ from itertools import combinations
 from typing import Any
 
 from raftkv.peers.conversion import Request
+from raftkv.protocol.operations import Batch, Operation, encode_batch
 from raftkv.raft.configuration import Add, Change, Remove
 from raftkv.raft.messages import (
     InstallSnapshot,
@@ -46,7 +47,6 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Operation, encode_batch
 from raftkv.state.snapshot_format import decode
 from tests.support.leases import lease_due
 from tests.support.memory_storage import MemoryStorage

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from raftkv.protocol.operations import Result
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import (
@@ -18,7 +19,6 @@ from raftkv.replica.inputs import (
 )
 from raftkv.replica.replica import Replica
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Result
 from tests.support.memory_storage import MemoryStorage
 
 

@@ -1,9 +1,9 @@
 """A state machine that takes the requests of etcd's API."""
 
+from raftkv.protocol.operations import encode_operations
+from raftkv.protocol.requests import put_operation
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.etcd.requests import put_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import encode_operations
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 

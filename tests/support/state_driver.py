@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
+from raftkv.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.state.term_settings import TermSettings, encode_settings
 
 SETTINGS = TermSettings(cluster_id=b"c" * 16, max_sessions=3, session_timeout_ms=1000, max_unanswered=4)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftkv.cli.arguments import Parser, WrongUsage, member_id, path, version
 from raftkv.node.config import list_settings
-from raftkv.peers.addresses import AddressError, parse_members
+from raftkv.protocol.addresses import AddressError, parse_members
 
 AUTO: Final = -1
 """The id of a node that has to find out which member it is."""

@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager
 from shutil import get_terminal_size
 from typing import Any, Final, TextIO
 
+from raftkv.cli.commands.programs import Terminated, caught
 from raftkv.cli.startup import signals
-from raftkv.cli.tools.programs import Terminated, caught
 from raftkv.cli.top.picture import Screen, draw, leader_of
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied

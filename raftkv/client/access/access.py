@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.client.errors import WrongType, WrongValue
-from raftkv.client.member_call import MemberCall, OpenStream, is_token_refused
+from raftkv.protocol.member_call import MemberCall, OpenStream, is_token_refused
 from raftkv.rpc.stream import Stream
 from raftkv.rpc.transports import BUILTIN, TRANSPORTS, stream_type
 

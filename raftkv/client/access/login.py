@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-from raftkv.client.member_call import MemberCall, OpenedStream, OpenStream, is_token_refused
+from raftkv.protocol.member_call import MemberCall, OpenedStream, OpenStream, is_token_refused
 from raftkv.rpc import StatusCode
 from raftkv.rpc.stream import Ended
 from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse

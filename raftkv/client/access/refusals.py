@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.client.member_call import is_token_refused
+from raftkv.protocol.member_call import is_token_refused
 from raftkv.rpc import StatusCode
 
 CERTAIN: Final = 3

@@ -14,9 +14,9 @@ from raftkv.client.pipeline.calls import ENDED, IN_FLIGHT, INCREMENT, KEYS, PUT,
 from raftkv.client.pipeline.connection import Connection, Message
 from raftkv.client.pipeline.outbox import Outbox
 from raftkv.client.search import Backoff, Search
+from raftkv.protocol.errors import ERRORS, RequestError
+from raftkv.protocol.operations import ASK_AGAIN, CHANGED, DENIED, FOUND, NO_SPACE_TEXT, OUTDATED, REFUSED, Status
 from raftkv.rpc import StatusCode
-from raftkv.state.etcd.errors import ERRORS, RequestError
-from raftkv.state.operations import ASK_AGAIN, CHANGED, DENIED, FOUND, NO_SPACE_TEXT, OUTDATED, REFUSED, Status
 from raftkv.wire.raft_pb2 import ClientReply, OperationResult
 
 Finished = list[tuple[Call, Any]]

@@ -1,7 +1,7 @@
 """A client's calls, one object for each. The subclasses of `Call` pass the result to a waiting thread, or to a future.
 
 The pipeline ends a call with `finish` or `fail`, or with `drop` if its caller has cancelled it. A call has the
-attributes of an `Operation` (state/operations.py), so that it can be encoded like one.
+attributes of an `Operation` (protocol/operations.py), so that it can be encoded like one.
 
 A caller may cancel its call just when the pipeline is about to send it. A lock would not do here, since a thread that
 is interrupted (Ctrl-C) might never release it. Instead, the pipeline *claims* a call before it sends it, and the caller
@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from raftkv.client.access.refusals import explain
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.compiling import mypyc_attr
-from raftkv.state.operations import Code
+from raftkv.protocol.operations import Code
 
 GET: Final = -1
 KEYS: Final = -2

@@ -1,7 +1,7 @@
 """A client's stream to the leader, and the messages on it that are not answered yet.
 
 The pipeline holds its lock while it calls these methods. The other end of the stream is
-raftkv/services/clients/client_stream.py.
+raftkv/api/native/client_stream.py.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Final
 
-from raftkv.client.member_call import OpenedStream
 from raftkv.client.pipeline.calls import CALL, ENDED, KEYS, Call
 from raftkv.client.search import Backoff, Member
-from raftkv.state.operations import ASK_AGAIN, FOUND, MISSING, REFUSED, Status
+from raftkv.protocol.member_call import OpenedStream
+from raftkv.protocol.operations import ASK_AGAIN, FOUND, MISSING, REFUSED, Status
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 
 MAX_MESSAGES: Final = 2

@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol
 from raftkv.client.errors import Error
 from raftkv.client.pipeline.calls import Call
 from raftkv.client.threads import new_queue
-from raftkv.state.operations import Code
+from raftkv.protocol.operations import Code
 
 _LOCK_TIMEOUT_S: Final = 0.2
 """How long a thread waits for the shared lock before it creates a new one. `wait` and `as_completed` of

@@ -44,8 +44,8 @@ from raftkv.client.pipeline.sender import Sender
 from raftkv.client.search import SHORTEST_ATTEMPT_S, gave_up
 from raftkv.client.threads import new_queue
 from raftkv.client.worker import NEVER
+from raftkv.protocol.operations import Code, encode_operations
 from raftkv.rpc import StatusCode
-from raftkv.state.operations import Code, encode_operations
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 
 METHOD: Final = "/RaftNode/ServeClientStream"

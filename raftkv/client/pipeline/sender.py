@@ -20,7 +20,7 @@ from typing import Final
 from raftkv.client.pipeline.calls import KEYS, Call
 from raftkv.client.pipeline.connection import MIN_CALLS, Connection, Message
 from raftkv.client.pipeline.outbox import Outbox
-from raftkv.state.operations import Code, Operation, encode_operations
+from raftkv.protocol.operations import Code, Operation, encode_operations
 from raftkv.wire.raft_pb2 import ClientRequest
 
 _PERMIT_TIMEOUT_S: Final = 0.05

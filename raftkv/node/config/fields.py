@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftkv.node.paths import parse_path
 from raftkv.node.units import parse_bytes, parse_seconds
-from raftkv.peers.addresses import AddressError, check_address
+from raftkv.protocol.addresses import AddressError, check_address
 
 MIB: Final = 1 << 20
 GIB: Final = 1 << 30

@@ -23,7 +23,7 @@ from raftkv.node.config.fields import (
     switch,
     text,
 )
-from raftkv.state.operations import Batch, Code, Operation, encode_batch
+from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 
 _ONE_OPERATION_BYTES: Final = len(encode_batch(Batch([Operation(Code.SET)])))
 """The size of a batch with one operation, without its key and values."""

@@ -10,8 +10,8 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from raftkv.protocol.operations import Malformed
 from raftkv.raft.types import EntryKind, Proposal
-from raftkv.state.operations import Malformed
 
 UNCHECKED: Final = 0
 """Stands for no revision, since `Auth.revision` counts from 1. No member proposes a CHECKED entry with it. While

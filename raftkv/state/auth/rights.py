@@ -11,7 +11,6 @@ KeyRange = tuple[bytes, bytes]
 r"""A key and a range end, as in etcd's API: b"" is the key alone, b"\0" all keys from this one on."""
 
 ALL_KEYS: Final[KeyRange] = (b"\0", b"\0")
-_SHOWN_BYTES: Final = 80
 
 
 class Permission(IntEnum):
@@ -72,24 +71,3 @@ class Rights:
     def may_write(self, key: bytes, end: bytes = b"") -> bool:
         """Whether the user may write and delete all keys of this range."""
         return self._writable.cover(key, end)
-
-
-def describe_keys(key: bytes, end: bytes) -> str:
-    """Name a key or a range in an error."""
-    if not end:
-        return f"the key {quoted(key)}"
-    if end == b"\0":
-        return "all keys" if key in (b"", b"\0") else f"all keys from {quoted(key)} on"
-    if key[:-1] == end[:-1] and key and end[-1] == key[-1] + 1:
-        return f"all keys that begin with {quoted(key)}"
-    return f"all keys from {quoted(key)} up to {quoted(end)}"
-
-
-def quoted(name: bytes) -> str:
-    """Quote a key or a name for an error. Clients search errors for phrases, and split them at "; ". So spaces are
-    escaped too: no key can pass for a part of the message."""
-    try:
-        text = repr(name[:_SHOWN_BYTES].decode())
-    except UnicodeDecodeError:
-        text = repr(name[:_SHOWN_BYTES])[1:]
-    return text.replace(" ", "\\x20") + "..." * (len(name) > _SHOWN_BYTES)

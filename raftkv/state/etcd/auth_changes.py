@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.state.auth.auth import ROOT, Auth, Role, User
 from raftkv.state.auth.rights import Permission
-from raftkv.state.etcd.errors import RequestError, RequestFailed
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 

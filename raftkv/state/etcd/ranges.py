@@ -12,9 +12,9 @@ from heapq import merge, nlargest, nsmallest
 from itertools import islice
 from typing import Any, Final
 
+from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.creation_order import CreationOrder
-from raftkv.state.etcd.errors import RequestError, RequestFailed
 from raftkv.state.history import History
 from raftkv.state.key_index import SortedKeys
 from raftkv.state.record import LEASED, VALUE_AT, lease_of, mod_revision_of, unpack_head, value_of, version_of

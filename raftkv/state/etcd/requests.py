@@ -7,61 +7,25 @@ succeeds increases the revision by one, even if it changes many keys. If it chan
 from __future__ import annotations
 
 import hashlib
-import struct
 from collections.abc import Callable, Mapping
-from enum import IntEnum
 from typing import Any, Final, cast
 
-from google.protobuf.message import DecodeError, Message
-from google.protobuf.text_format import MessageToString
+from google.protobuf.message import Message
 
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.operations import CHANGED, Code, Fields, Operation, Result, Status
+from raftkv.protocol.requests import LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.state.etcd.auth_changes import change
-from raftkv.state.etcd.errors import RequestError, RequestFailed
 from raftkv.state.etcd.leases import Lease
 from raftkv.state.etcd.transactions import transact
 from raftkv.state.etcd.writes import check_lease, check_puts, delete_keys, put_key
-from raftkv.state.operations import CHANGED, Code, Fields, Malformed, Operation, Result, Status
 from raftkv.state.store import Alarm, Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
-
-
-class RequestKind(IntEnum):
-    """The type of a request in the log. The numbers are part of the log's format."""
-
-    PUT = 1
-    DELETE_RANGE = 2
-    TXN = 3
-    COMPACT = 4
-    LEASE_GRANT = 5
-    LEASE_REVOKE = 6
-    ALARM = 7
-    # The following change users and roles. They are valid only in log entries of the kind CHECKED, which say under
-    # which revision of the users and roles their requests were allowed (auth/checked_batch.py).
-    AUTH_ENABLE = 8
-    AUTH_DISABLE = 9
-    USER_ADD = 10
-    USER_DELETE = 11
-    USER_CHANGE_PASSWORD = 12
-    USER_GRANT_ROLE = 13
-    USER_REVOKE_ROLE = 14
-    ROLE_ADD = 15
-    ROLE_DELETE = 16
-    ROLE_GRANT_PERMISSION = 17
-    ROLE_REVOKE_PERMISSION = 18
-
 
 _KEY_FIELD: Final = rpc.PutRequest.KEY_FIELD_NUMBER << 3 | 2
 _VALUE_FIELD: Final = rpc.PutRequest.VALUE_FIELD_NUMBER << 3 | 2
 """The tags of these fields in an encoded PutRequest."""
-_LEASE: Final = struct.Struct("<q")
 _MALFORMED: Final = Result(Status.FAILED, RequestError.MALFORMED.number)
-
-
-def put_operation(request: rpc.PutRequest) -> Operation:
-    """Encode a put with `Code.PUT` if possible, since that is smaller and faster than `Code.REQUEST`."""
-    if request.prev_kv or request.ignore_value or request.ignore_lease:
-        return request_operation(RequestKind.PUT, request)
-    return Operation(Code.PUT, request.key, request.value, _LEASE.pack(request.lease) if request.lease else b"")
 
 
 def usual_put(data: bytes) -> Operation | None:
@@ -74,12 +38,6 @@ def usual_put(data: bytes) -> Operation | None:
     if end + 2 > size or data[end] != _VALUE_FIELD or end + 2 + data[end + 1] != size or data[end + 1] >= 0x80:
         return None
     return Operation(Code.PUT, data[2:end], data[end + 2 :])
-
-
-def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") -> Operation:
-    """`secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash
-    of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys."""
-    return Operation(Code.REQUEST, bytes([kind]), request.SerializeToString(), secret)
 
 
 def checked_revocation(request: rpc.LeaseRevokeRequest, leases: Mapping[int, Lease]) -> Operation:
@@ -101,32 +59,6 @@ def _digest_of_keys(lease: Lease | None) -> bytes:
     return digest.digest()
 
 
-def decode_request(operation: Operation) -> Message:
-    """Decode a REQUEST. Raises Malformed."""
-    try:
-        kind = RequestKind(operation.key[0])
-        request_type: type[Message] = (_AUTH_REQUESTS.get(kind) or _KINDS[kind])[0]
-        request = request_type.FromString(operation.value)
-    except (IndexError, ValueError, DecodeError):
-        raise Malformed("no request of etcd's API that is known here") from None
-    return request
-
-
-def describe_request(operation: Operation) -> str:
-    """Describe a REQUEST on one line, for people. Raises Malformed."""
-    request = decode_request(operation)
-    kind = RequestKind(operation.key[0]).name.replace("_", "-")
-    return f"{kind} {MessageToString(request, as_one_line=True)}".rstrip()
-
-
-def lease_of_put(operation: Operation) -> int:
-    """The lease that a PUT attaches its key to; 0: none. Raises Malformed."""
-    try:
-        return int(_LEASE.unpack(operation.expected)[0]) if operation.expected else 0
-    except struct.error:
-        raise Malformed("the id of a lease has 8 bytes") from None
-
-
 def execute_request(store: Store, operation: Fields, is_checked: bool = False) -> Result:
     """Carry out a PUT or a REQUEST. An invalid one gets an error as its result. `is_checked`: the log entry is of the
     kind CHECKED, so the request may change users and roles."""
@@ -135,13 +67,13 @@ def execute_request(store: Store, operation: Fields, is_checked: bool = False) -
         if code == Code.REQUEST and key[0] >= RequestKind.AUTH_ENABLE:
             if not is_checked:
                 return _MALFORMED  # the same result as on members of an earlier version, which do not know these kinds
-            message_type, response_type = _AUTH_REQUESTS[RequestKind(key[0])]
+            message_type, response_type = MESSAGES[RequestKind(key[0])]
             store.auth = change(store.auth, message_type.FromString(value), expected)
             return Result(Status.DONE, store.revision, response_type())
         if store.alarms:
             _check_alarms(store, operation)
         if code == Code.PUT:
-            lease = _LEASE.unpack(expected)[0] if expected else 0
+            lease = LEASE_ID.unpack(expected)[0] if expected else 0
             check_lease(store, lease)
             store.require_room([(key, len(value) + len(expected))])
             store.put(key, value, lease, store.revision + 1)
@@ -266,18 +198,3 @@ _KINDS: Final[dict[RequestKind, tuple[type[Any], Callable[[Store, Any], Message]
     RequestKind.LEASE_REVOKE: (rpc.LeaseRevokeRequest, lease_revoke),
     RequestKind.ALARM: (rpc.AlarmRequest, alarm),
 }
-
-_AUTH_REQUESTS: Final[dict[RequestKind, tuple[type[Message], type[Message]]]] = {
-    RequestKind.AUTH_ENABLE: (rpc.AuthEnableRequest, rpc.AuthEnableResponse),
-    RequestKind.AUTH_DISABLE: (rpc.AuthDisableRequest, rpc.AuthDisableResponse),
-    RequestKind.USER_ADD: (rpc.AuthUserAddRequest, rpc.AuthUserAddResponse),
-    RequestKind.USER_DELETE: (rpc.AuthUserDeleteRequest, rpc.AuthUserDeleteResponse),
-    RequestKind.USER_CHANGE_PASSWORD: (rpc.AuthUserChangePasswordRequest, rpc.AuthUserChangePasswordResponse),
-    RequestKind.USER_GRANT_ROLE: (rpc.AuthUserGrantRoleRequest, rpc.AuthUserGrantRoleResponse),
-    RequestKind.USER_REVOKE_ROLE: (rpc.AuthUserRevokeRoleRequest, rpc.AuthUserRevokeRoleResponse),
-    RequestKind.ROLE_ADD: (rpc.AuthRoleAddRequest, rpc.AuthRoleAddResponse),
-    RequestKind.ROLE_DELETE: (rpc.AuthRoleDeleteRequest, rpc.AuthRoleDeleteResponse),
-    RequestKind.ROLE_GRANT_PERMISSION: (rpc.AuthRoleGrantPermissionRequest, rpc.AuthRoleGrantPermissionResponse),
-    RequestKind.ROLE_REVOKE_PERMISSION: (rpc.AuthRoleRevokePermissionRequest, rpc.AuthRoleRevokePermissionResponse),
-}
-"""Kind -> the types of the request and of the response."""

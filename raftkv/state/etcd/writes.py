@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.state.etcd.errors import RequestError, RequestFailed
+from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.state.etcd.ranges import find_range, key_value
 from raftkv.state.record import lease_of, value_of
 from raftkv.state.store import Store

@@ -1,5 +1,5 @@
 // Locks, elections and leases. A client that holds or awaits a lock or an election has the key <name>/<its lease in
-// hexadecimal> (raftkv/client/tools/coordination/line_keys.py), so the page finds them among the keys of the leases.
+// hexadecimal> (raftkv/protocol/lock_keys.py), so the page finds them among the keys of the leases.
 "use strict";
 (() => {
   const { element, setText, redraw, store } = raft;

@@ -11,7 +11,7 @@ import pytest
 from raftkv import AsyncClient, Client, NotApplied
 from raftkv.client import search
 from raftkv.client.access import login
-from raftkv.client.member_call import MemberCall
+from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
 from tests.support.fake_cluster import FakeCluster
 from tests.support.fake_users import FakeUsers

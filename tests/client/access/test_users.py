@@ -6,8 +6,8 @@ import pytest
 
 from raftkv import Client, NotApplied, Put
 from raftkv.cli.client import main
-from raftkv.cli.tools.users import has_password
-from raftkv.client.tools.users import Permission
+from raftkv.cli.commands.users import has_password
+from raftkv.client.users import Permission
 from raftkv.testing import RaftCluster
 from tests.support.processes import wait_until
 from tests.support.programs import run_main

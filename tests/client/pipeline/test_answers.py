@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
 from raftkv.client.pipeline.pipeline import STREAM_REFUSED, Pipeline
-from raftkv.state.operations import Code
+from raftkv.protocol.operations import Code
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 from tests.support import long_tests
 from tests.support.fake_cluster import (

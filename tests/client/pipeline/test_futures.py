@@ -17,7 +17,7 @@ import pytest
 import raftkv.client.pipeline.outbox
 from raftkv.client.client import Client, NotApplied, OutcomeUnknown
 from raftkv.client.pipeline.futures import CONDITIONS, FutureCall, LeanFuture
-from raftkv.state.operations import Code
+from raftkv.protocol.operations import Code
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.processes import wait_until
 from tests.support.ways import PIPELINED

@@ -14,7 +14,7 @@ import raftkv.client.client
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client, OutcomeUnknown
 from raftkv.client.pipeline.calls import GET, BlockingCall
-from raftkv.state.operations import Code
+from raftkv.protocol.operations import Code
 from tests.client.pipeline.together import LONG, in_one_message, submit
 from tests.support.compiled import plain_only
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for

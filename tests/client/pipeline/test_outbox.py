@@ -12,8 +12,8 @@ import pytest
 from raftkv.client.pipeline.calls import ENDED, GET, IN_FLIGHT, Call
 from raftkv.client.pipeline.connection import Connection
 from raftkv.client.pipeline.outbox import Outbox
+from raftkv.protocol.operations import Code, Status, encode_operations
 from raftkv.raft.types import EntryKind
-from raftkv.state.operations import Code, Status, encode_operations
 from raftkv.wire.raft_pb2 import ClientRequest
 from tests.client.pipeline.together import LONG
 from tests.support.machines import record_of

@@ -15,9 +15,9 @@ from raftkv.client.client import Client, NotApplied, OutcomeUnknown
 from raftkv.client.pipeline.outbox import MAX_CALLS
 from raftkv.client.search import Backoff
 from raftkv.client.worker import NEVER
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import ASK_AGAIN, Code, Result, Status, decode_batch
 from raftkv.rpc.call import Refusal
-from raftkv.state.etcd.errors import RequestError
-from raftkv.state.operations import ASK_AGAIN, Code, Result, Status, decode_batch
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 from tests.client.pipeline.together import LONG, in_one_message, read_together, submit
 from tests.support import long_tests

@@ -11,7 +11,7 @@ from raftkv.client.pipeline.calls import CALL, GET, Call
 from raftkv.client.pipeline.connection import MAX_METHODS, Connection
 from raftkv.client.pipeline.outbox import Outbox
 from raftkv.client.pipeline.sender import Sender
-from raftkv.state.operations import Code
+from raftkv.protocol.operations import Code
 from raftkv.wire.raft_pb2 import ClientRequest
 
 LATER = 1e9

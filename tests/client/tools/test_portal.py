@@ -19,8 +19,8 @@ from unittest import mock
 import pytest
 
 from raftkv import Absent, Client, Error, Get, NotApplied, OutcomeUnknown, Put
+from raftkv.client import portal
 from raftkv.client.pipeline import pipeline
-from raftkv.client.tools import portal
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
 from tests.support.fake_cluster import FakeCluster, hang
 from tests.support.interrupts import Interrupted, at_line, interrupt

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown
 from raftkv.client.errors import WrongValue
-from raftkv.state.etcd.errors import ERRORS, RequestError
+from raftkv.protocol.errors import ERRORS, RequestError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_cluster import FakeCluster, doubtful, lose_reply, lose_request
 from tests.support.state_driver import SETTINGS, Driver

@@ -7,8 +7,8 @@ from queue import SimpleQueue
 import pytest
 
 from raftkv import AsyncClient, Client, NotApplied
-from raftkv.client.tools import updates
-from raftkv.client.tools.updates import Update
+from raftkv.client.keys import updates
+from raftkv.client.keys.updates import Update
 from tests.support.interrupts import Interrupted, interrupt
 from tests.support.long_tests import slow_test
 

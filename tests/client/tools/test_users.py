@@ -7,9 +7,9 @@ import grpc
 import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown
-from raftkv.client.tools import users
-from raftkv.client.tools.users import AsyncUsers, Permission
-from raftkv.state.etcd.errors import RequestError
+from raftkv.client import users
+from raftkv.client.users import AsyncUsers, Permission
+from raftkv.protocol.errors import RequestError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission as PermissionMessage
 from tests.support.fake_cluster import FakeCluster

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
-from raftkv.state.operations import Batch, Code, Operation, encode_batch
+from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 
 ROOT = Path(__file__).parents[3]
 EVERY_KEY = {f.name.upper(): f.default for f in dataclasses.fields(NodeConfig)}

@@ -15,11 +15,11 @@ from google.protobuf.message import Message
 
 from raftkv.node.config.node_config import NodeConfig
 from raftkv.node.node import RaftNode
+from raftkv.protocol.operations import Status, encode_operations
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import Applied, Write
-from raftkv.services.host import BlockingCaller
+from raftkv.server.host import BlockingCaller
 from raftkv.state.auth.checked_batch import checked_batch
-from raftkv.state.etcd.requests import RequestKind, request_operation
-from raftkv.state.operations import Status, encode_operations
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission
 from tests.support.nodes import Members

@@ -8,12 +8,12 @@ import re
 import pytest
 from google.protobuf.message import Message
 
-from raftkv.services.access.needs import NEEDS, Need
-from raftkv.services.clients.checked_requests import _CALLS
-from raftkv.services.etcd.maintenance import VERSION
-from raftkv.services.http.gateway import PATHS
-from raftkv.state.etcd.requests import RequestKind
-from raftkv.state.operations import Code, Operation, encode_operations
+from raftkv.api.etcd.maintenance import VERSION
+from raftkv.api.http.gateway import PATHS
+from raftkv.api.native.checked_requests import _CALLS
+from raftkv.api.needs import NEEDS, Need
+from raftkv.protocol.operations import Code, Operation, encode_operations
+from raftkv.protocol.requests import RequestKind
 from raftkv.state.text_commands import _USAGE
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections

@@ -12,23 +12,24 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.api.etcd_api import _Observation
+from raftkv.api.guard import GuardedMethods
+from raftkv.api.native.checked_requests import CheckedRequests
+from raftkv.api.native.client_calls import ClientCalls
+from raftkv.api.native.context import ClientContext
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import ASK_AGAIN, Code, Operation, Result, Status, encode_operations
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import Applied, Served, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.rpc.sockets.accounts import Account
-from raftkv.services.access.callers import Caller, Callers, Denied, proof_of_membership
-from raftkv.services.access.guard import GuardedMethods
-from raftkv.services.access.revision import CHECKED, checked_under, revoked_lease
-from raftkv.services.clients.checked_requests import CheckedRequests
-from raftkv.services.clients.client_calls import ClientCalls
-from raftkv.services.context import ClientContext
-from raftkv.services.etcd_api import _Observation
-from raftkv.services.failures import AUTH_CHANGED
+from raftkv.server.access.callers import Caller, Callers, Denied, proof_of_membership
+from raftkv.server.access.revision import CHECKED, checked_under, revoked_lease
+from raftkv.server.failures import AUTH_CHANGED
 from raftkv.state.auth.auth import Auth, Role, User
-from raftkv.state.etcd.errors import RequestError
 from raftkv.state.etcd.leases import Lease, Leases
-from raftkv.state.etcd.requests import RequestKind, checked_revocation, execute_request, request_operation
-from raftkv.state.operations import ASK_AGAIN, Code, Operation, Result, Status, encode_operations
+from raftkv.state.etcd.requests import checked_revocation, execute_request
 from raftkv.state.store import Store
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections

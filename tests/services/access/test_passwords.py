@@ -5,9 +5,9 @@ import threading
 import bcrypt
 import pytest
 
-from raftkv.services.access.passwords import MAX_BYTES, Passwords
-from raftkv.services.failures import INTERNAL, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
-from raftkv.services.host import Slot
+from raftkv.server.access.passwords import MAX_BYTES, Passwords
+from raftkv.server.failures import INTERNAL, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
+from raftkv.server.host import Slot
 
 
 @pytest.fixture

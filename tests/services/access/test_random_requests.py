@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from raftkv.services.access.callers import Caller
-from raftkv.services.access.uses import uses_of
+from raftkv.protocol.operations import Code, Operation, encode_operations
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.server.access.callers import Caller
+from raftkv.server.access.permissions import uses_of
 from raftkv.state.auth.auth import Auth, Role, User
 from raftkv.state.etcd.leases import Lease, Leases
-from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
-from raftkv.state.operations import Code, Operation, encode_operations
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc

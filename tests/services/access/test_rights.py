@@ -12,7 +12,7 @@ from bcrypt import gensalt, hashpw
 
 from raftkv import Client, NotApplied
 from raftkv.node.joining import find_place
-from raftkv.state.operations import Code, Operation, encode_operations
+from raftkv.protocol.operations import Code, Operation, encode_operations
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc

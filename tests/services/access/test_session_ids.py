@@ -5,8 +5,8 @@ import random
 import pytest
 
 from raftkv import Client
-from raftkv.services.access.session_ids import SessionIds
-from raftkv.state.operations import Code, Operation, Status, encode_operations
+from raftkv.protocol.operations import Code, Operation, Status, encode_operations
+from raftkv.server.access.session_ids import SessionIds
 from raftkv.wire import raft_pb2 as wire
 from tests.services.access.members import members_with_users, outcome_of, token_of
 

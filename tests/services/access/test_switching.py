@@ -10,13 +10,13 @@ import pytest
 
 from raftkv import Client, Error
 from raftkv.client.pipeline.calls import CALL
+from raftkv.protocol.requests import RequestKind
 from raftkv.replica.inputs import Applied
 from raftkv.rpc import StatusCode
-from raftkv.services.etcd import backend
-from raftkv.services.etcd.kv import KV
-from raftkv.services.etcd.users import Users
-from raftkv.services.failures import AUTH_CHANGED
-from raftkv.state.etcd.requests import RequestKind
+from raftkv.server import backend
+from raftkv.server.failures import AUTH_CHANGED
+from raftkv.server.kv import KV
+from raftkv.server.users import Users
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.services.access.members import DISABLE, ENABLE, change_users, members_with_users, token_of

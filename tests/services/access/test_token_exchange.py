@@ -2,8 +2,8 @@
 
 import time
 
-from raftkv.services.access import token_exchange
-from raftkv.services.access.tokens import TTL_S
+from raftkv.server.access import token_exchange
+from raftkv.server.access.tokens import TTL_S
 from raftkv.wire import raft_pb2 as wire
 from tests.services.access.members import members_with_users, outcome_of, token_of
 from tests.support.processes import wait_until

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.services.access.tokens import TTL_S, Tokens
-from raftkv.services.failures import INVALID_TOKEN
+from raftkv.server.access.tokens import TTL_S, Tokens
+from raftkv.server.failures import INVALID_TOKEN
 from raftkv.state.auth.auth import Auth, User
 
 

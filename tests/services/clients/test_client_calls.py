@@ -10,10 +10,10 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
+from raftkv.protocol.operations import Batch, Code, Operation, Status, encode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.replica.inputs import Input, NotLeader, Query, Unknown, Write
-from raftkv.services.host import remaining_time
-from raftkv.state.operations import Batch, Code, Operation, Status, encode_batch
+from raftkv.server.host import remaining_time
 from raftkv.state.store import KEY_OVERHEAD_BYTES
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.wire import raft_pb2 as wire

@@ -12,15 +12,9 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
+from raftkv.api.native.client_stream import MAX_UNANSWERED_REQUESTS
 from raftkv.client.pipeline.pipeline import STREAM_REFUSED
-from raftkv.raft.types import Entry, EntryKind
-from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, Unknown, Write
-from raftkv.services.clients.client_stream import MAX_UNANSWERED_REQUESTS
-from raftkv.services.limits import ServiceLimits
-from raftkv.state import store
-from raftkv.state.auth.auth import Auth
-from raftkv.state.etcd.requests import RequestKind, request_operation
-from raftkv.state.operations import (
+from raftkv.protocol.operations import (
     ASK_AGAIN,
     FOUND,
     MISSING,
@@ -32,6 +26,12 @@ from raftkv.state.operations import (
     decode_batch,
     encode_batch,
 )
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.raft.types import Entry, EntryKind
+from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, Unknown, Write
+from raftkv.server.limits import ServiceLimits
+from raftkv.state import store
+from raftkv.state.auth.auth import Auth
 from raftkv.state.term_settings import TermSettings
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc

@@ -6,12 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.api.etcd.admission import Admission
 from raftkv.raft.types import Configuration
 from raftkv.replica.replica import Status
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
-from raftkv.services.etcd.admission import Admission
-from raftkv.services.failures import NO_CONNECTION, NOT_FOR_LEARNERS
+from raftkv.server.failures import NO_CONNECTION, NOT_FOR_LEARNERS
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 MEMBER = 2

@@ -3,10 +3,10 @@
 import time
 from types import SimpleNamespace
 
+from raftkv.protocol.operations import Code, Operation, Result, Status, decode_batch
 from raftkv.replica.inputs import Applied, NotLeader, Served
-from raftkv.services import failures
-from raftkv.services.etcd.backend import Backend
-from raftkv.state.operations import Code, Operation, Result, Status, decode_batch
+from raftkv.server import failures
+from raftkv.server.backend import Backend
 from tests.support.compiled import plain_only
 
 

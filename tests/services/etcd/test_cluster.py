@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from raftkv.api.etcd.cluster import Cluster
 from raftkv.raft.configuration import Add, Change, Configuration, Remove
-from raftkv.services import failures
-from raftkv.services.etcd.cluster import Cluster
+from raftkv.server import failures
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 

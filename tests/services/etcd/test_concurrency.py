@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import Applied, Served, Unknown, Write
-from raftkv.services import failures
-from raftkv.services.etcd.backend import Backend
-from raftkv.services.etcd.concurrency import Concurrency
-from raftkv.services.etcd.kv import KV
-from raftkv.services.etcd.sorting import Sorter
-from raftkv.state.etcd.requests import RequestKind, request_operation
+from raftkv.server import failures
+from raftkv.server.backend import Backend
+from raftkv.server.kv import KV
+from raftkv.server.locks import Concurrency
+from raftkv.state.sorting import Sorter
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine

@@ -1,11 +1,11 @@
 """A follower forwards a write to the leader, and answers once it has applied the write itself."""
 
+from raftkv.protocol.operations import Status, decode_batch
+from raftkv.protocol.requests import put_operation
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.services import failures
-from raftkv.services.etcd.leader_link import LeaderLink
-from raftkv.state.etcd.requests import put_operation
+from raftkv.server import failures
+from raftkv.server.leader_link import LeaderLink
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Status, decode_batch
 from raftkv.state.term_settings import encode_settings
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc

@@ -8,16 +8,16 @@ from google.protobuf.message import DecodeError
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from raftkv.protocol.operations import Operation, encode_operations
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.replica.inputs import Served
-from raftkv.services.etcd.backend import Backend
-from raftkv.services.etcd.kv import _ENCODING_BYTES, KV, PutRequest
-from raftkv.services.etcd.methods import serve
-from raftkv.services.etcd.sorting import Sorter
-from raftkv.services.failures import AUTH_ENABLED
+from raftkv.server.backend import Backend
+from raftkv.server.failures import AUTH_ENABLED
+from raftkv.server.kv import _ENCODING_BYTES, KV, PutRequest
+from raftkv.server.methods import serve
 from raftkv.state.auth.checked_batch import checked_batch
 from raftkv.state.etcd.leases import Lease
-from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
-from raftkv.state.operations import Operation, encode_operations
+from raftkv.state.sorting import Sorter
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine
 

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from raftkv.services import failures
-from raftkv.services.etcd.leader_link import LeaderLink
-from raftkv.state.operations import REFUSED, Code, Operation, Result, Status, decode_batch
+from raftkv.protocol.operations import REFUSED, Code, Operation, Result, Status, decode_batch
+from raftkv.server import failures
+from raftkv.server.leader_link import LeaderLink
 from raftkv.wire import raft_pb2 as wire
 
 PUT = Operation(Code.PUT, b"k", b"v")

@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
-from raftkv.services import failures
-from raftkv.services.etcd.maintenance import Maintenance
+from raftkv.api.etcd.maintenance import Maintenance
+from raftkv.server import failures
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import FakeHost
 

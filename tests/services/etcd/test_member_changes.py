@@ -9,10 +9,9 @@ import pytest
 from raftkv.peers.membership import Membership
 from raftkv.raft.configuration import Add, ChangeRefused, Configuration, Remove, changed
 from raftkv.replica.inputs import Applied, NotLeader, Refused, Unknown
-from raftkv.services import failures
-from raftkv.services.etcd import member_changes
-from raftkv.services.etcd.member_changes import MemberChanges
-from raftkv.services.failures import Failure
+from raftkv.server import failures, member_changes
+from raftkv.server.failures import Failure
+from raftkv.server.member_changes import MemberChanges
 from raftkv.state.auth.auth import Auth
 from tests.support.fake_cluster import FakeCluster
 from tests.support.processes import free_port

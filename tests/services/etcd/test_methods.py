@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from raftkv.api.etcd.methods import one_by_one
 from raftkv.rpc import frames
 from raftkv.rpc.frames import END_STREAM
-from raftkv.services.etcd.kv import Reply
-from raftkv.services.etcd.methods import one_by_one
+from raftkv.server.methods import Reply
 from raftkv.wire.etcd.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from tests.support.bare_rpc import HUGE, message, serving
 

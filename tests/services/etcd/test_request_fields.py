@@ -19,8 +19,8 @@ from bcrypt import checkpw, gensalt, hashpw
 from google.protobuf import text_format
 from google.protobuf.message_factory import GetMessageClass
 
-from raftkv.services.etcd.watches import hub
-from raftkv.state.etcd.requests import RequestKind
+from raftkv.protocol.requests import RequestKind
+from raftkv.server.watches import hub
 from raftkv.wire.etcd import election_pb2, lock_pb2
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.services.access.members import ENABLE, change_users, grant

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftkv.services.etcd.sorting import PIECE, Sorter
-from raftkv.state.etcd.requests import RequestKind, request_operation
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.state.sorting import PIECE, Sorter
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine
 

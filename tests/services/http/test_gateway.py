@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from raftkv.api.http.gateway import Gateway
+from raftkv.api.http.session import Request
 from raftkv.rpc.connection import Method
-from raftkv.services.http.gateway import Gateway
-from raftkv.services.http.session import Request
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 

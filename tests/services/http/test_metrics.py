@@ -5,9 +5,9 @@ import time
 import pytest
 from grpc import StatusCode
 
+from raftkv.api.http.certificates import expiry_times
+from raftkv.api.http.exposition import Metric, Sample, gauge, histogram, labels, page
 from raftkv.rpc.counting.tally import Tally
-from raftkv.services.http.certificates import expiry_times
-from raftkv.services.http.exposition import Metric, Sample, gauge, histogram, labels, page
 from raftkv.storage.durations import Durations
 from tests.support.certificates import Authority
 from tests.support.fake_host import FakeCall

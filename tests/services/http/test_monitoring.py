@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.services.host import Measurements
-from raftkv.services.http.metrics import Metrics
+from raftkv.api.http.metrics import Metrics
+from raftkv.server.host import Measurements
 from raftkv.storage.durations import Durations
 from tests.support.fake_host import FakeHost
 from tests.support.long_tests import slow_test

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftkv.services.http.origins import Origins
-from raftkv.services.http.session import Request
+from raftkv.api.http.origins import Origins
+from raftkv.api.http.session import Request
 
 ADDRESSES = ["10.0.0.1:50051", "KV2.example.com:50051"]
 

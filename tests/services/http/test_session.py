@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftkv.services.http.session import Session
+from raftkv.api.http.session import Session
 
 REQUEST = b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n"
 

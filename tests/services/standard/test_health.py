@@ -6,10 +6,10 @@ from typing import cast
 
 import pytest
 
+from raftkv.api.standard.health import register_health
 from raftkv.rpc import messages
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.methods import Methods
-from raftkv.services.standard.health import register_health
 from tests.support.bare_rpc import message, payloads, serving
 
 WATCH = "/grpc.health.v1.Health/Watch"

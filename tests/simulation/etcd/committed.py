@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
+from raftkv.protocol.operations import Code, Fields, Result
 from raftkv.raft.types import Entry
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Fields, Result
 from raftkv.state.record import Record
 from tests.simulation.world import Violation, World
 from tests.support.machines import record_of

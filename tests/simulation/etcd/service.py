@@ -15,6 +15,12 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from raftkv.api import etcd_api
+from raftkv.api.etcd import watch_stream as stream
+from raftkv.api.guard import GuardedMethods
+from raftkv.api.native.client_stream import ClientStream
+from raftkv.api.native.cluster_calls import ClusterCalls
+from raftkv.api.native.context import ClientContext
 from raftkv.peers.membership import Membership
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Input, Write
@@ -22,17 +28,12 @@ from raftkv.replica.replica import Status
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Receiver, Refusal
 from raftkv.rpc.counting.calls import Calls
-from raftkv.services import etcd_api
-from raftkv.services.access.guard import GuardedMethods
-from raftkv.services.access.tokens import Tokens
-from raftkv.services.clients.client_stream import ClientStream
-from raftkv.services.cluster_calls import ClusterCalls
-from raftkv.services.context import ClientContext
-from raftkv.services.etcd import leader_link
-from raftkv.services.etcd.leases import lessor
-from raftkv.services.etcd.watches import hub, stream
-from raftkv.services.host import BlockingCaller, Counts
-from raftkv.services.limits import ServiceLimits
+from raftkv.server import leader_link
+from raftkv.server.access.tokens import Tokens
+from raftkv.server.host import BlockingCaller, Counts
+from raftkv.server.leases import lessor
+from raftkv.server.limits import ServiceLimits
+from raftkv.server.watches import hub
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
 from raftkv.state.term_settings import TermSettings, encode_settings
@@ -73,7 +74,11 @@ def virtual_time(world: World) -> Iterator[None]:
     complaint, log = Complaint(), logging.getLogger("raftkv")
     clocks = dict.fromkeys(("monotonic", "time", "perf_counter"), lambda: world.now)
     time = SimpleNamespace(**clocks, sleep=lambda seconds: None)
-    services = [module for name, module in sorted(sys.modules.items()) if name.startswith("raftkv.services.")]
+    services = [
+        module
+        for name, module in sorted(sys.modules.items())
+        if name.startswith(("raftkv.server.", "raftkv.api.", "raftkv.state.sorting"))
+    ]
     changed: list[tuple[Any, str, Any]] = [(module, "time", time) for module in services if hasattr(module, "time")]
     changed += [(hub, "read_changes", partial(hub.read_changes, limit=3)), (stream, "_MAX_UNSENT", 2)]
     log.addHandler(complaint)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from raftkv.client.tools.coordination.holding import AsyncHolding
+from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.state.record import Record
 from tests.simulation.etcd.committed import CommittedChanges, State
 from tests.simulation.programs.process import Process

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 
 import raftkv.client.clock
 import raftkv.client.cluster
-import raftkv.client.member_call
 import raftkv.client.pipeline.pipeline
 import raftkv.client.search
-import raftkv.client.tools.watches.stream
+import raftkv.client.watches.stream
+import raftkv.protocol.member_call
 from raftkv.client.access.access import PLAIN
-from raftkv.client.member_call import MemberCall
 from raftkv.client.worker import Worker
+from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
 from tests.simulation.world import World, replaced
 

@@ -9,11 +9,11 @@ from functools import partial
 from random import Random
 
 from raftkv.client.cluster import Cluster
+from raftkv.client.coordination.elections import AsyncElection
+from raftkv.client.coordination.holding import AsyncHolding
+from raftkv.client.coordination.methods import AsyncCoordinationMethods
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.pipeline.pipeline import Pipeline
-from raftkv.client.tools.coordination.elections import AsyncElection
-from raftkv.client.tools.coordination.holding import AsyncHolding
-from raftkv.client.tools.coordination_methods import AsyncCoordinationMethods
 from tests.simulation.programs.process import Process
 from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, LONG_TTL_S, Rules
 from tests.simulation.world import World

@@ -4,14 +4,14 @@ import random
 
 import pytest
 
+from raftkv.protocol.errors import ERRORS, RequestError
+from raftkv.protocol.operations import Code, Operation, Result, Status, encode_operations
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import NO_AUTH, Role, User
 from raftkv.state.auth.checked_batch import checked_batch
 from raftkv.state.auth.rights import Permission
-from raftkv.state.etcd.errors import ERRORS, RequestError
-from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation, Result, Status, encode_operations
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc

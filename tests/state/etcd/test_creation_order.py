@@ -4,8 +4,8 @@ import random
 
 import pytest
 
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.state.etcd.ranges import copy_ranges, read_range, takes_long
-from raftkv.state.etcd.requests import RequestKind, request_operation
 from raftkv.state.key_index import sort_keys
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.long_tests import LONG

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from raftkv.state.etcd.errors import RequestFailed
+from raftkv.protocol.errors import RequestFailed
 from raftkv.state.etcd.ranges import copy_ranges, read_range, takes_long
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine

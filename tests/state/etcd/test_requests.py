@@ -1,10 +1,10 @@
 """The requests of etcd's API, as the state machine carries them out. tests/etcd compares their answers with etcd's."""
 
+from raftkv.protocol.errors import ERRORS, RequestError
+from raftkv.protocol.operations import Code, Operation, Result, Status, encode_operations
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.etcd.errors import ERRORS, RequestError
-from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import Code, Operation, Result, Status, encode_operations
 from raftkv.state.snapshot_format import decode
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc

@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import Code, Operation, Status, encode_operations
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import EntryKind
 from raftkv.state.etcd import transactions
-from raftkv.state.etcd.errors import RequestError
 from raftkv.state.etcd.ranges import read_range
-from raftkv.state.etcd.requests import RequestKind, request_operation
-from raftkv.state.operations import Code, Operation, Status, encode_operations
 from raftkv.state.term_settings import TermSettings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.generator import Generator

@@ -9,10 +9,10 @@ import time
 import pytest
 
 from raftkv import NotApplied
-from raftkv.cli.tools.options import lease_id
+from raftkv.cli.commands.options import lease_id
 from raftkv.client import clock as clock_module
-from raftkv.client.tools.coordination import leases
-from raftkv.client.tools.coordination.leases import AsyncLease, Keeper
+from raftkv.client.coordination import leases
+from raftkv.client.coordination.leases import AsyncLease, Keeper
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.processes import wait_until
 

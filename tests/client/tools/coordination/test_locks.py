@@ -8,7 +8,7 @@ from math import nan
 import pytest
 
 from raftkv import AsyncClient, Client, Delete, Error, NotApplied, NotHeld, Put
-from raftkv.client.tools.coordination import holding, leases
+from raftkv.client.coordination import holding, leases
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.processes import wait_until
 

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from raftkv import NotHeld
-from raftkv.client.tools.coordination.semaphores import pop_permit
+from raftkv.client.coordination.semaphores import pop_permit
 from tests.support.processes import wait_until
 
 
@@ -23,7 +23,7 @@ def test_semaphore_admits_as_many_as_it_has_permits(client):
 @pytest.mark.parametrize("moves_on", [True, False])
 def test_free_permit_is_given_to_a_client_that_does_not_wait(client, monkeypatch, moves_on):
     """Even if another client is still in the line, since it becomes a holder in a moment, unless it has died there."""
-    monkeypatch.setattr("raftkv.client.tools.coordination.semaphores._PASSING_S", 10.0 if moves_on else 0.05)
+    monkeypatch.setattr("raftkv.client.coordination.semaphores._PASSING_S", 10.0 if moves_on else 0.05)
     with client.lease(5) as lease:
         client.put(f"free/queue/{lease.id:x}", "", lease)
 

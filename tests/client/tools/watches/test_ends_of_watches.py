@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv import AsyncClient, Client, NotApplied
-from raftkv.client.tools.watches.hub import hub_of
+from raftkv.client.watches.hub import hub_of
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, free_port, wait_until

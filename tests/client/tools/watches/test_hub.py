@@ -10,9 +10,9 @@ import pytest
 from raftkv.client.access.access import PLAIN
 from raftkv.client.errors import NotApplied
 from raftkv.client.search import Member
-from raftkv.client.tools.watches import hub as hub_module
-from raftkv.client.tools.watches.hub import Watcher, WatchHub
-from raftkv.client.tools.watches.stream import StreamEnded
+from raftkv.client.watches import hub as hub_module
+from raftkv.client.watches.hub import Watcher, WatchHub
+from raftkv.client.watches.stream import StreamEnded
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import Event, KeyValue
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from raftkv import NotApplied
-from raftkv.client.tools.watches import hub
+from raftkv.client.watches import hub
 from tests.client.tools.watches.compaction import compact
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, wait_until

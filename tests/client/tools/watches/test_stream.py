@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftkv.client.tools.watches import stream as module
-from raftkv.client.tools.watches.stream import MemberStream, StreamEnded
+from raftkv.client.watches import stream as module
+from raftkv.client.watches.stream import MemberStream, StreamEnded
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
 

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from raftkv.client.tools.watches.hub import hub_of
+from raftkv.client.watches.hub import hub_of
 from tests.nemesis.network import CUT, between
 from tests.nemesis.proxy import ProxiedNetwork
 from tests.support.long_tests import LONG, slow_test

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.api.etcd.database.contents import changes_in, copy_at
+from raftkv.api.etcd.maintenance import Maintenance
+from raftkv.protocol.operations import Code, Operation
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.rpc.call import Refusal
-from raftkv.services.etcd.database.contents import changes_in, copy_at
-from raftkv.services.etcd.maintenance import Maintenance
-from raftkv.state.etcd.requests import RequestKind, request_operation
-from raftkv.state.operations import Code, Operation
 from raftkv.wire.etcd import kv_pb2 as kv
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine

@@ -4,15 +4,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.cli.tools.options import lease_id
+from raftkv.cli.commands.options import lease_id
+from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Query, Served, Write
-from raftkv.services import failures
-from raftkv.services.etcd.backend import Backend
-from raftkv.services.etcd.kv import KV
-from raftkv.services.etcd.leases import lessor
-from raftkv.services.etcd.leases.lessor import LeaseTable, Lessor
-from raftkv.services.etcd.leases.service import Leases
-from raftkv.state.etcd.requests import RequestKind, request_operation
+from raftkv.server import failures
+from raftkv.server.backend import Backend
+from raftkv.server.kv import KV
+from raftkv.server.leases import lessor
+from raftkv.server.leases.lessor import LeaseTable, Lessor
+from raftkv.server.leases.service import Leases
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine
 

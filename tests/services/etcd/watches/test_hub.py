@@ -5,11 +5,11 @@ import threading
 
 import pytest
 
-from raftkv.services.etcd.watches.deletion import await_change
-from raftkv.services.etcd.watches.hub import WatchHub
-from raftkv.services.etcd.watches.responses import Encoder
-from raftkv.services.etcd.watches.stream import WatchStream
-from raftkv.state.etcd.requests import RequestKind, put_operation, request_operation
+from raftkv.api.etcd.watch_stream import WatchStream
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.server.watches.deletion import await_change
+from raftkv.server.watches.hub import WatchHub
+from raftkv.server.watches.responses import Encoder
 from raftkv.state.term_settings import TermSettings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.long_tests import LONG
@@ -81,7 +81,7 @@ class Client:
         self.hub.follow(self.machine, since)
 
     def follow_before_compactions(self):
-        """As in services/etcd_api.py, when the replica is in the middle of a round."""
+        """As in api/etcd_api.py, when the replica is in the middle of a round."""
         followed = [self.machine.revision]
 
         def follow():

@@ -1,0 +1,66 @@
+"""Checks that the user of a stream of watches may read the watched keys.
+
+All events are sent by the thread of the `WatchHub`. After each change of users or roles, this thread checks the
+stream's watches again before it sends more events to the stream. If the user has lost the right to read the keys of a
+watch, the watch ends, and shows nothing that was written after the change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftkv.api.etcd.watch_stream import WatchStream
+from raftkv.rpc.call import Call
+from raftkv.server.access.callers import Caller, Callers, Denied
+from raftkv.server.access.permissions import Read, uses_of
+from raftkv.server.failures import STATUSES, Failure, go_name
+from raftkv.server.watches.hub import WatchHub
+from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest
+
+
+class CheckedWatchStream(WatchStream):
+    def __init__(self, hub: WatchHub, header: Callable[[int], ResponseHeader], call: Call, callers: Callers) -> None:
+        super().__init__(hub, header, call)
+        self._client = call
+        self._callers = callers
+        self._caller: Caller | None = None
+        """The user who made the call, and so created all its watches. None until a watch is checked."""
+        self._judged_under = callers.state.auth
+
+    @property
+    def is_full(self) -> bool:
+        """Also true after a change of users or roles, until the watches are checked again: a full stream gets no
+        events."""
+        return self._judged_under is not self._callers.state.auth or super().is_full
+
+    def _create(self, request: WatchCreateRequest) -> None:
+        try:
+            if self._callers.state.auth.enabled:  # it may have been disabled since the call began
+                caller = self._callers.identify(self._client)
+                caller.require(uses_of(request))
+                self._caller = caller
+        except Denied as denied:
+            self._refuse(_print(denied.failure))
+        else:
+            super()._create(request)
+
+    def judge(self) -> None:
+        """Check the watches again, because users or roles have changed. Safe from any thread."""
+        self._hub.run_soon(self._judge)
+
+    def _judge(self) -> None:
+        auth = self._callers.state.auth
+        for watcher in [*self._watchers.values()] if auth.enabled else ():
+            try:
+                # There is no caller yet if all watches were created while authentication was disabled.
+                self._caller = self._callers.identify(self._client) if self._caller is None else self._caller.renewed()
+                self._caller.require([Read(watcher.start, watcher.end)])
+            except Denied as denied:
+                self.end_watch(watcher, _print(denied.failure))
+        self._judged_under = auth
+        self._hub.notify()
+
+
+def _print(failure: Failure) -> str:
+    """The error as Go prints it. Clients look for parts of this text."""
+    return f"rpc error: code = {go_name(STATUSES[failure.status])} desc = {failure.text}"

@@ -1,0 +1,143 @@
+"""etcd's Cluster service: lists and changes the members."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+from raftkv.protocol.addresses import AddressError, check_address, is_wildcard, known_spelling
+from raftkv.raft.configuration import Add, Remove
+from raftkv.server import failures
+from raftkv.server.backend import Backend
+from raftkv.server.failures import Failure
+from raftkv.server.host import Host, RunInBackground
+from raftkv.server.member_changes import MemberChanges
+from raftkv.server.methods import Reply
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_SCHEMES: Final = ("http://", "https://")
+
+
+class Cluster:
+    """Each method answers one RPC."""
+
+    def __init__(
+        self,
+        host: Host,
+        backend: Backend,
+        changes: MemberChanges,
+        run_in_background: RunInBackground,
+        has_tls: bool,
+    ) -> None:
+        """`has_tls`: clients need TLS."""
+        self._host = host
+        self._backend = backend
+        self._changes = changes
+        self._run_in_background = run_in_background
+        self._scheme = "https" if has_tls else "http"
+        self._random = random.SystemRandom()
+
+    def member_list(self, request: rpc.MemberListRequest, reply: Reply) -> None:
+        def answer(outcome: object) -> None:
+            reply(outcome if isinstance(outcome, Failure) else rpc.MemberListResponse(**self._answer()))
+
+        if request.linearizable:
+            self._backend.read(lambda _: None, answer)
+        else:
+            answer(None)
+
+    def member_add(self, request: rpc.MemberAddRequest, reply: Reply) -> None:
+        """Add a member with a random id. It becomes a voter as soon as it has caught up; `isLearner` is ignored."""
+        address = _address_in(request.peerURLs, self._host.membership.addresses)
+        if address is None:
+            reply(failures.INVALID_URLS)
+        elif address in self._host.membership.addresses.values():
+            reply(failures.PEER_URL_EXISTS)
+        else:
+            id = self._random.randrange(1 << 32, 1 << 63)
+
+            def answer() -> rpc.MemberAddResponse:
+                return rpc.MemberAddResponse(member=self._member(id, address, is_learner=True), **self._answer())
+
+            self._change(Add(id, address), answer, reply)
+
+    def member_remove(self, request: rpc.MemberRemoveRequest, reply: Reply) -> None:
+        def remove() -> None:
+            self._change(Remove(request.ID), lambda: rpc.MemberRemoveResponse(**self._answer()), reply)
+
+        self._if_member(request.ID, remove, reply)
+
+    def member_update(self, request: rpc.MemberUpdateRequest, reply: Reply) -> None:
+        def update() -> None:
+            address = _address_in(request.peerURLs, self._host.membership.addresses)
+            if address is None:
+                reply(failures.INVALID_URLS)
+            else:
+                change = Add(request.ID, address)
+                self._change(change, lambda: rpc.MemberUpdateResponse(**self._answer()), reply, is_update=True)
+
+        self._if_member(request.ID, update, reply)
+
+    def member_promote(self, request: rpc.MemberPromoteRequest, reply: Reply) -> None:
+        """Change nothing: a learner becomes a voter automatically as soon as it has caught up."""
+        configuration = self._host.status().configuration
+        if request.ID in configuration.learners:
+            reply(failures.LEARNER_NOT_READY)
+        elif request.ID in configuration.voters:
+            reply(rpc.MemberPromoteResponse(**self._answer()))
+        else:
+            reply(failures.MEMBER_NOT_FOUND)
+
+    def _if_member(self, id: int, go_on: Callable[[], None], reply: Reply) -> None:
+        """Call `go_on` if there is a member with this id. A follower first has to learn of all earlier changes: if it
+        asked the leader to change the address of a removed member, the leader would add that member again."""
+
+        def check(outcome: object) -> None:
+            if isinstance(outcome, Failure):
+                reply(outcome)
+            elif id in self._host.status().configuration.members:
+                go_on()
+            else:
+                reply(failures.MEMBER_NOT_FOUND)
+
+        self._backend.read(lambda _: None, check)
+
+    def _change(
+        self, change: Add | Remove, answer: Callable[[], object], reply: Reply, is_update: bool = False
+    ) -> None:
+        self._run_in_background(lambda: reply(self._changes.carry_out(change, is_update) or answer()))
+
+    def _answer(self) -> dict[str, Any]:
+        return {"header": self._backend.header(self._backend.host.revision), "members": self._members()}
+
+    def _members(self) -> list[rpc.Member]:
+        # The configuration may be newer than `membership`: after a change, the replica answers the waiting reads, such
+        # as that of `member_list`, before `membership` is updated.
+        configuration, membership = self._host.status().configuration, self._host.membership
+        addresses = {**membership.addresses, **configuration.addresses, **membership.new_addresses}
+        return [
+            self._member(id, addresses.get(id, ""), id in configuration.learners)
+            for id in sorted(configuration.members or membership.addresses)
+        ]
+
+    def _member(self, id: int, address: str, is_learner: bool) -> rpc.Member:
+        """Describe a member. A learner gets no name and no client URLs, like a member of etcd that has not started: it
+        may not run yet, and clients that take their endpoints from this list must not call it."""
+        peer_url = f"{'http' if self._host.membership.tls is None else 'https'}://{address}"
+        if is_learner:
+            return rpc.Member(ID=id, peerURLs=[peer_url], isLearner=True)
+        return rpc.Member(ID=id, name=f"node-{id}", peerURLs=[peer_url], clientURLs=[f"{self._scheme}://{address}"])
+
+
+def _address_in(urls: Sequence[str], known: Mapping[int, str]) -> str | None:
+    """Return the address in a list with exactly one valid URL; None for any other list. If a member in `known` has this
+    address, return it in that member's spelling."""
+    if len(urls) != 1 or not urls[0].startswith(_SCHEMES):
+        return None
+    address = urls[0].partition("://")[2].rstrip("/")
+    try:
+        check_address(address)
+    except AddressError:
+        return None
+    return None if is_wildcard(address) else known_spelling(address, known)

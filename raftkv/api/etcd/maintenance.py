@@ -1,0 +1,212 @@
+"""The service Maintenance."""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+import tempfile
+from collections.abc import Callable, Iterator
+from typing import Any, BinaryIO, Final, cast
+
+from google.protobuf.message import Message
+
+from raftkv.api.etcd.admission import refusal_with
+from raftkv.api.etcd.database.auth_buckets import auth_buckets
+from raftkv.api.etcd.database.bolt_file import write_database
+from raftkv.api.etcd.database.contents import Contents, changes_in, copy_at, encode_revision, hash_of
+from raftkv.protocol.errors import RequestFailed
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.replica.inputs import NotTransferred, TransferOutcome, Transferred, TransferRequest, Unknown
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.server import failures
+from raftkv.server.backend import Backend
+from raftkv.server.failures import Failure, failure_of
+from raftkv.server.host import Host, RunInBackground
+from raftkv.server.kv import KV, Response
+from raftkv.server.methods import Reply
+from raftkv.state.etcd.leases import Lease
+from raftkv.state.machine import StateMachine
+from raftkv.state.store import Alarm
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+VERSION: Final = "3.5.21"
+"""The version of etcd that this server reports. Clients compare the three numbers, and some require at least 3.5.13.
+From 3.5.28 on, MemberList would have to need a login (access/needs.py), and Patroni before 4.1 could not connect."""
+CLUSTER_VERSION: Final = f"{VERSION.rpartition('.')[0]}.0"
+
+_BLOB_BYTES: Final = 32 << 10
+_EMPTY_BUCKETS: Final = (b"alarm", b"cluster", b"members", b"members_removed")
+"""etcd expects these buckets in its database."""
+
+
+class Maintenance:
+    """Each method answers one RPC."""
+
+    def __init__(
+        self,
+        host: Host,
+        backend: Backend,
+        kv: KV,
+        run_in_background: RunInBackground,
+        alarms: Callable[[], list[Alarm]],
+    ) -> None:
+        """`alarms` returns the alarms that this member knows, without waiting for the replica's lock."""
+        self._host = host
+        self._backend = backend
+        self._kv = kv
+        self._run_in_background = run_in_background
+        self._alarms = alarms
+
+    def status(self, _: rpc.StatusRequest, reply: Reply) -> None:
+        status, counts = self._host.status(), self._host.count()
+        errors = [] if status.leader_id else [failures.NO_LEADER.text]
+        errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in sorted(self._alarms())]
+        reply(
+            rpc.StatusResponse(
+                header=self._backend.header(counts.revision),
+                version=VERSION,
+                dbSize=max(counts.state_bytes, 1),
+                dbSizeInUse=max(counts.state_bytes, 1),
+                dbSizeQuota=counts.quota_bytes,
+                leader=status.leader_id,
+                raftIndex=status.commit_index,
+                raftTerm=status.term,
+                raftAppliedIndex=status.applied_index,
+                errors=errors,
+                isLearner=status.membership_of(self._backend.host.member_id) != "voter",
+                storageVersion="3.6.0",
+            )
+        )
+
+    def defragment(self, _: rpc.DefragmentRequest, reply: Reply) -> None:
+        """There is nothing to do: the state is in memory, and snapshots have no gaps."""
+        reply(rpc.DefragmentResponse(header=self._backend.header(self._backend.host.revision)))
+
+    def move_leader(self, request: rpc.MoveLeaderRequest, reply: Reply) -> None:
+        if not self._backend.host.is_leader:
+            reply(failures.NOT_LEADER)
+            return
+        if not request.targetID:  # etcd refuses this, but for the replica it means any other member
+            reply(failures.BAD_TRANSFEREE)
+            return
+        if request.targetID == self._backend.host.member_id:  # the replica refuses this, but etcd does not
+            reply(rpc.MoveLeaderResponse(header=self._backend.header(self._backend.host.revision)))
+            return
+
+        def answer(outcome: TransferOutcome) -> None:
+            if isinstance(outcome, Transferred):
+                reply(rpc.MoveLeaderResponse(header=self._backend.header(self._backend.host.revision)))
+            elif isinstance(outcome, Unknown) or (isinstance(outcome, NotTransferred) and not outcome.was_refused):
+                reply(failures.TIMED_OUT)
+            else:
+                reply(failures.BAD_TRANSFEREE if isinstance(outcome, NotTransferred) else failures.NOT_LEADER)
+
+        self._host.enqueue(TransferRequest(request.targetID, answer))
+
+    def downgrade(self, _: rpc.DowngradeRequest, reply: Reply) -> None:
+        reply(failures.INVALID_DOWNGRADE)
+
+    def alarm(self, request: rpc.AlarmRequest, reply: Reply) -> None:
+        if request.action != rpc.AlarmRequest.GET:
+            self._kv.write(request_operation(RequestKind.ALARM, request), rpc.AlarmResponse, reply)
+            return
+
+        def read(machine: StateMachine) -> rpc.AlarmResponse:
+            wanted = [
+                rpc.AlarmMember(memberID=member, alarm=cast(Any, kind))
+                for member, kind in sorted(machine.alarms)
+                if request.memberID in (0, member) and request.alarm in (0, kind)
+            ]
+            return rpc.AlarmResponse(alarms=wanted)
+
+        self._kv.read(read, reply)
+
+    # ---- methods that read the whole state, in a thread of their own -------------------------------------------------
+
+    def hash(self, _: rpc.HashRequest, reply: Reply) -> None:
+        """etcd returns the hash of the whole database here. This server returns the same as for HashKV."""
+        self._hash(0, lambda contents, value: rpc.HashResponse(hash=value), reply)
+
+    def hash_kv(self, request: rpc.HashKVRequest, reply: Reply) -> None:
+        def answer(contents: Contents, value: int) -> rpc.HashKVResponse:
+            compacted = contents.history.compacted
+            return rpc.HashKVResponse(hash=value, compact_revision=compacted + 1, hash_revision=contents.revision + 1)
+
+        self._hash(request.revision, answer, reply)
+
+    def _hash(self, revision: int, answer: Callable[[Contents, int], Response], reply: Reply) -> None:
+        def take(contents: object) -> None:
+            if isinstance(contents, Failure):
+                reply(contents)
+            else:
+                assert isinstance(contents, Contents)
+                self._run_in_background(lambda: finish(contents))
+
+        def finish(contents: Contents) -> None:
+            response = answer(contents, hash_of(contents))
+            response.header.CopyFrom(self._backend.header(self._backend.host.revision))
+            reply(response)
+
+        def read(machine: StateMachine) -> Contents | Failure:
+            try:
+                return copy_at(machine, revision - 1 if revision > 0 else machine.revision)
+            except RequestFailed as failed:
+                return failure_of(failed.error)
+
+        self._backend.read(read, take, serializable=True)
+
+    def snapshot(self, read: Callable[[Callable[[StateMachine], Contents]], Contents | None]) -> Iterator[Message]:
+        """Yield the state as a database file of etcd, in pieces, and its checksum at the end. `read` calls a function
+        with the state, and returns its result, or None if it could not read the state."""
+        contents = read(lambda machine: copy_at(machine, machine.revision))
+        if contents is None:
+            raise refusal_with(failures.TIMED_OUT)
+        header = self._backend.header(contents.revision)
+        try:
+            with tempfile.TemporaryFile() as file:
+                _write_snapshot(file, contents)
+                remaining = file.tell()
+                file.seek(0)
+                digest = hashlib.sha256()
+                while blob := file.read(_BLOB_BYTES):
+                    digest.update(blob)
+                    remaining -= len(blob)
+                    yield rpc.SnapshotResponse(header=header, remaining_bytes=remaining, blob=blob, version=VERSION)
+        except OSError as error:
+            raise Refusal(StatusCode.UNKNOWN, f"the server needs a temporary file: {error.strerror}") from None
+        yield rpc.SnapshotResponse(header=header, blob=digest.digest(), version=VERSION)
+
+
+def alarm_name(kind: int) -> str:
+    """Return the name of an alarm, or its number: clients may raise alarms that have no name."""
+    known: list[int] = rpc.AlarmType.values()
+    return rpc.AlarmType.Name(kind) if kind in known else str(kind)
+
+
+def _write_snapshot(file: BinaryIO, contents: Contents) -> None:
+    compacted = encode_revision(max(contents.history.compacted + 1, 0))
+    leases = ((struct.pack(">q", id), _encode_lease(id, lease.ttl)) for id, lease in _by_unsigned_id(contents))
+    buckets = {
+        b"key": changes_in(contents, has_overwritten=True),
+        b"meta": [
+            (b"consistent_index", struct.pack(">Q", 1)),
+            (b"finishedCompactRev", compacted),
+            (b"scheduledCompactRev", compacted),
+        ],
+        b"lease": leases,
+        **auth_buckets(contents.auth),
+        **dict.fromkeys(_EMPTY_BUCKETS, ()),
+    }
+    write_database(file, buckets)
+
+
+def _by_unsigned_id(contents: Contents) -> list[tuple[int, Lease]]:
+    """The leases in the order of their encoded ids, since a bucket must be sorted by its keys."""
+    return sorted(contents.leases.items(), key=lambda item: item[0] & 0xFFFFFFFFFFFFFFFF)
+
+
+def _encode_lease(id: int, ttl: int) -> bytes:
+    """Encode a lease as in etcd's database: a message with the id in field 1 and the TTL in field 2. LeaseGrantRequest
+    has the same two fields in the other order, so this function swaps the values."""
+    return rpc.LeaseGrantRequest(TTL=id, ID=ttl).SerializeToString()

@@ -1,0 +1,192 @@
+"""The service Watch: handles one stream of a client, which may have any number of watches."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv.api.etcd.methods import finish
+from raftkv.compiling import mypyc_attr
+from raftkv.protocol.errors import RequestError
+from raftkv.rpc.call import AnyCall
+from raftkv.rpc.messages import HEAD_BYTES
+from raftkv.server.failures import MALFORMED
+from raftkv.server.watches.hub import WatchHub
+from raftkv.server.watches.watchers import Watcher
+from raftkv.state.etcd.ranges import NO_END
+from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
+
+_MAX_UNSENT: Final = 128
+"""If this many responses are unsent because the client does not read, it gets no further events for now."""
+_MAX_UNSENT_BYTES: Final = 4 << 20
+_FAILED: Final = -1
+"""The watch id in a response about a watch that could not be created, or about the whole stream."""
+_DUPLICATE: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+_EMPTY_RANGE: Final = "mvcc: watcher range is empty"
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class WatchStream:
+    """Any thread may call `received`, `closed`, `over`, `is_full` and `_sent`. Only the hub's thread calls the other
+    methods."""
+
+    def __init__(self, hub: WatchHub, header: Callable[[int], ResponseHeader], call: AnyCall) -> None:
+        self._hub = hub
+        self._header = header
+        self._call = call
+        self._watchers: dict[int, Watcher] = {}
+        self._ended: set[int] = set()
+        """The ids of watches that the server has ended. The client may still cancel them."""
+        self._next_id = 0
+        self._is_over = False
+        self._waiting: deque[bytes] = deque()
+        """Requests whose answers have no room yet."""
+        self._lock = threading.Lock()  # guards the next two
+        self._unsent = 0
+        self._unsent_bytes = 0
+
+    def received(self, data: bytes) -> None:
+        # The flow-control window grows again only when the request is processed. So a client that reads no answers can
+        # soon send no more requests.
+        self._call.hold(len(data) + HEAD_BYTES)
+        self._hub.run_soon(partial(self._take, data))
+
+    def closed(self) -> None:
+        """The watches go on. A client may end its side of the stream once it has created its watches."""
+
+    def over(self) -> None:
+        """The call has ended."""
+        self._hub.run_soon(self._remove_all)
+
+    def _remove_all(self) -> None:
+        self._is_over = True
+        self._waiting.clear()
+        for watcher in self._watchers.values():
+            self._hub.remove(watcher)
+        self._watchers.clear()
+
+    # ---- sending -----------------------------------------------------------------------------------------------------
+
+    @property
+    def is_full(self) -> bool:
+        return not self._has_room()
+
+    def _has_room(self) -> bool:
+        return self._unsent < _MAX_UNSENT and self._unsent_bytes < _MAX_UNSENT_BYTES
+
+    def send(self, response: bytes) -> None:
+        with self._lock:
+            self._unsent += 1
+            self._unsent_bytes += len(response)
+        self._call.send(response, partial(self._sent, len(response)))
+
+    def _sent(self, size: int) -> None:
+        with self._lock:
+            had_room = self._has_room()
+            self._unsent -= 1
+            self._unsent_bytes -= size
+            is_due = self._has_room() and not had_room
+        if is_due:
+            self._hub.run_soon(self._go_on)  # after this task, the hub also sends the events that have waited
+
+    def _respond(self, response: WatchResponse) -> None:
+        response.header.CopyFrom(self._header(self._hub.revision))
+        self.send(response.SerializeToString())
+
+    # ---- requests ----------------------------------------------------------------------------------------------------
+
+    def _take(self, data: bytes) -> None:
+        # `received` must not append the request itself. Otherwise a `_go_on` that was queued earlier could create the
+        # watch before the hub has processed all changes that precede the request, and the watch would report them.
+        self._waiting.append(data)
+        self._go_on()
+
+    def _go_on(self) -> None:
+        """Process the waiting requests as far as there is room for their answers."""
+        while self._waiting and self._has_room():
+            data = self._waiting.popleft()
+            self._call.release(len(data) + HEAD_BYTES)
+            try:
+                self._handle(WatchRequest.FromString(data))
+            except DecodeError:
+                finish(self._call, MALFORMED)
+
+    def _handle(self, request: WatchRequest) -> None:
+        if self._is_over:
+            return
+        if request.HasField("create_request"):
+            self._create(request.create_request)
+        elif request.HasField("cancel_request"):
+            self._cancel(request.cancel_request.watch_id)
+        elif request.HasField("progress_request"):
+            watchers = self._watchers.values()
+            if watchers and all(self._hub.is_current(watcher) for watcher in watchers):
+                self._respond(WatchResponse(watch_id=_FAILED))
+
+    def _create(self, request: WatchCreateRequest) -> None:
+        start = request.key or b"\0"
+        if request.range_end and request.range_end != NO_END and request.range_end <= start:
+            reason = _EMPTY_RANGE
+        elif request.watch_id in self._watchers and request.watch_id:
+            reason = _DUPLICATE
+        elif request.start_revision < 0:
+            reason = RequestError.COMPACTED.text
+        else:
+            self._begin(request, start)
+            return
+        self._refuse(reason)
+
+    def _refuse(self, reason: str) -> None:
+        """Answer that a watch can't be created."""
+        self._respond(WatchResponse(watch_id=_FAILED, created=True, canceled=True, cancel_reason=reason))
+
+    def _begin(self, request: WatchCreateRequest, start: bytes) -> None:
+        id = request.watch_id or self._choose_id()
+        self._respond(WatchResponse(watch_id=id, created=True))
+        watcher = Watcher(
+            self,
+            id,
+            start,
+            request.range_end,
+            next_revision=request.start_revision - 1 if request.start_revision else self._hub.revision + 1,
+            with_previous=request.prev_kv,
+            no_puts=WatchCreateRequest.NOPUT in request.filters,
+            no_deletions=WatchCreateRequest.NODELETE in request.filters,
+            in_fragments=request.fragment,
+            notifies=request.progress_notify,
+        )
+        self._watchers[id] = watcher
+        self._hub.add(watcher)
+
+    def _choose_id(self) -> int:
+        while self._next_id in self._watchers:
+            self._next_id += 1
+        id, self._next_id = self._next_id, self._next_id + 1
+        return id
+
+    def _cancel(self, id: int) -> None:
+        watcher = self._watchers.pop(id, None)
+        if watcher is not None:
+            self._hub.remove(watcher)
+        elif id not in self._ended:
+            return
+        self._ended.discard(id)
+        self._respond(WatchResponse(watch_id=id, canceled=True))
+
+    def end_watch(self, watcher: Watcher, reason: str) -> None:
+        del self._watchers[watcher.id]
+        self._ended.add(watcher.id)
+        self._hub.remove(watcher)
+        self._respond(WatchResponse(watch_id=watcher.id, canceled=True, cancel_reason=reason))
+
+    def compacted(self, watcher: Watcher, revision: int) -> None:
+        """Tell the client that a watch has ended, because the history that it needs was compacted. `revision` is the
+        oldest readable one, in the state machine's numbering: one lower than in etcd's API."""
+        del self._watchers[watcher.id]
+        self._ended.add(watcher.id)
+        self._respond(WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=revision + 1))

@@ -1,0 +1,369 @@
+"""Serves etcd's API as JSON over HTTP, for clients without gRPC: a POST to /v3/kv/range, for example.
+
+Each request calls the gRPC method of its path, and the messages of the answer are converted to JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import string
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any, Final, cast
+
+from google.protobuf import descriptor_pool, json_format
+from google.protobuf.descriptor import FieldDescriptor, MethodDescriptor
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from raftkv.api.http.session import HttpCaller, Request, Response
+from raftkv.rpc import StatusCode, headers
+from raftkv.rpc.call import Call, Refusal
+from raftkv.rpc.connection import Method
+from raftkv.rpc.sockets.accounts import Account
+from raftkv.server.failures import INVALID_ARGUMENT, UNKNOWN, Failure
+from raftkv.server.host import RunInBackground
+from raftkv.wire.etcd import election_pb2, lock_pb2, rpc_pb2  # noqa: F401 (they register the methods' descriptions)
+
+_SERVICES: Final = {
+    "kv": ("etcdserverpb.KV", "range=Range put=Put deleterange=DeleteRange txn=Txn compaction=Compact"),
+    "lease": (
+        "etcdserverpb.Lease",
+        "grant=LeaseGrant revoke=LeaseRevoke timetolive=LeaseTimeToLive leases=LeaseLeases keepalive=LeaseKeepAlive",
+    ),
+    "kv/lease": (
+        "etcdserverpb.Lease",
+        "revoke=LeaseRevoke timetolive=LeaseTimeToLive leases=LeaseLeases keepalive=LeaseKeepAlive",
+    ),
+    "cluster/member": (
+        "etcdserverpb.Cluster",
+        "add=MemberAdd remove=MemberRemove update=MemberUpdate list=MemberList promote=MemberPromote",
+    ),
+    "maintenance": (
+        "etcdserverpb.Maintenance",
+        "alarm=Alarm status=Status defragment=Defragment hash=Hash hashkv=HashKV snapshot=Snapshot "
+        "transfer-leadership=MoveLeader downgrade=Downgrade",
+    ),
+    "auth": (
+        "etcdserverpb.Auth",
+        "enable=AuthEnable disable=AuthDisable status=AuthStatus authenticate=Authenticate",
+    ),
+    "auth/user": (
+        "etcdserverpb.Auth",
+        "add=UserAdd get=UserGet list=UserList delete=UserDelete changepw=UserChangePassword grant=UserGrantRole "
+        "revoke=UserRevokeRole",
+    ),
+    "auth/role": (
+        "etcdserverpb.Auth",
+        "add=RoleAdd get=RoleGet list=RoleList delete=RoleDelete grant=RoleGrantPermission revoke=RoleRevokePermission",
+    ),
+    "lock": ("v3lockpb.Lock", "lock=Lock unlock=Unlock"),
+    "election": (
+        "v3electionpb.Election",
+        "campaign=Campaign proclaim=Proclaim leader=Leader observe=Observe resign=Resign",
+    ),
+}
+"""Start of the path -> (gRPC service, pairs of the rest of the path and the method)."""
+PATHS: Final = {
+    "watch": "etcdserverpb.Watch/Watch",
+    **{
+        f"{beginning}/{rest}": f"{service}/{method}"
+        for beginning, (service, methods) in _SERVICES.items()
+        for rest, method in (pair.split("=") for pair in methods.split())
+    },
+}
+_TOO_DEEP: Final = "the request is nested too deep"
+_BASE64_DIGITS: Final = string.ascii_letters + string.digits + "+/"
+_BASE64: Final = re.compile(rf"([{_BASE64_DIGITS}]*|[\w-]*)={{0,2}}", re.ASCII)
+"""The standard alphabet, or the one for URLs, which newer versions of etcd accept as well."""
+_LINE_ENDS: Final = "\r\n"
+_JSON_TYPES: Final = {
+    **{dict: "object", list: "array", str: "string", int: "number", float: "number", bool: "bool"},
+    type(None): "null",
+}
+_NUMBER: Final = (int, float, str)
+_FIELD_TYPES: Final = {
+    FieldDescriptor.TYPE_MESSAGE: ("map[string]json.RawMessage", (dict,)),
+    FieldDescriptor.TYPE_BYTES: ("[]uint8", (str,)),
+    FieldDescriptor.TYPE_STRING: ("string", (str,)),
+    FieldDescriptor.TYPE_BOOL: ("bool", (bool,)),
+    FieldDescriptor.TYPE_INT64: ("int64", _NUMBER),
+    FieldDescriptor.TYPE_UINT64: ("uint64", _NUMBER),
+    FieldDescriptor.TYPE_ENUM: ("", _NUMBER),
+}
+"""Type of a field -> its name in etcd's errors, and the types of its values in JSON. Each enum has its own name."""
+_PREFIXES: Final = ("/v3/", "/v3beta/")
+
+_HTTP_STATUSES: Final = {
+    **dict.fromkeys((3, 9, 11), 400),
+    **{16: 401, 7: 403, 5: 404, 6: 409, 10: 409, 8: 429, 12: 501, 14: 503, 4: 504, 1: 408},
+}
+"""gRPC status -> HTTP status. All others become 500."""
+
+
+_LARGE_BYTES: Final = 64 << 10
+"""A background thread converts requests, and the answers of unary methods, if they have this size or more. Converting
+many small objects may take seconds, during which the thread that reads all clients' connections would be blocked, or
+the replica's lock would be held."""
+_MAX_OBJECTS: Final = 100_000
+"""The most objects in a body. A million would slow down all threads for so long that the leader would lose its
+leadership."""
+
+
+class Gateway:
+    def __init__(self, find: Callable[[str], Method | None], run_in_background: RunInBackground) -> None:
+        """`find` returns the gRPC method of a path."""
+        self.find = find
+        self._run_in_background = run_in_background
+
+    def serves(self, path: str) -> bool:
+        return path.startswith(_PREFIXES)
+
+    def handle(self, request: Request, response: Response) -> None:
+        path = PATHS.get(request.path.split("/", 2)[2], "")
+        method = self.find(f"/{path}")
+        if request.method != "POST":
+            response.respond(405, b'{"code":12,"message":"Method Not Allowed"}')
+        elif method is None:
+            response.respond(404, b'{"code":5,"message":"Not Found"}')
+        else:
+            description = descriptor_pool.Default().FindMethodByName(f"raftkv.{path.replace('/', '.')}")
+            call = _JsonCall(response, description, request, self._run_in_background)
+            response.ended = call.end
+            if len(request.body) < _LARGE_BYTES:
+                _carry_out(method, call, request.body, description)
+            else:
+                self._run_in_background(lambda: _carry_out(method, call, request.body, description))
+
+
+def _carry_out(method: Method, call: _JsonCall, body: bytes, description: MethodDescriptor) -> None:
+    try:
+        messages = _messages_in(body, description)
+        receiver = method.begin(cast(Call, call))
+        for message in messages:
+            receiver.received(message)
+        receiver.closed()
+    except ValueError as error:
+        # etcd's gateway gives no status to an error in a stream of requests, so clients get UNKNOWN
+        call.fail(Failure(UNKNOWN if description.client_streaming else INVALID_ARGUMENT, str(error)))
+    except Refusal as error:
+        call.finish(error.code, error.details)
+
+
+_HEADERS: Final = headers.Request("", None, "identity", {})
+
+
+class _JsonCall(HttpCaller):
+    """Replaces the call object of a gRPC method (rpc.call.Call) for a client that uses JSON.
+
+    The HTTP headers of a stream are sent only with the first answer. Some clients expect to get every event that
+    happens after they have received the headers. But a watch begins only with its first answer, so earlier headers
+    would promise too much."""
+
+    def __init__(
+        self,
+        response: Response,
+        method: MethodDescriptor,
+        request: Request,
+        run_in_background: RunInBackground,
+    ) -> None:
+        super().__init__(request)
+        self._run_in_background = run_in_background
+        self._response = response
+        self._response_type = GetMessageClass(method.output_type)
+        self.request = _HEADERS
+        self.code = StatusCode.CANCELLED
+        self._lock = threading.Lock()  # guards the rest
+        self._has_begun = False
+        self._is_over = False
+        self._callbacks: list[Callable[[], None]] = []
+
+    @property
+    def account(self) -> Account:
+        return self._response.account
+
+    def is_active(self) -> bool:
+        return not self._is_over
+
+    def time_remaining(self) -> float | None:
+        return None
+
+    def add_callback(self, callback: Callable[[], None]) -> bool:
+        with self._lock:
+            if not self._is_over:
+                self._callbacks.append(callback)
+            return not self._is_over
+
+    def hold(self, size: int) -> None: ...
+    def release(self, size: int) -> None: ...
+
+    def send(self, data: bytes, sent: Callable[[], None] | None = None) -> None:
+        self._begin()
+        self._response.send(_dump({"result": self._decode(data)}) + b"\n", sent)
+
+    def respond(self, data: bytes) -> None:
+        def convert() -> None:
+            self._response.respond(200, _dump(self._decode(data)))
+            self.end()
+
+        self.code = StatusCode.OK
+        if len(data) < _LARGE_BYTES:
+            convert()
+        else:
+            self._run_in_background(convert)
+
+    def finish(self, code: StatusCode = StatusCode.OK, details: str = "") -> None:
+        self.code = code
+        if code is StatusCode.OK:
+            self._begin()
+            self._response.end()
+            self.end()
+        else:
+            number: Any = code.value
+            self.fail(Failure(number[0], details))
+
+    def fail(self, failure: Failure) -> None:
+        status = _HTTP_STATUSES.get(failure.status, 500)
+        if self._has_begun:
+            error = {"code": failure.status, "grpc_code": failure.status, "http_code": status, "message": failure.text}
+            self._response.send(_dump({"error": error}) + b"\n")
+            self._response.end()
+        else:
+            body = {"error": failure.text, "message": failure.text, "code": failure.status}
+            self._response.respond(status, _dump(body))
+        self.end()
+
+    def end(self) -> None:
+        """The call has ended: it has been answered, or the client has disconnected."""
+        with self._lock:
+            self._is_over = True
+            callbacks, self._callbacks = self._callbacks, []
+        for callback in callbacks:
+            callback()
+
+    def _begin(self) -> None:
+        with self._lock:
+            is_first, self._has_begun = not self._has_begun, True
+        if is_first:
+            self._response.begin()
+
+    def _decode(self, data: bytes) -> dict[str, Any]:
+        return json_format.MessageToDict(self._response_type.FromString(data), preserving_proto_field_name=True)
+
+
+# ---- JSON ------------------------------------------------------------------------------------------------------------
+
+
+def _messages_in(body: bytes, method: MethodDescriptor) -> list[bytes]:
+    """Convert the JSON requests in a body to encoded protobuf messages. If the method takes a single request, return
+    only the first one, or an empty one if there is none. Raises ValueError."""
+    request_type = GetMessageClass(method.input_type)
+    try:
+        objects = list(_objects_in(body))
+    except ValueError as error:
+        raise ValueError(f"the body can't be decoded as JSON: {error}") from None
+    if not method.client_streaming:
+        objects = [*objects, {}][:1]
+    try:
+        return [_decode(request_type, fields).SerializeToString() for fields in objects]
+    except (json_format.ParseError, OverflowError) as error:  # OverflowError: an infinite number for an enum
+        raise ValueError(str(error)) from None
+    except UnicodeEncodeError:
+        raise ValueError("the text has half of a surrogate pair") from None
+    except RecursionError:
+        raise ValueError(_TOO_DEEP) from None
+
+
+def _objects_in(body: bytes) -> Iterator[Any]:
+    """Decode the sequence of JSON values in a body. Raises ValueError."""
+    if body.count(b"{") > _MAX_OBJECTS:
+        raise ValueError("it has too many objects")
+    text = body.decode().rstrip()
+    decoder = json.JSONDecoder()
+    position = 0
+    while position < len(text):
+        if text[position].isspace():
+            position += 1
+            continue
+        try:
+            value, position = decoder.raw_decode(text, position)
+        except RecursionError:
+            raise ValueError(_TOO_DEEP) from None
+        yield value
+
+
+def _decode(request_type: type[Message], fields: Any) -> Message:
+    """Raises ParseError."""
+    if not isinstance(fields, dict):
+        raise json_format.ParseError("the request is not a JSON object")
+    _check(request_type.DESCRIPTOR, fields)
+    return json_format.ParseDict(fields, request_type(), ignore_unknown_fields=True)
+
+
+def _check(descriptor: Any, fields: dict[str, Any]) -> None:
+    """Raise ParseError, with etcd's text, for values of a wrong type, and for what ParseDict would silently accept:
+    unknown enum values, and invalid base64. (It adds missing padding, so a key that the client forgot to encode would
+    become another key.) Raise UnicodeEncodeError for text with an unpaired surrogate. If protobuf looked up a field or
+    enum value by such text, it would raise an exception that the server takes for a bug in the node."""
+    for name, value in fields.items():
+        name.encode()
+        field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
+        if field is None or value is None:
+            continue
+        is_repeated = field.default_value == []  # the only way to ask that all versions of protobuf have
+        if is_repeated and not isinstance(value, list):
+            raise _wrong_type(value, "[]json.RawMessage")
+        for each in value if is_repeated else [value]:
+            if type(each) not in _FIELD_TYPES[field.type][1]:
+                raise _wrong_type(each, _go_type(field))
+            if field.message_type is not None:
+                _check(field.message_type, each)
+            elif isinstance(each, str):
+                _check_text(field, each)
+
+
+def _check_text(field: Any, text: str) -> None:
+    if field.type == FieldDescriptor.TYPE_BYTES:
+        data = text.replace("\n", "").replace("\r", "")
+        if len(data) % 4 or not _BASE64.fullmatch(data):
+            raise json_format.ParseError(f"illegal base64 data at input byte {_illegal_byte(text)}")
+        return
+    text.encode()
+    if field.enum_type:
+        if text not in field.enum_type.values_by_name and not text.isdecimal():
+            raise json_format.ParseError(f'unknown value "{text}" for enum {_go_type(field)}')
+    elif field.type != FieldDescriptor.TYPE_STRING and not text.removeprefix("-").isdecimal():
+        raise _wrong_type(text, _go_type(field))
+
+
+def _illegal_byte(text: str) -> int:
+    """Return the position that Go's decoder reports for invalid base64."""
+    rest = text.lstrip(_BASE64_DIGITS + _LINE_ENDS)
+    start = text[: len(text) - len(rest)]
+    digits = sum(map(start.count, _BASE64_DIGITS)) % 4
+    if not rest:
+        return len(start) - digits
+    if digits < 2 or rest[0] != "=":
+        return len(start)
+    rest = rest[1:].lstrip(_LINE_ENDS)
+    if digits == 2 and rest:
+        if rest[0] != "=":
+            return len(text) - len(rest) - 1
+        rest = rest[1:].lstrip(_LINE_ENDS)
+    return len(text) - len(rest)
+
+
+def _wrong_type(value: Any, go_type: str) -> json_format.ParseError:
+    return json_format.ParseError(f"json: cannot unmarshal {_JSON_TYPES[type(value)]} into Go value of type {go_type}")
+
+
+def _go_type(field: Any) -> str:
+    if not field.enum_type:
+        return _FIELD_TYPES[field.type][0]
+    package, _, name = field.enum_type.full_name.removeprefix("raftkv.").partition(".")
+    return f"{package}.{name.replace('.', '_')}"
+
+
+def _dump(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode()

@@ -1,0 +1,69 @@
+"""Serves one request of HTTP/2 that is not gRPC, with the same handler as a request of HTTP/1.1 (session.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import h11
+
+from raftkv.api.http.session import MAX_BODY_BYTES, Handle, Request, Response
+from raftkv.rpc.call import Call, at_end
+from raftkv.rpc.headers import begin_response
+from raftkv.rpc.sockets.accounts import Account
+
+
+class Http2Exchange:
+    """Receives the request's body (rpc.call.Receiver), and sends the response (session.Responder)."""
+
+    def __init__(self, call: Call, handle: Handle) -> None:
+        self._call = call
+        self._handle = handle
+        self._body = bytearray()
+        self._response = Response(self, call.metadata(":method") == "HEAD")
+
+    @property
+    def account(self) -> Account:
+        return self._call.account
+
+    def received(self, data: bytes) -> None:
+        if len(self._body) <= MAX_BODY_BYTES:
+            self._body += data
+
+    def closed(self) -> None:
+        """The whole request has arrived."""
+        if self._call.is_ending:
+            return  # it has been refused
+        if len(self._body) > MAX_BODY_BYTES:  # not earlier: curl drops an answer that interrupts its upload
+            self._refuse(413, "the request is too large")
+            return
+        fields = self._call.request.fields
+        headers = {name: value for name, value in fields.items() if not name.startswith(b":")}
+        if b":authority" in fields:
+            headers[b"host"] = fields[b":authority"]
+        try:  # h11 checks the characters, which handlers may repeat in their response
+            head = h11.Request(
+                method=fields[b":method"], target=fields[b":path"], headers=[*headers.items()], http_version="2.0"
+            )
+        except h11.LocalProtocolError as error:
+            self._refuse(400, str(error))
+            return
+        path, _, query = self._call.path.partition("?")
+        body, self._body = bytes(self._body), bytearray()
+        request = Request(head.method.decode(), path, query, body, head.headers, self._call.common_name)
+        self._handle(request, self._response)
+        at_end(self._call, self._response.ended)
+
+    def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None:
+        head, data, is_last = b"", b"", False
+        for event in events:
+            if isinstance(event, h11.Response):
+                fields = [(name.decode(), value.decode("latin-1")) for name, value in event.headers]
+                head = begin_response(event.status_code, fields)
+            elif isinstance(event, h11.Data):
+                data += event.data
+            else:
+                is_last = True
+        self._call.send_plain(head, data, is_last, sent)
+
+    def _refuse(self, status: int, text: str) -> None:
+        self._response.respond(status, f"{text}\n".encode(), "text/plain", headers=())

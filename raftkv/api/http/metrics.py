@@ -1,0 +1,330 @@
+"""Collects a node's metrics for Prometheus.
+
+A metric that etcd also has is named as in etcd, so that dashboards and alerts for etcd work.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftkv.api.etcd.maintenance import CLUSTER_VERSION, VERSION, alarm_name
+from raftkv.api.http.certificates import expiry_times
+from raftkv.api.http.exposition import Metric, Sample, counter, gauge, histogram, labels, page
+from raftkv.rpc import StatusCode
+from raftkv.rpc.counting.tally import Tally
+from raftkv.server.backend import Backend
+from raftkv.server.failures import go_name
+from raftkv.server.host import Host, Measurements, PeerLink
+from raftkv.storage.durations import FINE_LIMITS_S, Durations
+from raftkv.version import __version__
+
+_ALARMS: Final = (1, 2)
+"""NOSPACE and CORRUPT. They are always shown, so that an alert can tell "not raised" from "not known"."""
+
+
+class ServerCounts(NamedTuple):
+    received_bytes: int = 0
+    """From clients, and from members that forward requests. Connections that have ended count too."""
+    sent_bytes: int = 0
+    connections: int = 0
+    streams: int = 0
+    """Open calls of ServeClientStream. Clients of the Python library have one each, and so do members that forward
+    requests to this one."""
+    refused: Mapping[StatusCode, int] = {}
+    """How many requests in such streams were refused."""
+    bugs: int = 0
+
+
+class Metrics:
+    def __init__(
+        self, host: Host, backend: Backend, count_watchers: Callable[[], int], count_failed_writes: Callable[[], int]
+    ) -> None:
+        self.tallies: Mapping[str, Tally] = {}
+        """Path of a gRPC method -> its tally."""
+        self.count_server: Callable[[], ServerCounts] = ServerCounts
+        self.certificates: Mapping[str, Path] = {}
+        """Name of a setting, such as TLS_CERT -> the file with certificates that it names."""
+        self._host = host
+        self._backend = backend
+        self._count_watchers = count_watchers
+        self._count_failed_writes = count_failed_writes
+        self._call_times: dict[str, Durations] = {}
+        """Path of a unary method -> how long some of its calls took."""
+        self._leader = 0
+        self._leader_changes = 0
+        self._started_at = time.time()
+
+    def tick(self) -> None:
+        """Count changes of the leader, and time the next call of each unary method. Called several times a second."""
+        leader = self._host.status().leader_id
+        if leader not in (0, self._leader):
+            self._leader = leader
+            self._leader_changes += 1
+        for path, tally in self.tallies.items():
+            if tally.kind == "unary":
+                times = self._call_times.get(path) or self._call_times.setdefault(path, Durations(FINE_LIMITS_S))
+                tally.time_next = times.add
+
+    def text(self) -> str:
+        return page(self.collect())
+
+    def collect(self) -> Iterator[Metric]:
+        measured = self._host.measure()
+        yield from self._of_raft(measured)
+        yield from self._of_state(measured)
+        yield from _of_disk(measured)
+        yield from _of_checks(measured)
+        yield from _of_peers(measured)
+        yield from _of_links(measured.links)
+        yield from self._of_clients(self.count_server())
+        yield from self._of_calls()
+        yield _of_certificates(self.certificates)
+        yield from _of_process(self._started_at)
+
+    def _of_raft(self, measured: Measurements) -> Iterator[Metric]:
+        status = self._host.status()
+        is_leader = status.leader_id == self._backend.host.member_id
+        yield gauge("etcd_server_has_leader", int(status.leader_id != 0), "1 if this member knows a leader, else 0.")
+        yield gauge("etcd_server_is_leader", int(is_leader), "1 if this member leads, else 0.")
+        yield counter(
+            "etcd_server_leader_changes_seen_total",
+            self._leader_changes,
+            "How often this member has seen a new leader. The first one after its start counts too.",
+        )
+        yield gauge("raftkv_term", status.term, "The current term of the Raft algorithm.")
+        yield counter(
+            "etcd_server_proposals_committed_total",
+            status.commit_index,
+            "The last log entry that is known to be committed. An entry may hold many writes.",
+        )
+        yield counter(
+            "etcd_server_proposals_applied_total", status.applied_index, "The last log entry that has been applied."
+        )
+        yield gauge(
+            "etcd_server_proposals_pending",
+            status.last_log_index - status.commit_index,
+            "Log entries that are not known to be committed.",
+        )
+        yield counter(
+            "etcd_server_proposals_failed_total",
+            self._count_failed_writes(),
+            "Writes through etcd's API that have failed, or whose outcome is unknown.",
+        )
+        yield histogram(
+            "raftkv_commit_duration_seconds",
+            "On the leader: how long it took to append an entry to the log and commit it. At most 20 entries a second "
+            "are measured.",
+            ("", measured.commit_times),
+        )
+
+    def _of_state(self, measured: Measurements) -> Iterator[Metric]:
+        counts = self._host.count()
+        size = "The size of all keys and values, with an overhead for each key."
+        yield gauge("etcd_mvcc_db_total_size_in_bytes", counts.state_bytes, size)
+        yield gauge(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            counts.state_bytes,
+            f"{size} Equal to etcd_mvcc_db_total_size_in_bytes.",
+        )
+        yield gauge(
+            "etcd_server_quota_backend_bytes",
+            counts.quota_bytes,
+            "The limit on the size of all keys and values (MAX_STATE_BYTES); 0: none.",
+        )
+        yield Metric("etcd_debugging_mvcc_keys_total", "untyped", "The number of keys.", [Sample(counts.keys)])
+        yield Metric(
+            "etcd_debugging_mvcc_watcher_total",
+            "untyped",
+            "The number of watches at this member.",
+            [Sample(self._count_watchers())],
+        )
+        yield gauge("raftkv_leases", measured.leases, "The number of leases.")
+        yield gauge("raftkv_sessions", measured.sessions, "The number of client sessions. They outlive their clients.")
+        yield Metric(
+            "raftkv_alarm",
+            "gauge",
+            "1 if any member has raised this alarm, else 0.",
+            [
+                Sample(int(kind in measured.alarms), labels(alarm=alarm_name(kind)))
+                for kind in sorted({*_ALARMS, *measured.alarms})
+            ],
+        )
+
+    def _of_clients(self, server: ServerCounts) -> Iterator[Metric]:
+        yield counter(
+            "etcd_network_client_grpc_received_bytes_total",
+            server.received_bytes,
+            "Bytes received from clients, and from members that forward requests.",
+        )
+        yield counter(
+            "etcd_network_client_grpc_sent_bytes_total",
+            server.sent_bytes,
+            "Bytes sent to clients, and to members that forward requests.",
+        )
+        yield gauge("raftkv_connections", server.connections, "Open connections, those of other members included.")
+        yield gauge(
+            "raftkv_client_streams",
+            server.streams,
+            "Connected clients of the Python library, and members that forward requests.",
+        )
+        yield Metric(
+            "raftkv_stream_requests_refused_total",
+            "counter",
+            "Refused requests of the Python library, and of members that forward requests. For other calls see "
+            "grpc_server_handled_total.",
+            [Sample(count, labels(grpc_code=go_name(code))) for code, count in [*server.refused.items()]],
+        )
+        yield counter(
+            "raftkv_internal_errors_total", server.bugs, "Calls that have failed because of a bug. See the node's log."
+        )
+
+    def _of_calls(self) -> Iterator[Metric]:
+        started: list[Sample] = []
+        handled: list[Sample] = []
+        measured: list[tuple[str, Durations]] = []
+        for path, tally in self.tallies.items():
+            _, service, method = path.split("/")
+            names = {"grpc_service": service, "grpc_method": method, "grpc_type": tally.kind}
+            started.append(Sample(tally.started, labels(**names)))
+            handled += [
+                Sample(count, labels(grpc_code=go_name(code), **names)) for code, count in [*tally.ended.items()]
+            ]
+            times = self._call_times.get(path)
+            if times is not None and times.total_s:
+                measured.append((labels(**names), times))
+        yield Metric("grpc_server_started_total", "counter", "Calls that clients and members have begun.", started)
+        yield Metric("grpc_server_handled_total", "counter", "Calls that have ended, by their status.", handled)
+        yield histogram(
+            "grpc_server_handling_seconds",
+            "How long calls with one request and one answer took. At most 10 calls of a method are measured each "
+            "second. For the number of all calls see grpc_server_handled_total.",
+            *measured,
+        )
+
+
+def _of_disk(measured: Measurements) -> Iterator[Metric]:
+    yield histogram(
+        "etcd_disk_wal_fsync_duration_seconds",
+        "How long the disk took to make log entries durable. Each sync is measured.",
+        ("", measured.sync_times),
+    )
+    if measured.space is not None:
+        free, size = measured.space
+        yield gauge("raftkv_disk_free_bytes", free, "Free space in the file system of the data directory.")
+        yield gauge("raftkv_disk_size_bytes", size, "The size of the file system of the data directory.")
+    yield counter("raftkv_snapshots_saved_total", measured.saved_snapshots, "Snapshots that this member has saved.")
+    yield counter(
+        "raftkv_snapshot_failures_total", measured.failed_snapshots, "Snapshots that this member could not save."
+    )
+    yield gauge("raftkv_snapshot_size_bytes", measured.snapshot_bytes, "The size of the latest snapshot; 0: none.")
+    yield gauge(
+        "raftkv_log_growth_bytes", measured.unsaved_bytes, "How much the log has grown since the latest snapshot."
+    )
+
+
+def _of_checks(measured: Measurements) -> Iterator[Metric]:
+    yield Metric(
+        "raftkv_peer_state_differs",
+        "gauge",
+        "1 for each other member whose state differs from that of the majority, until it is repaired or removed.",
+        [Sample(1, labels(peer=peer)) for peer in measured.differing],
+    )
+    yield gauge(
+        "raftkv_state_disputed",
+        int(measured.is_disputed),
+        "1 if members' states differ and no majority agrees, else 0.",
+    )
+    yield gauge(
+        "raftkv_state_agreed_index",
+        measured.agreed_index,
+        "The last log entry at which a majority had the same state as this member; 0: none since its start.",
+    )
+    yield counter(
+        "raftkv_damaged_files_total", measured.damaged_files, "Files that this member has found damaged while it ran."
+    )
+
+
+def _of_peers(measured: Measurements) -> Iterator[Metric]:
+    """Only the leader knows the state of the other members, so only its page has samples of these metrics."""
+    peers = [(labels(peer=peer.id), peer) for peer in measured.peers]
+    yield Metric(
+        "raftkv_peer_reachable",
+        "gauge",
+        "On the leader: 1 if the other member answers, else 0.",
+        [Sample(int(peer.is_reachable), named) for named, peer in peers],
+    )
+    yield Metric(
+        "raftkv_peer_behind_entries",
+        "gauge",
+        "On the leader: log entries that are not known to be on the other member's disk.",
+        [Sample(peer.behind, named) for named, peer in peers],
+    )
+
+
+def _of_links(links: Sequence[PeerLink]) -> Iterator[Metric]:
+    yield histogram(
+        "etcd_network_peer_round_trip_time_seconds",
+        "How long other members took to answer the heartbeats of this one while it led.",
+        *((labels(To=link.id), link.round_trips) for link in links),
+    )
+    yield Metric(
+        "etcd_network_peer_sent_failures_total",
+        "counter",
+        "How often requests to another member have failed. If a connection is lost, all its requests count as one.",
+        [Sample(link.failures, labels(To=link.id)) for link in links],
+    )
+
+
+def _of_certificates(files: Mapping[str, Path]) -> Metric:
+    """A file with a certificate and its intermediate certificates expires when the first of them does, since clients
+    check all of them. A file with certificate authorities expires when the last of them does."""
+    samples = []
+    for setting, path in files.items():
+        with suppress(OSError):
+            if ends := [*expiry_times(path)]:
+                end = max(ends) if setting.endswith("_CA") else min(ends)
+                samples.append(Sample(end, labels(certificate=setting)))
+    return Metric(
+        "raftkv_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When the certificates in the file of this setting expire, in seconds since 1970.",
+        samples,
+    )
+
+
+_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+
+
+def _of_process(started_at: float) -> Iterator[Metric]:
+    versions = {
+        "raftkv_build_info": ("1, with the version of this program.", {"version": __version__}),
+        "etcd_server_version": (
+            "1, with the version of etcd whose API this member serves.",
+            {"server_version": VERSION},
+        ),
+        "etcd_cluster_version": (
+            "1, with the cluster version that etcd's clients see.",
+            {"cluster_version": CLUSTER_VERSION},
+        ),
+    }
+    for name, (help, version) in versions.items():
+        yield Metric(name, "gauge", help, [Sample(1, labels(**version))])
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    yield counter("process_cpu_seconds_total", usage.ru_utime + usage.ru_stime, "The processor time of this process.")
+    yield gauge("process_start_time_seconds", started_at, "When this process started, in seconds since 1970.")
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    yield gauge("process_max_fds", limit, "The most file descriptors that this process may open.")
+    try:
+        with open("/proc/self/statm", encoding="ascii") as file:
+            resident = int(file.read().split()[1]) * _PAGE_BYTES
+        descriptors = len(os.listdir("/proc/self/fd"))
+    except OSError:
+        return  # this system has no /proc
+    yield gauge("process_resident_memory_bytes", resident, "The memory of this process.")
+    yield gauge("process_open_fds", descriptors, "The file descriptors that this process has open.")

@@ -1,0 +1,58 @@
+"""Decides which web pages may use the JSON gateway.
+
+A browser lets every page send requests to all addresses that its machine can reach, such as 127.0.0.1. It names the
+page's origin in the header `Origin`, which other programs do not send.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable
+from ipaddress import ip_address
+
+from raftkv.api.http.session import Request, Response
+from raftkv.protocol.addresses import canonical
+
+
+class Origins:
+    def __init__(self, allowed: str, addresses: Callable[[], Iterable[str]]) -> None:
+        """`allowed` is the setting CORS. `addresses` returns the addresses of all members."""
+        self._allowed = frozenset(origin.strip(" /").lower() for origin in allowed.split(","))
+        self._addresses = addresses
+
+    def admit(self, request: Request, response: Response) -> bool:
+        """Return whether the request may be carried out. If not, it has been refused."""
+        if "*" in self._allowed:
+            return True
+        fields = dict(request.headers)
+        origin, host = (fields.get(name, b"").decode("ascii", "backslashreplace") for name in (b"origin", b"host"))
+        response.cors_headers = (("Access-Control-Allow-Origin", origin), ("Vary", "Origin")) if origin else ()
+        if not origin or origin.lower() in self._allowed or self._is_own(origin.lower(), host.lower()):
+            return True
+        text = f"the setting CORS does not allow pages of {origin} to use this API"
+        response.respond(403, json.dumps({"error": text, "message": text, "code": 7}).encode(), headers=())
+        return False
+
+    def _is_own(self, origin: str, host: str) -> bool:
+        """Whether the page comes from this node. A website can let its own name resolve to this node's address (DNS
+        rebinding), so only an IP address or the host name of a member is accepted. With https, any name will do: the
+        browser has checked it against the certificate."""
+        scheme, _, place = origin.partition("://")
+        if place != host:
+            return False
+        name = _name(host)
+        return scheme == "https" or _is_ip_address(name) or name in map(_name, self._addresses())
+
+
+def _is_ip_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True
+
+
+def _name(address: str) -> str:
+    """The canonical spelling of the host in an address, whose port may be missing."""
+    return canonical(re.sub(r":\d+$", "", address) + ":0").removesuffix(":0").strip("[]")

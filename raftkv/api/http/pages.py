@@ -1,0 +1,79 @@
+"""Serves a node's HTTP pages: its version, its health, and metrics for Prometheus."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from typing import Final
+from urllib.parse import parse_qs
+
+from raftkv.api.etcd.maintenance import CLUSTER_VERSION, VERSION, alarm_name
+from raftkv.api.http.metrics import Metrics
+from raftkv.api.http.probes import Probes
+from raftkv.api.http.session import Request, Response
+from raftkv.server.backend import Backend
+from raftkv.server.failures import NO_LEADER, SERVER_STOPPED, Failure
+from raftkv.server.host import Host
+
+_TEXT: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+
+class Pages:
+    def __init__(self, host: Host, backend: Backend, metrics: Metrics, refusal: Callable[[], Failure | None]) -> None:
+        """`refusal` returns the reason why this member refuses calls, or None if it serves them."""
+        self._host = host
+        self._backend = backend
+        self._metrics = metrics
+        self._refusal = refusal
+        self._pages: dict[str, Callable[[Request, Response], None]] = {
+            "/version": self._show_version,
+            "/health": self._show_health,
+            "/metrics": self._show_metrics,
+            **Probes(host, backend, refusal).pages,
+        }
+
+    def add(self, pages: Mapping[str, Callable[[Request, Response], None]]) -> None:
+        self._pages.update(pages)
+
+    def handle(self, request: Request, response: Response) -> None:
+        page = self._pages.get(request.path)
+        if page is None:
+            response.respond(404, b"404 page not found\n", "text/plain")
+        elif request.method not in ("GET", "HEAD"):
+            response.respond(405, b"Method Not Allowed\n", "text/plain")
+        else:
+            page(request, response)
+
+    def _show_version(self, _: Request, response: Response) -> None:
+        versions = {"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}
+        response.respond(200, json.dumps(versions, separators=(",", ":")).encode())
+
+    def _show_health(self, request: Request, response: Response) -> None:
+        """A member is healthy if there is a leader, a linearizable read succeeds, and there is no alarm. The query can
+        leave out some of these conditions, as in etcd."""
+        options = parse_qs(request.query)
+
+        def answer(outcome: object) -> None:
+            reason = outcome.text if isinstance(outcome, Failure) else _alarms(outcome, options.get("exclude", []))
+            body = {"health": "false" if reason else "true", "reason": reason}
+            response.respond(503 if reason else 200, json.dumps(body, separators=(",", ":")).encode())
+
+        self._check(answer, is_serializable=options.get("serializable") == ["true"])
+
+    def _check(self, answer: Callable[[object], None], is_serializable: bool) -> None:
+        refusal = self._refusal()
+        if refusal is SERVER_STOPPED or (refusal is not None and not is_serializable):
+            answer(refusal)
+        elif not is_serializable and not self._host.status().leader_id:
+            answer(NO_LEADER)
+        else:
+            self._backend.read(lambda machine: {kind for _, kind in machine.alarms}, answer, is_serializable)
+
+    def _show_metrics(self, _: Request, response: Response) -> None:
+        response.respond(200, self._metrics.text().encode(), _TEXT)
+
+
+def _alarms(kinds: object, excluded: list[str]) -> str:
+    """Return the alarms as the reason why a member is unhealthy; empty if there are none."""
+    assert isinstance(kinds, set)
+    return ", ".join(f"ALARM {name}" for name in map(alarm_name, sorted(kinds)) if name not in excluded)

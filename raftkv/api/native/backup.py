@@ -1,0 +1,160 @@
+"""Answers the RPC Backup: the leader sends the cluster's state to a client.
+
+A backup is a snapshot, the same file in which a member saves its state (state/snapshot_format.py). The call first reads
+the applied index, as a linearizable read, and then sends a snapshot that includes all entries up to this index. If
+there is no such snapshot, the member saves one (`SnapshotRequest`). So the backup has every write that was acknowledged
+before the call. A damaged snapshot is not sent: the member saves a new one.
+
+The file stays readable while it is open, even if a newer snapshot replaces it. A slow client keeps one thread and one
+open file busy, and only one piece is in memory at a time.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
+from typing import Any, Final
+
+import google_crc32c
+
+from raftkv.replica.inputs import NotLeader, Query, Served, SnapshotRequest
+from raftkv.replica.saving import short_reason
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.server.host import BlockingCaller, Host
+from raftkv.storage.interface import SnapshotReader, StorageError
+from raftkv.wire import raft_pb2 as wire
+
+MAX_BACKUPS: Final = 2
+"""The most concurrent backups from one node."""
+PIECE_BYTES: Final = 256 << 10
+_KEEPALIVE: Final = 1.0
+"""Seconds between two empty replies while the snapshot is being saved."""
+
+
+class Backups:
+    def __init__(self, host: Host, timeout: float) -> None:
+        """`timeout`: seconds that a quorum may take to confirm that this member leads."""
+        self._host = host
+        self._timeout = timeout
+        self._free = threading.BoundedSemaphore(MAX_BACKUPS)
+
+    @contextmanager
+    def serve(self) -> Iterator[Iterator[wire.BackupReply]]:
+        """Return the replies of one backup. Raises Refusal, at once or during the iteration."""
+        if not self._free.acquire(blocking=False):
+            text = f"{MAX_BACKUPS} backups are being made already; nothing has been done: try again later"
+            raise Refusal(StatusCode.RESOURCE_EXHAUSTED, text)
+        try:
+            with closing(self._replies()) as replies:
+                yield replies
+        finally:
+            self._free.release()
+
+    def _replies(self) -> Generator[wire.BackupReply, None, None]:
+        index = self._read_applied_index()
+        try:
+            yield from self._send_snapshot(index)
+        except _Unreadable:  # the storage knows by now, so this member saves a new snapshot first
+            try:
+                yield from self._send_snapshot(index)
+            except _Unreadable as error:
+                raise Refusal(StatusCode.UNAVAILABLE, str(error)) from None
+
+    def _send_snapshot(self, index: int) -> Generator[wire.BackupReply, None, None]:
+        snapshot = _RequestedSnapshot()
+        self._host.submit(SnapshotRequest(index, snapshot.take))
+        try:
+            while (answer := snapshot.wait(_KEEPALIVE)) is None:
+                yield wire.BackupReply()
+            if isinstance(answer, str):
+                raise Refusal(StatusCode.UNAVAILABLE, answer)
+            yield from _check(answer)
+            yield from _pieces(answer)
+        finally:
+            snapshot.close()
+
+    def _read_applied_index(self) -> int:
+        """The applied index, by a linearizable read."""
+        caller = BlockingCaller()
+        self._host.submit(Query(lambda machine: machine.applied_index, caller))
+        outcome = caller.wait(self._timeout)
+        if outcome is None:
+            raise Refusal(StatusCode.UNAVAILABLE, "no answer from a quorum in time")
+        if isinstance(outcome, NotLeader):
+            raise Refusal(StatusCode.FAILED_PRECONDITION, "does not lead")
+        assert isinstance(outcome, Served)
+        index: int = outcome.value
+        return index
+
+
+class _Unreadable(Exception):
+    """The snapshot can't be read. Nothing of it has been sent."""
+
+
+def _check(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
+    """Read the whole file, which checks it: once a piece has been sent, it is too late to choose another snapshot."""
+    replied_at = time.perf_counter()
+    for offset in range(0, reader.size, PIECE_BYTES):
+        began = time.perf_counter()
+        try:
+            reader.read(offset, PIECE_BYTES)
+        except StorageError as error:
+            raise _Unreadable(short_reason(error)) from None
+        _pause(began)
+        if began - replied_at >= _KEEPALIVE:
+            replied_at = began
+            yield wire.BackupReply()
+
+
+def _pause(began: float) -> None:
+    """Sleep for as long as a piece has taken, so that the threads that answer clients can run."""
+    time.sleep(min(time.perf_counter() - began, 0.05))
+
+
+def _pieces(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
+    yield wire.BackupReply(size=reader.size)
+    for offset in range(0, reader.size, PIECE_BYTES):
+        began = time.perf_counter()
+        try:
+            data = reader.read(offset, PIECE_BYTES)
+        except StorageError as error:
+            raise Refusal(StatusCode.UNAVAILABLE, short_reason(error)) from None
+        yield wire.BackupReply(offset=offset, data=data, data_checksum=google_crc32c.value(data))
+        _pause(began)
+
+
+class _RequestedSnapshot:
+    """Passes a snapshot from the thread that holds the replica's lock to the thread that sends it. If the second thread
+    no longer waits, the snapshot is closed at once."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()  # guards the rest
+        self._answer: Any = None
+        self._is_closed = False
+
+    def take(self, answer: SnapshotReader | str) -> None:
+        with self._changed:
+            self._answer = answer
+            self._changed.notify_all()
+            is_late = self._is_closed
+        if is_late:
+            self.close()
+
+    def wait(self, seconds: float) -> SnapshotReader | str | None:
+        """Wait for the answer. Returns the snapshot, or the reason why there is none, or None if `seconds` have
+        passed."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._answer is not None, seconds)
+            answer: SnapshotReader | str | None = self._answer
+            return answer
+
+    def close(self) -> None:
+        """Close the snapshot, now or when it arrives."""
+        with self._changed:
+            self._is_closed = True
+            answer, self._answer = self._answer, None
+        if answer is not None and not isinstance(answer, str):
+            answer.close()

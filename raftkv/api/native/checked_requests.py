@@ -1,0 +1,313 @@
+"""Checks the requests of a client's stream (ServeClientStream) one by one.
+
+A batch may have operations of many threads of the client's program, so an operation that is not allowed must not make
+the others fail. The batch is processed without it, and the answer says that it was refused. The same holds for the keys
+of a read.
+
+The writes of a stream must be applied in their order. But when a user loses a right, the state machine refuses the
+writes that were checked before this change, and would apply those that are checked after it. So if earlier writes are
+still unanswered after such a change, or were refused because of it, the stream refuses the next write and all later
+ones. The client then opens another stream, and sends them again.
+
+Only the revocation of a lease may be applied out of order. The state machine refuses it if the lease has other keys
+than at the check, but does not refuse the writes that were proposed with it or soon after it. So the repeated
+revocation comes after them.
+
+If the state machine's refusal of a write does not reach the client, the client repeats the write on another stream, and
+gets the refusal that the session has stored. Later writes on that stream may be applied before this refusal arrives. If
+the client then sent the write once more, it would be applied after them. So the write fails instead
+(client/pipeline/answers.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from operator import is_not
+from typing import Final
+
+from google.protobuf.message import DecodeError, Message
+
+from raftkv.api.guard import refusal_of
+from raftkv.api.native.context import ClientContext
+from raftkv.api.native.stream_requests import AnswerStream, StreamRequests
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import (
+    ASK_AGAIN,
+    DENIED,
+    REFUSED,
+    Code,
+    Malformed,
+    Status,
+    decode_batch,
+    decode_fields,
+    encode_operations,
+    with_session,
+)
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.server.access.callers import Caller, Denied
+from raftkv.server.access.permissions import Administer, Read, Use, uses_of, uses_of_keys, uses_of_operation
+from raftkv.server.access.revision import checked_under, revoked_lease, with_digest
+from raftkv.server.access.session_ids import SessionIds
+from raftkv.server.failures import AUTH_CHANGED, PERMISSION_DENIED
+from raftkv.server.limits import invalid
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_PATH: Final = "/RaftNode/ServeClientStream"
+_PLAIN_WRITES: Final = bytes([Code.SET, Code.DELETE])
+_ATTEMPTS: Final = 5
+"""How often a call of etcd's API is carried out if users or roles keep changing meanwhile."""
+_EXPLAINED: Final = 100
+"""A reply names user and key for at most this many refusals. Otherwise a small request could cause a huge reply."""
+
+
+@dataclass(slots=True)
+class _OpenRequest:
+    """A request that is not answered yet."""
+
+    request: wire.ClientRequest
+    is_write: bool
+    uses: Sequence[Use] = ()
+    """What a read accesses, such as keys. The caller's rights to it are checked again before the answer."""
+    denied: dict[int, str] = field(default_factory=dict)
+    """Position -> reason, for the operations or keys that the user has no right to, in order."""
+    opens_session: bool = False
+    attempts: int = 1
+
+
+class CheckedRequests:
+    """Takes the place of `StreamRequests` while authentication is on."""
+
+    def __init__(self, caller: Caller, context: ClientContext, stream: AnswerStream) -> None:
+        self._context = context
+        self._stream = stream
+        self.account = stream.account
+        self._caller = caller
+        self._session_ids = SessionIds(caller.auth.token_key, caller.name)
+        self._requests = StreamRequests(context, self)
+        self._open: dict[int, _OpenRequest] = {}
+        """Id -> request. Single operations on a dict are atomic."""
+        self._restricted_at = 0
+        """`Auth.restricted_at` when the latest write was checked: the revision of the last change that may have taken a
+        right from a user."""
+
+    @property
+    def is_broken(self) -> bool:
+        return self._requests.is_broken
+
+    @is_broken.setter
+    def is_broken(self, is_broken: bool) -> None:
+        self._requests.is_broken = is_broken
+
+    def take(self, data: bytes) -> None:
+        """Check a request, and process it as `StreamRequests.take` does."""
+        request = wire.ClientRequest()
+        try:
+            request.ParseFromString(data)
+        except DecodeError:
+            self.is_broken = True  # it may have been a write, and then no later one may be applied
+            self._refuse(0, invalid("not a ClientRequest"))
+            return
+        self._begin(_OpenRequest(request, is_write=bool(request.batch)))
+
+    def _begin(self, new: _OpenRequest) -> None:
+        request = new.request
+        try:
+            if request.id in self._open:
+                raise invalid(f"request {request.id} is not answered yet")
+            caller = self._caller = self._caller.renewed()
+            lease = revoked_lease(_decode_call(request), caller.state.leases)
+            if not caller.is_member:
+                self._check(new, caller)
+        except (Denied, Refusal) as error:
+            refusal = refusal_of(_PATH, error) if isinstance(error, Denied) else error
+            self.is_broken = self.is_broken or new.is_write
+            self._refuse(request.id, refusal)
+            return
+        self._open[request.id] = new
+        if new.denied and not (request.batch or request.get):
+            self.answer(wire.ClientReply(id=request.id))  # every operation or key was refused
+            return
+        revision = request.auth_revision if caller.is_member else caller.revision
+        with checked_under(revision, lease):
+            self._requests.take(request.SerializeToString())
+
+    def _refuse(self, id: int, refusal: Refusal) -> None:
+        """Refuse a request that is not in `_open`. The refusal must not pass through `answer`: if an open request has
+        the same id, `answer` would forget it, and its answer would be sent without the second check."""
+        StreamRequests(self._context, self._stream).refuse(id, refusal.code, refusal.details)
+
+    def _check(self, new: _OpenRequest, caller: Caller) -> None:
+        """Remove the operations and keys that the caller may not use. Raises Denied if it may not make the request at
+        all, and Refusal if the request is invalid or its writes have to be sent again."""
+        request = new.request
+        if request.read_index or request.keep_alive or request.time_to_live or request.statuses_only:
+            raise Denied(PERMISSION_DENIED)  # only members ask for these
+        uses: list[Use] = []
+        if request.HasField("keys"):
+            uses += uses_of_keys(request.keys)
+        if request.call:
+            uses += _uses_of_call(request)
+        caller.require(uses)
+        if request.batch:
+            self._check_batch(new, caller)
+        if request.get:
+            # Check the number of keys first: checking the rights to millions of keys would block all clients.
+            self._context.limits.check_key_count(len(request.get))
+            keys, may_read = [*request.get], caller.rights.may_read
+            new.denied = {at: caller.denial([Read(key)]) for at, key in enumerate(keys) if not may_read(key)}
+            allowed = [key for at, key in enumerate(keys) if at not in new.denied] if new.denied else keys
+            uses += map(Read, allowed)
+            if new.denied:
+                request.ClearField("get")
+                request.get.extend(allowed)
+        if all(use.is_read for use in uses):
+            new.uses = uses
+
+    def _check_batch(self, new: _OpenRequest, caller: Caller) -> None:
+        self._context.limits.check_batch_size(new.request.batch)  # first, as in `_check`
+        restricted_at = caller.auth.restricted_at
+        if restricted_at != self._restricted_at and any(each.is_write for each in [*self._open.values()]):
+            raise Refusal(StatusCode.FAILED_PRECONDITION, "rights have changed: send the writes again")
+        self._restricted_at = restricted_at
+        if self._allows_plain_writes(new.request, caller):
+            return
+        try:
+            batch = decode_batch(new.request.batch)
+        except Malformed as error:
+            raise invalid(str(error)) from None
+        operations = [with_digest(operation, caller.state.leases) for operation in batch.operations]
+        new.opens_session = Code.OPEN_SESSION in [operation.code for operation in operations]
+        if new.opens_session and len(operations) > 1:
+            raise invalid("while authentication is on, a session is opened by a request of its own")
+        session = self._session_ids.decrypt(batch.session) if batch.session else 0
+        reasons = (caller.denial(uses_of_operation(each)) for each in operations)
+        new.denied = {at: reason for at, reason in enumerate(reasons) if reason}
+        if new.denied or any(map(is_not, operations, batch.operations)):
+            rest = [operation for at, operation in enumerate(operations) if at not in new.denied]
+            new.request.batch = encode_operations(rest, session, batch.lowest_unanswered) if rest else b""
+        elif session:
+            new.request.batch = with_session(new.request.batch, session)
+
+    def _allows_plain_writes(self, request: wire.ClientRequest, caller: Caller) -> bool:
+        """Whether the batch only sets and deletes keys, and the caller may do all of that. If so, this method also
+        decrypts the batch's session id. This is the usual case. The general check, which creates a `Use` for each key,
+        takes several times as long."""
+        try:
+            session, _, codes, operations = decode_fields(request.batch)
+        except Malformed:
+            return False
+        may_write = caller.rights.may_write
+        if codes.strip(_PLAIN_WRITES) or not all(may_write(each[1]) for each in operations):
+            return False
+        if session:
+            request.batch = with_session(request.batch, self._session_ids.decrypt(session))
+        return True
+
+    # ---- AnswerStream, for StreamRequests ----------------------------------------------------------------------------
+
+    @property
+    def is_member(self) -> bool:
+        return self._stream.is_member
+
+    @property
+    def takes(self) -> Callable[[int], bool]:
+        return self._stream.takes
+
+    def is_full(self) -> bool:
+        return self._stream.is_full()
+
+    def answer(self, reply: wire.ClientReply, reserved: int = 0) -> None:
+        if Status.FAILED in reply.statuses and _has_outdated_write(reply):
+            # The client sends this write again, so no later one may be applied now. Set this before the write leaves
+            # `_open`: in between, another thread could accept the next write.
+            self.is_broken = True
+        done = self._open.pop(reply.id, None)
+        if done is not None and not reply.code:
+            if done.request.call and reply.details == AUTH_CHANGED.text and done.attempts < _ATTEMPTS:
+                done.attempts += 1
+                self._begin(done)
+                self._context.host.run_queued()
+                return
+            refusal = self._judge_again(done.uses)
+            if refusal is not None:
+                if reply.found:  # the client asks again, and then each key is checked separately
+                    reply = wire.ClientReply(id=reply.id, found=bytes([ASK_AGAIN]) * len(reply.found))
+                else:
+                    reply = wire.ClientReply(id=reply.id, code=refusal.code.value[0], details=refusal.details)
+            if done.opens_session and reply.session:
+                reply.session = self._session_ids.encrypt(reply.session)
+                reply.results[0].value = reply.session
+            if done.denied:
+                _add_denied(reply, done.denied, done.is_write)
+        self._stream.answer(reply, reserved)
+
+    def _judge_again(self, uses: Sequence[Use]) -> Refusal | None:
+        """Return why the caller may no longer see the answer to a read; None if it may. The answer could show what was
+        written after the caller had lost its rights. A changed password is also a reason: the client then logs in and
+        asks again."""
+        if uses:
+            try:
+                self._caller = self._caller.renewed()
+                self._caller.require(uses)
+            except Denied as denied:
+                return refusal_of(_PATH, denied)
+        return None
+
+
+def _uses_of_call(request: wire.ClientRequest) -> Iterable[Use]:
+    """Return the actions of a call of etcd's API that need a right. An unknown method needs the role `root`."""
+    if request.call not in _CALLS:
+        return [Administer()]
+    call = _decode_call(request)
+    return [] if call is None else uses_of(call)  # an invalid request is refused later
+
+
+def _decode_call(request: wire.ClientRequest) -> Message | None:
+    """Return the request to etcd's API in this request; None if there is none that can be decoded."""
+    request_type = _CALLS.get(request.call)
+    try:
+        return request_type.FromString(request.message) if request_type else None
+    except DecodeError:
+        return None
+
+
+_CALLS: Final[Mapping[str, type[Message]]] = {
+    "Range": rpc.RangeRequest,
+    "LeaseGrant": rpc.LeaseGrantRequest,
+    "LeaseRevoke": rpc.LeaseRevokeRequest,
+    "LeaseKeepAlive": rpc.LeaseKeepAliveRequest,
+    "LeaseTimeToLive": rpc.LeaseTimeToLiveRequest,
+    "LeaseLeases": rpc.LeaseLeasesRequest,
+}
+
+
+def _has_outdated_write(reply: wire.ClientReply) -> bool:
+    """Whether the state machine has refused a write because rights have changed since the check, or the lease to revoke
+    has got other keys."""
+    return any(
+        status == Status.FAILED and result.value == RequestError.OLD_AUTH_REVISION.number
+        for status, result in zip(reply.statuses, reply.results, strict=False)
+    )
+
+
+def _add_denied(reply: wire.ClientReply, denied: Mapping[int, str], is_write: bool) -> None:
+    """Add to the reply the operations or keys that were not processed, and mark them as refused."""
+    statuses, reasons = bytearray(reply.statuses if is_write else reply.found), iter([*reply.refused])
+    results = [*reply.results]
+    for at in denied:
+        statuses.insert(at, REFUSED)
+        if reply.results:
+            results.insert(at, wire.OperationResult())
+    refused = [at for at, status in enumerate(statuses) if status == REFUSED]
+    texts = {**dict.fromkeys(denied, DENIED), **dict(islice(denied.items(), _EXPLAINED))}
+    reply.refused[:] = [texts.get(at) or next(reasons) for at in refused]
+    del reply.results[:]
+    reply.results.extend(results)
+    if is_write:
+        reply.statuses = bytes(statuses)
+    else:
+        reply.found = bytes(statuses)

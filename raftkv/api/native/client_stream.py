@@ -1,0 +1,227 @@
+"""Answers the RPC ServeClientStream, in which a client sends many requests and gets the answers in any order.
+
+This module does the flow control; stream_requests.py processes the requests. No thread waits here: the thread that has
+a result sends the answer. A request is processed only while few requests are unanswered and few bytes of answers are
+unsent. Later requests wait, and the flow-control window is not extended. So a client that does not read its answers
+can't fill the node's memory. Budgets limit the memory for all clients together (budgets.py).
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, Protocol
+
+from raftkv.api.native.budgets import MAX_UNSENT_OF_STREAM, SMALL_ANSWER_BYTES
+from raftkv.api.native.context import ClientContext
+from raftkv.api.native.stream_requests import AnswerStream, StreamRequests
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Call, at_end
+from raftkv.rpc.messages import HEAD_BYTES
+from raftkv.wire import raft_pb2 as wire
+
+MAX_UNANSWERED_REQUESTS: Final = 64
+"""The most unanswered requests of a stream. A client needs few, since it sends many operations in one request."""
+
+
+class Requests(Protocol):
+    """Processes the requests of a stream (stream_requests.py)."""
+
+    is_broken: bool
+
+    def take(self, data: bytes) -> None: ...
+
+
+class ClientStream:
+    """One stream. The server calls `received` and `closed` (rpc.call.Receiver)."""
+
+    def __init__(
+        self,
+        context: ClientContext,
+        call: Call,
+        process: Callable[[ClientContext, AnswerStream], Requests] = StreamRequests,
+    ) -> None:
+        """`process` creates the object that processes the requests."""
+        self._context = context
+        self._call = call
+        self.takes = call.takes
+        self.account = call.account
+        self._requests = process(context, self)
+        self._lock = threading.Lock()  # guards the rest
+        self._waiting: deque[bytes] = deque()
+        """Requests that have arrived and are not processed yet."""
+        self._is_catching_up = False
+        """Whether a thread is processing the waiting requests. They go before all new ones."""
+        self._unsent = 0
+        """The number of requests whose processing has begun, and whose answers are not sent yet."""
+        self._unsent_bytes = 0
+        """The size of the unsent answers: this stream's part of `AnswerBudget`."""
+        self._sizes: list[int] = []
+        """The size of each unsent answer."""
+        self._stalled_since = 0.0
+        """When an answer was last sent, or when the first unsent one was created, whichever is later."""
+        self._is_closed = False
+        """This side accepts no more requests."""
+        self._has_client_finished = False
+        """The client sends no more requests."""
+        self._has_ended = False
+        """No more requests can come, and all have been answered."""
+        self._is_over = False
+        """The call has ended, so nothing more can be sent."""
+        context.answers.watch(self)
+        at_end(call, self._abandon)
+
+    # ---- as the call's receiver --------------------------------------------------------------------------------------
+
+    def received(self, data: bytes) -> None:
+        with self._lock:
+            if self._is_closed or self._is_over:
+                return
+            # Requests that wait go first, even if there is room again: no write may overtake another.
+            if self._waiting or self._is_catching_up or (self._unsent and not self._has_room()):
+                self._waiting.append(data)
+                self._call.hold(len(data) + HEAD_BYTES)  # an empty request takes room too
+                return
+            self._unsent += 1
+        self._requests.take(data)
+
+    def closed(self) -> None:
+        with self._lock:
+            self._has_client_finished = True
+            is_done = self._is_done()
+        if is_done:
+            self._end()
+
+    # ---- room --------------------------------------------------------------------------------------------------------
+
+    def _has_room(self) -> bool:
+        """Whether one more request may be processed."""
+        is_full = self._unsent_bytes and self.is_full()
+        return self._unsent < MAX_UNANSWERED_REQUESTS and not is_full
+
+    def is_full(self) -> bool:
+        """Whether the client has to read its answers before it gets more. This can change when an answer is sent, or
+        when other clients read theirs."""
+        unsent = self._unsent_bytes
+        return unsent >= SMALL_ANSWER_BYTES and (
+            unsent >= MAX_UNSENT_OF_STREAM or self._context.answers.is_short_for(self.account)
+        )
+
+    def _catch_up(self) -> None:
+        """Process the waiting requests as far as there is room. Only one thread at a time does this, and meanwhile no
+        other thread processes requests."""
+        while True:
+            with self._lock:
+                # No answer can be sent after the call's final status. So once the call is ending, process no more
+                # requests.
+                if not self._waiting or not self._has_room() or self._call.is_ending:
+                    self._is_catching_up = False
+                    is_done = self._is_done()
+                    break
+                data = self._waiting.popleft()
+                self._unsent += 1
+            self._call.release(len(data) + HEAD_BYTES)
+            self._call.attempt(partial(self._requests.take, data))
+        self._context.host.run_queued()
+        if is_done:
+            self._end()
+
+    def sent(self, size: int) -> None:
+        """Release the `size` bytes of an answer that has been sent. Then process waiting requests, or end the call."""
+        with self._lock:
+            if self._is_over:
+                return  # `_abandon` has already released the answer's bytes
+            self._unsent -= 1
+            if size:
+                self._sizes.remove(size)
+                self._unsent_bytes -= size
+                self._stalled_since = time.monotonic()
+            is_due = bool(self._waiting) and not self._is_catching_up and self._has_room()
+            self._is_catching_up = self._is_catching_up or is_due
+            is_done = (self._is_closed or self._has_client_finished) and self._is_done()
+        if size:
+            self._context.answers.release(size, self.account)
+        if is_due:
+            self._context.run_in_background(self._catch_up)
+        elif is_done:
+            self._end()
+
+    @property
+    def is_member(self) -> bool:
+        return self._call.is_member
+
+    # ---- the end -----------------------------------------------------------------------------------------------------
+
+    def _is_done(self) -> bool:
+        """Whether no more requests can come, and all are answered. Returns True only once. The caller holds the
+        lock."""
+        if self._unsent or self._has_ended or not (self._is_closed or self._has_client_finished):
+            return False
+        self._has_ended = not (self._waiting or self._is_catching_up)
+        return self._has_ended
+
+    def _end(self) -> None:
+        if self._is_closed:
+            self._call.finish(StatusCode.UNAVAILABLE, "the node is stopping")
+        else:
+            self._call.finish()
+
+    def close(self) -> None:
+        """Accept no more requests, drop the waiting ones, and end the call once the others are answered."""
+        with self._lock:
+            self._is_closed = True
+            self._waiting.clear()
+            is_done = self._is_done()
+        if is_done:
+            self._end()
+
+    def _abandon(self) -> None:
+        """The call has ended: release its memory in the budget, and propose no more of its writes."""
+        self._requests.is_broken = True
+        with self._lock:
+            self._is_over = True
+            sizes, self._sizes, self._unsent_bytes = self._sizes, [], 0
+            self._waiting.clear()
+        for size in sizes:
+            self._context.answers.release(size, self.account)
+        self._context.answers.forget(self)
+
+    # ---- as an AnswerHolder (budgets.py) -----------------------------------------------------------------------------
+
+    def unsent(self) -> tuple[int, float]:
+        with self._lock:
+            return self._unsent_bytes, self._stalled_since
+
+    def disconnect(self) -> None:
+        self._call.cancel()
+
+    # ---- answers -----------------------------------------------------------------------------------------------------
+
+    def answer(self, reply: wire.ClientReply, reserved: int = 0) -> None:
+        """Send an answer. `reserved` is the number of bytes that were reserved for it."""
+        data = reply.SerializeToString()
+        if not reserved and self._call.takes(len(data)):  # the client reads fast: the answer counts as sent
+            self._call.send(data)
+            self.sent(0)
+            return
+        with self._lock:
+            size = 0 if self._is_over else len(data)
+            if not self._unsent_bytes:
+                self._stalled_since = time.monotonic()
+            if size:
+                self._sizes.append(size)
+            self._unsent_bytes += size
+        self._context.answers.charge(size, reserved, self.account)
+        self._call.send(data, partial(self.sent, size))
+
+    def announce(self, members: Sequence[wire.Member]) -> None:
+        """Tell the client the new members and addresses. It can't ask for them once all members that it knows are
+        gone."""
+        with self._lock:
+            if self._is_closed or self._has_client_finished:
+                return
+            self._unsent += 1  # `sent` will be called for it, as for an answer
+        self.answer(wire.ClientReply(members=members))

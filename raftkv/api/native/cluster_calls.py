@@ -1,0 +1,151 @@
+"""Answers calls about the cluster: Status, TransferLeadership and ChangeMembership.
+
+Only the leader can transfer its leadership or change the membership; a follower answers with the leader's id.
+FAILED_PRECONDITION and RESOURCE_EXHAUSTED mean that nothing has been done. ABORTED means that the target of a transfer
+has not taken over in time, and the leader goes on leading. UNAVAILABLE and DEADLINE_EXCEEDED mean that the outcome is
+unknown, unless the error text says that nothing has been done.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Final
+
+from raftkv.api.native.context import ClientContext
+from raftkv.peers.membership import MisdirectedRequest, members_to_wire
+from raftkv.protocol.addresses import AddressError, check_reachable, known_spelling, parse_members
+from raftkv.raft.configuration import Add, Change, Remove
+from raftkv.replica.inputs import (
+    Applied,
+    ConfigurationChange,
+    NotLeader,
+    NotTransferred,
+    Refused,
+    TransferOutcome,
+    Transferred,
+    TransferRequest,
+    Unknown,
+)
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Call, Refusal
+from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
+from raftkv.server.limits import invalid
+from raftkv.version import __version__
+from raftkv.wire import raft_pb2 as wire
+
+_UNKNOWN: Final = "the change may have been made: look at the list of members"
+
+
+class ClusterCalls:
+    """Each method answers one call. It may block the calling thread, and raises Refusal if the call fails."""
+
+    def __init__(self, host: Host, timeout: float, clients: ClientContext | None = None) -> None:
+        """`timeout`: the longest time that a call waits, in seconds. `clients` knows which tokens are in use."""
+        self._clients = clients
+        self._host = host
+        self._timeout = timeout
+
+    def status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
+        """Return the status of this member, and the cluster's members."""
+        status, membership, counts = self._host.status(), self._host.membership, self._host.count()
+        return wire.StatusReply(
+            id=membership.me,
+            role=status.role,
+            term=status.term,
+            leader_id=status.leader_id,
+            commit_index=status.commit_index,
+            applied_index=status.applied_index,
+            last_log_index=status.last_log_index,
+            cluster_id=membership.cluster_id,
+            members=members_to_wire(membership, status.configuration, status.wiped),
+            version=__version__,
+            keys=counts.keys,
+            revision=counts.revision,
+            serving=status.serving,
+            lease_wait_ms=status.lease_wait_ms,
+            log_syncs=status.log_syncs,
+            first_log_index=status.first_log_index,
+            snapshot_index=status.snapshot_index,
+            state_bytes=counts.state_bytes,
+            quota_bytes=counts.quota_bytes,
+            membership=status.membership_of(membership.me),
+            members_digest=membership.digest,
+            serves_requests=self._host.serves_requests,
+            examination=self._host.examine() if request.examine else None,
+            view=self._host.view(request.view) if request.HasField("view") else b"",
+            token_uses=self._token_uses(request.tokens_used_within_ms, call),
+        )
+
+    def _token_uses(self, within_ms: int, call: Call) -> list[wire.TokenUse]:
+        clients = self._clients
+        if not within_ms or clients is None or not clients.callers.is_member(call):
+            return []
+        uses = clients.tokens.uses(within_ms / 1000)
+        return [wire.TokenUse(digest=digest, age_ms=math.ceil(1000 * age)) for digest, age in uses.items()]
+
+    def transfer_leadership(self, request: wire.TransferLeadershipRequest, call: Call) -> wire.TransferLeadershipReply:
+        """Transfer the leadership, and wait until another member leads. Only one transfer can be in progress."""
+        slot = Slot[TransferOutcome]()
+        self._host.submit(TransferRequest(request.target, slot.answer))
+        outcome = slot.wait(time_to_wait(call, self._timeout))
+        if isinstance(outcome, NotTransferred):
+            code = StatusCode.FAILED_PRECONDITION if outcome.was_refused else StatusCode.ABORTED
+            raise Refusal(code, outcome.reason + ("; nothing has been done" if outcome.was_refused else ""))
+        if isinstance(outcome, Unknown):
+            raise Refusal(StatusCode.UNAVAILABLE, f"{outcome.reason}; another member may lead by now")
+        if outcome is None:
+            raise Refusal(StatusCode.DEADLINE_EXCEEDED, "no other leader is known yet")
+        return wire.TransferLeadershipReply(
+            success=isinstance(outcome, Transferred),
+            leader_id=outcome.leader_id,
+            leader_address=self._host.membership.address_of(outcome.leader_id),
+        )
+
+    def change_membership(self, request: wire.ChangeMembershipRequest, call: Call) -> wire.ChangeMembershipReply:
+        """Add or remove a member, or change a member's address, and wait until the change is committed. A new member is
+        a learner at first, and becomes a voter as soon as it has caught up."""
+        check_cluster(self._host, call)
+        caller = BlockingCaller()
+        self._host.submit(ConfigurationChange(_requested_change(request, self._host.membership.addresses), caller))
+        match caller.wait(time_to_wait(call, self._timeout)):
+            case Applied():
+                return self._change_reply(self._host.membership.me, success=True)
+            case NotLeader(leader_id):
+                return self._change_reply(leader_id, success=False)
+            case Refused() as refused:
+                code = StatusCode.RESOURCE_EXHAUSTED if refused.try_again else StatusCode.FAILED_PRECONDITION
+                raise Refusal(code, refused.reason)
+            case Unknown(reason):
+                raise Refusal(StatusCode.UNAVAILABLE, f"{reason}; {_UNKNOWN}")
+            case _:
+                raise Refusal(StatusCode.DEADLINE_EXCEEDED, f"no answer from a quorum in time; {_UNKNOWN}")
+
+    def _change_reply(self, leader_id: int, success: bool) -> wire.ChangeMembershipReply:
+        address = self._host.membership.address_of(leader_id)
+        return wire.ChangeMembershipReply(success=success, leader_id=leader_id, leader_address=address)
+
+
+def check_cluster(host: Host, call: Call) -> None:
+    """Raise Refusal if a member of another cluster has forwarded the call by mistake (Membership.check_cluster)."""
+    try:
+        host.membership.check_cluster(call.request.fields)
+    except MisdirectedRequest as error:
+        raise Refusal(StatusCode.UNAVAILABLE, f"{error}; nothing has been done") from None
+
+
+def _requested_change(request: wire.ChangeMembershipRequest, known: Mapping[int, str]) -> Change:
+    """Decode the change. `known` has the members' addresses."""
+    match request.WhichOneof("change"):
+        case "add":
+            try:
+                added = parse_members([f"{request.add.id}={request.add.address}"])
+                check_reachable(added)
+            except AddressError as error:
+                raise invalid(str(error)) from None
+            ((member, address),) = added.items()
+            return Add(member, known_spelling(address, known))
+        case "remove":
+            return Remove(request.remove)
+        case _:
+            raise invalid("the request must name a member to add or one to remove")

@@ -1,0 +1,347 @@
+"""Processes the requests of a client's stream: writes in batches, reads of keys, lists of keys, and calls of
+etcd's API.
+
+Writes are proposed in the order in which they were sent, and none may overtake an earlier one. So if a write fails
+(another member leads, or too many requests wait already), the stream accepts no more writes, and refuses those that are
+not proposed yet (`is_waiting`). The client then opens another stream, and sends its unanswered writes again.
+
+The code of an answer is a gRPC status. These codes mean that a write has not been done: INVALID_ARGUMENT,
+RESOURCE_EXHAUSTED, FAILED_PRECONDITION, PERMISSION_DENIED and UNAUTHENTICATED. FAILED_PRECONDITION means that this
+member does not lead, that an earlier write of the stream has failed, or that rights have changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, Protocol
+
+from google.protobuf.message import DecodeError, Message
+
+from raftkv.api.native.budgets import size_of_list
+from raftkv.api.native.context import ClientContext
+from raftkv.api.native.increments import refused_increments
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import (
+    ASK_AGAIN,
+    DONE,
+    FOUND,
+    MISSING,
+    REFUSED,
+    Code,
+    Result,
+    Status,
+    codes_of,
+    decode_batch,
+    encode_operations,
+)
+from raftkv.raft.types import EntryKind, Proposal
+from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Served, Unknown, Write
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.rpc.sockets.accounts import Account
+from raftkv.server.access.revision import CHECKED
+from raftkv.server.host import RunInBackground
+from raftkv.server.limits import ONLY_MEMBERS, invalid
+from raftkv.state.auth.checked_batch import batch_with_increments, checked_batch
+from raftkv.state.machine import StateMachine
+from raftkv.state.store import Found, keys_with_prefix
+from raftkv.wire import raft_pb2 as wire
+
+_UNCHECKED: Final = Result(Status.FAILED, RequestError.USER_EMPTY.number)
+"""Authentication has been enabled since the write was proposed, so it was not applied."""
+_NOT_APPLIED: Final = Result(Status.SESSION_UNKNOWN)
+"""The client gets this result in place of `_UNCHECKED`, so that it sends the write again in a new session. Clients of
+earlier versions take FAILED for a success, except in answers to requests of etcd's API."""
+
+_INCREMENT: Final = int(Code.INCREMENT)
+_ONE_FIELD: Final = (
+    "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
+)
+_CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive")
+"""The methods that change something, of those that `ClientRequest.call` can name. Their answers are short, and are sent
+even if the memory for answers is full: a refusal would wrongly say that nothing has been done."""
+
+
+class AnswerStream(Protocol):
+    """Sends the answers (client_stream.py)."""
+
+    account: Account
+
+    def answer(self, reply: wire.ClientReply, reserved: int = 0) -> None:
+        """Send an answer. `reserved` is the number of bytes that were reserved for it."""
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the client has proved to be a member."""
+
+    def is_full(self) -> bool:
+        """Whether the client has to read earlier answers before it gets more."""
+
+    @property
+    def takes(self) -> Callable[[int], bool]:
+        """`Call.takes`: whether an answer of this size needs no reserved memory, because the client reads fast
+        enough."""
+
+
+class StreamRequests:
+    def __init__(self, context: ClientContext, stream: AnswerStream) -> None:
+        self.is_broken = False
+        """Whether a write has failed, so that no later one may be applied. It is never reset."""
+        self._context = context
+        self._stream = stream
+        self.account = stream.account
+        self.release = context.requests.release
+        """Releases the memory that is reserved for a request, once the replica has answered it."""
+
+    def take(self, data: bytes) -> None:
+        """Process a request, or pass it to the replica. The caller has to call `Host.run_queued` afterwards."""
+        request = wire.ClientRequest()
+        try:
+            request.ParseFromString(data)
+            # To save time, the usual requests are not checked for the fields that only other requests have.
+            batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
+            if batch and not keys and not has_prefix:
+                is_forwarded = request.statuses_only
+                if is_forwarded:
+                    self._require_member()
+                self._write(request.id, batch, is_forwarded, request.auth_revision if is_forwarded else 0)
+            elif keys and not batch and not has_prefix:
+                self._read_keys(request.id, keys, len(data))
+            elif has_prefix and not batch and not keys:
+                self._list_keys(request.id, request.keys)
+            elif batch or keys or has_prefix:
+                raise invalid(_ONE_FIELD)
+            elif request.read_index or request.keep_alive or request.time_to_live:
+                self._serve_member(request)
+            elif request.call:
+                self._call(request)
+            else:
+                raise invalid(_ONE_FIELD)
+        except DecodeError:
+            self.is_broken = True  # it may have been a write
+            self.refuse(0, StatusCode.INVALID_ARGUMENT, "not a ClientRequest")
+        except Refusal as refusal:
+            self.is_broken = self.is_broken or bool(request.batch)
+            self.refuse(request.id, refusal.code, refusal.details)
+
+    def _serve_member(self, request: wire.ClientRequest) -> None:
+        """Answer a request that another member sends for its clients of etcd's API."""
+
+        def answer(number: int | None) -> None:
+            if number is None:
+                self.refuse(request.id, StatusCode.FAILED_PRECONDITION, "does not lead any more")
+            else:
+                self._stream.answer(wire.ClientReply(id=request.id, number=number))
+
+        self._require_member()
+        self._context.serve_member(request, answer)
+
+    def _require_member(self) -> None:
+        if self._context.needs_proof and not self._stream.is_member:
+            raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
+
+    def _call(self, request: wire.ClientRequest) -> None:
+        """Call a method of etcd's API for the client."""
+
+        def answer(response: bytes, status: int, text: str) -> None:
+            if status == StatusCode.UNAVAILABLE.value[0]:  # the client repeats it
+                self.refuse(request.id, StatusCode.UNAVAILABLE, text)
+                return
+            reserved = 0 if request.call in _CHANGES else len(response)
+            try:
+                self._context.answers.reserve(reserved, self.account)
+            except Refusal as refusal:
+                self.refuse(request.id, refusal.code, refusal.details)
+                return
+            result = wire.OperationResult(status=status, response=response)
+            self._stream.answer(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
+
+        if not self._context.serve_call(request.call, request.message, answer):
+            self.refuse(request.id, StatusCode.FAILED_PRECONDITION, "does not lead any more")
+
+    def _write(self, id: int, batch: bytes, statuses_only: bool, auth_revision: int) -> None:
+        """`statuses_only`: another member has checked and forwarded the batch, and needs only the statuses.
+        `auth_revision`: the revision of the users and roles under which that member allowed the batch. While
+        authentication is off, it is 1 for a change of users or roles, which needs a revision, and else 0."""
+        if self.is_broken:
+            raise Refusal(StatusCode.FAILED_PRECONDITION, "an earlier write of this stream was not carried out")
+        refused = self._context.limits.check_batch(batch, statuses_only)
+        has_increments = _INCREMENT in codes_of(batch)
+        if has_increments and (outdated := refused_increments(batch, self._context.host)):
+            refused, has_increments = dict(sorted({**outdated, **refused}.items())), False
+        if refused:
+            batch = _without(batch, refused)
+
+        revision = CHECKED.revision or auth_revision
+
+        def finish(results: Sequence[Result]) -> None:
+            if not revision and _UNCHECKED in results:
+                self.is_broken = True  # authentication may be disabled again, and then later writes would be applied
+                results = [_NOT_APPLIED if result == _UNCHECKED else result for result in results]
+            self._stream.answer(_results(id, results, refused, statuses_only, has_increments))
+
+        if batch:
+            caller = _Caller(self, id, self._context.requests.reserve(len(batch), self.account), finish, is_write=True)
+            host = self._context.host
+            is_checked = revision and host.applies_checked
+            if has_increments:
+                proposal = batch_with_increments(batch, revision)
+            else:
+                proposal = checked_batch(batch, revision) if is_checked else Proposal(EntryKind.BATCH, batch)
+            host.enqueue(Write(proposal, caller))
+        else:
+            finish([])
+
+    def _read_keys(self, id: int, keys: Sequence[bytes], size: int) -> None:
+        refused = self._context.limits.check_keys(keys)
+        found = self._context.host.read_under_lease(keys)
+        if found is not None:
+            self._answer_keys(id, len(keys), refused, found)
+        else:
+            finish = partial(self._answer_keys, id, len(keys), refused)
+            self._query(id, lambda machine: machine.find_each(keys), finish, size)
+
+    def _answer_keys(self, id: int, count: int, refused: Mapping[int, str], found: Found) -> None:
+        needs_room = not self._stream.takes(found.size)
+        if needs_room and self._stream.is_full():  # other answers have filled the stream: the client has to ask again
+            found = Found([], 0)
+        reserved = found.size if needs_room else 0
+        if reserved:
+            self._context.answers.reserve(reserved, self.account)
+        self._stream.answer(_values(id, count, found.values(), refused), reserved)
+
+    def _list_keys(self, id: int, prefix: bytes) -> None:
+        def finish(all_keys: Sequence[bytes]) -> None:
+            keys = keys_with_prefix(all_keys, prefix)
+            size = size_of_list(keys)
+            self._context.answers.reserve(size, self.account)
+            self._stream.answer(wire.ClientReply(id=id, values=keys), size)
+
+        # Another thread filters and sorts the keys. Otherwise, with many keys and clients, the replica's lock would be
+        # held for too long.
+        self._query(id, StateMachine.all_keys, finish, len(prefix), self._context.run_in_background)
+
+    def _query(
+        self,
+        id: int,
+        read: Callable[[StateMachine], Any],
+        finish: Callable[[Any], None],
+        size: int,
+        run: RunInBackground | None = None,
+    ) -> None:
+        caller = _Caller(self, id, self._context.requests.reserve(size, self.account), finish, run=run)
+        self._context.host.enqueue(Query(read, caller))
+
+    def refuse(self, id: int, code: StatusCode, details: str) -> None:
+        self._context.refused[code] += 1
+        self._stream.answer(wire.ClientReply(id=id, code=code.value[0], details=details))
+
+
+class _Caller:
+    """Receives the outcome of a write or a read (inputs.Caller)."""
+
+    __slots__ = ("_finish", "_id", "_is_write", "_requests", "_run", "_size")
+
+    def __init__(
+        self,
+        requests: StreamRequests,
+        id: int,
+        size: int,
+        finish: Callable[[Any], None],
+        is_write: bool = False,
+        run: RunInBackground | None = None,
+    ) -> None:
+        """`size` is the number of reserved bytes. `finish` gets the results of the write or read, and answers or raises
+        Refusal. If `run` is given, it runs `finish` in another thread."""
+        self._requests = requests
+        self._id = id
+        self._size = size
+        self._finish = finish
+        self._is_write = is_write
+        self._run = run
+
+    def is_waiting(self) -> bool:
+        return not self._requests.is_broken
+
+    def answer(self, outcome: Outcome) -> None:
+        if self._run is not None:
+            run, self._run = self._run, None
+            run(partial(self.answer, outcome))
+            return
+        requests = self._requests
+        requests.release(self._size, requests.account)
+        if isinstance(outcome, Applied | Served):
+            try:
+                self._finish(outcome.results if isinstance(outcome, Applied) else outcome.value)
+            except Refusal as refusal:
+                requests.refuse(self._id, refusal.code, refusal.details)
+        else:
+            requests.is_broken = requests.is_broken or self._is_write
+            requests.refuse(self._id, *_why_not(outcome))
+
+
+def _why_not(outcome: Outcome) -> tuple[StatusCode, str]:
+    if isinstance(outcome, Unknown):
+        return StatusCode.UNAVAILABLE, outcome.reason
+    assert isinstance(outcome, NotLeader), "a write or read has no other outcome"
+    return StatusCode.FAILED_PRECONDITION, "does not lead any more"
+
+
+# ---- batches and answers ---------------------------------------------------------------------------------------------
+
+
+def _without(batch: bytes, refused: Mapping[int, str]) -> bytes:
+    """Return the batch without the refused operations; empty if none is left."""
+    decoded = decode_batch(batch)
+    rest = [operation for position, operation in enumerate(decoded.operations) if position not in refused]
+    return encode_operations(rest, decoded.session, decoded.lowest_unanswered) if rest else b""
+
+
+def _results(
+    id: int,
+    results: Sequence[Result],
+    refused: Mapping[int, str],
+    statuses_only: bool = False,
+    has_increments: bool = False,
+) -> wire.ClientReply:
+    if not (refused or has_increments) and results.count(DONE) == len(results):
+        return wire.ClientReply(id=id, statuses=bytes(len(results)))  # the usual case; Status.DONE is 0
+    statuses = bytearray([result.status for result in results])
+    reply = wire.ClientReply(id=id)
+    if refused:
+        for position in refused:
+            statuses.insert(position, REFUSED)
+        reply.refused.extend(refused.values())
+    reply.statuses = bytes(statuses)
+    if session := max([result.value for result in results], default=0):
+        reply.session = session
+    if (session or has_increments) and not statuses_only:
+        # The values may be revisions or error numbers instead of a session's id, so send each of them.
+        outcomes = [wire.OperationResult(value=each.value, response=_encoded(each.response)) for each in results]
+        for position in refused:
+            outcomes.insert(position, wire.OperationResult())
+        reply.results.extend(outcomes)
+    return reply
+
+
+def _encoded(response: Message | None) -> bytes:
+    return b"" if response is None else response.SerializeToString()
+
+
+def _values(id: int, count: int, values: Sequence[bytes | None], refused: Mapping[int, str]) -> wire.ClientReply:
+    """Return the answer to a `get` of `count` keys. `values` may have only the values of the first ones."""
+    found, present = [], []
+    for value in values:
+        if value is None:
+            found.append(MISSING)
+        else:
+            found.append(FOUND)
+            present.append(value)
+    found += [ASK_AGAIN] * (count - len(values))
+    if refused:
+        for position in refused:
+            found[position] = REFUSED
+        # A refused key may exist: it may have been written before a limit was reduced.
+        present = [value for position, value in enumerate(values) if value is not None and position not in refused]
+    return wire.ClientReply(id=id, found=bytes(found), values=present, refused=refused.values())

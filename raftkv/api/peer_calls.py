@@ -1,0 +1,246 @@
+"""Answers the calls of other members: those of Raft, CompareState and Identify.
+
+Each request of Raft is converted to a message for the algorithm, with a number. The algorithm's reply has the same
+number, which shows the call that it answers.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from google.protobuf.message import Message
+
+from raftkv.peers.append_format import KnownLeader, decode_request, encode_reply
+from raftkv.peers.conversion import (
+    STATE_VERSION,
+    Malformed,
+    WireReply,
+    WireRequest,
+    append_entries_from_wire,
+    check_append_entries,
+    reply_to_wire,
+    request_from_wire,
+)
+from raftkv.peers.hash_exchange import hash_request_from_wire
+from raftkv.peers.membership import MisdirectedRequest, sender_of
+from raftkv.peers.probe import process_at, seems_stopped
+from raftkv.peers.snapshot_protocol import offer_from_wire
+from raftkv.peers.snapshot_receiver import SnapshotReceiver
+from raftkv.protocol.addresses import AddressError, check_address
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, Reply
+from raftkv.replica.inputs import Input, SeemsStopped, Served
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import AnyCall, Refusal
+from raftkv.rpc.loop import Loop
+from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
+from raftkv.server.limits import ONLY_MEMBERS, invalid
+from raftkv.wire import raft_pb2 as wire
+
+Decoded = TypeVar("Decoded")
+
+
+class PeerCall(AnyCall, Protocol):
+    """A member's call, by either transport. In compiled code, a parameter of the type `Call` would refuse grpcio's."""
+
+    @property
+    def is_member(self) -> bool: ...
+    def peer(self) -> str: ...
+    def move(self, loop: Loop) -> None: ...
+    def cancel(self) -> None: ...
+
+
+class PeerCalls:
+    """`answer`, `admit_append` and `install_snapshot` may raise Refusal."""
+
+    def __init__(self, host: Host, timeout: float, receiver: SnapshotReceiver, needs_proof: bool = False) -> None:
+        """`timeout`: seconds that the algorithm may take for a reply. `receiver` gets the snapshots of leaders.
+        `needs_proof`: only connections with a member's certificate are answered."""
+        self._host = host
+        self._timeout = timeout
+        self._receiver = receiver
+        self._needs_proof = needs_proof
+        self._waiting: dict[int, Callable[[Reply], None]] = {}
+        """Number of the call -> function that takes the reply. Single operations on a dict are atomic."""
+        self._numbers = itertools.count(1)
+
+    def deliver(self, reply: Reply) -> None:
+        """Answer the call that this reply belongs to. Only the thread that holds the replica's lock calls this."""
+        take = self._waiting.pop(reply.call, None)
+        if take is not None:
+            take(reply)
+
+    def answer(self, request: WireRequest, call: PeerCall) -> WireReply:
+        """Answer a unary call. Waits for the algorithm's reply."""
+        slot = Slot[Reply]()
+        number = self._submit(request, call, slot.answer, self._host.submit)
+        reply = slot.wait(time_to_wait(call, self._timeout))
+        if reply is None:
+            self._waiting.pop(number, None)
+            raise Refusal(StatusCode.DEADLINE_EXCEEDED, "the node is too busy to answer")
+        return self._to_wire(reply)
+
+    def compare_state(self, request: wire.CompareStateRequest, call: PeerCall) -> wire.CompareStateReply:
+        """The reply is empty if this member can't compare its state with the caller's."""
+        self._require_member(call)
+        admitted = hash_request_from_wire(request, self._host.membership)
+        if admitted is not None:
+            caller = BlockingCaller()
+            self._host.compare_state(request.identity.sender, admitted, caller)
+            if isinstance(outcome := caller.wait(time_to_wait(call, self._timeout)), Served):
+                return wire.CompareStateReply(index=outcome.value.index, hash=outcome.value.hash)
+        return wire.CompareStateReply()
+
+    def identify(self, request: wire.IdentifyRequest, call: PeerCall) -> wire.IdentifyReply:
+        """Tell a voter which process listens here."""
+        self._require_member(call)
+        return wire.IdentifyReply(process=self._host.membership.process)
+
+    def admit_append(
+        self, data: bytes, call: PeerCall, leader: KnownLeader | None
+    ) -> tuple[AppendEntries, KnownLeader]:
+        """Decode and check a request of a stream. Returns it with its sender, to be passed as `leader` with the next
+        request of the stream."""
+        membership = self._host.membership
+        if leader is not None and leader.membership is membership:
+            request = decode_request(data, membership.me, next(self._numbers), leader)
+            if request is not None:
+                try:
+                    return check_append_entries(request), leader
+                except Malformed as error:
+                    raise invalid(str(error)) from None
+        message = wire.AppendEntriesRequest.FromString(data)
+        identity = wire.AppendEntriesRequest(identity=message.identity).SerializeToString()
+        _, admitted = self._admit(message, call, append_entries_from_wire)
+        return admitted, KnownLeader(admitted.sender, identity, admitted.disk, admitted.joined, membership)
+
+    def append_entries(self, request: AppendEntries, take: Callable[[Reply], None], may_wait: bool) -> None:
+        """Pass an admitted request to the algorithm. `take` gets the reply.
+
+        `may_wait`: whether the calling thread may process the request, and so wait for the disk.
+        """
+        self._waiting[request.call] = take
+        submit = self._host.enqueue if may_wait else self._host.delegate
+        submit(request)
+
+    def encode(self, reply: AppendEntriesReply) -> bytes:
+        membership, host = self._host.membership, self._host
+        return encode_reply(
+            reply, membership.incarnation, membership.directory_joined, STATE_VERSION, host.wants_commits
+        )
+
+    def check_leader(self, leader: int) -> None:
+        """A stream of this leader has ended. If its process seems to have ended too, tell the algorithm."""
+        addresses = self._host.membership.all_addresses_of(leader)
+        if not addresses or self._host.status().leader_id != leader:
+            return
+        if all(seems_stopped(address, is_former=address != addresses[0]) for address in addresses):
+            self._host.submit(SeemsStopped(leader))
+
+    def install_snapshot(
+        self, first: wire.InstallSnapshotRequest, chunks: Iterator[wire.InstallSnapshotRequest], call: PeerCall
+    ) -> Iterator[wire.InstallSnapshotReply]:
+        """Receive a leader's snapshot, in the calling thread."""
+        number, offer = self._admit(first, call, offer_from_wire)
+        slot = Slot[Reply]()
+        self._waiting[number] = slot.answer
+        try:
+            yield from self._receiver.receive(offer, chunks, slot.wait)
+        finally:
+            self._waiting.pop(number, None)
+
+    def _submit(
+        self, request: WireRequest, call: PeerCall, take: Callable[[Reply], None], submit: Callable[[Input], None]
+    ) -> int:
+        """Pass a request to the algorithm with `submit`. `take` gets the reply. Returns the number of the call."""
+        number, message = self._admit(request, call, request_from_wire)
+        self._waiting[number] = take
+        submit(message)
+        return number
+
+    def _admit(self, request: Any, call: PeerCall, decode: Callable[[Any, int, int], Decoded]) -> tuple[int, Decoded]:
+        """Check the sender and the recipient of a request, and decode it with a new number."""
+        self._require_member(call)
+        number, membership = next(self._numbers), self._host.membership
+        try:
+            membership.admit(request)
+            if isinstance(request, wire.RequestVoteRequest) and request.address:
+                self._require_original(request)
+            return number, decode(request, membership.me, number)
+        except Malformed as error:
+            raise invalid(str(error)) from None
+        except MisdirectedRequest as misdirected:
+            self._host.note_misdirected(sender_of(request), call.peer(), str(misdirected))
+            raise Refusal(StatusCode.FAILED_PRECONDITION, str(misdirected)) from None
+
+    def _require_member(self, call: PeerCall) -> None:
+        if self._needs_proof and not call.is_member:
+            raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
+
+    def _require_original(self, request: wire.RequestVoteRequest) -> None:
+        """Raise MisdirectedRequest unless the candidate is the process at its member's address. A copy of its data
+        directory lacks what the member has acknowledged since, and a leader never gets to know of the copy."""
+        try:
+            check_address(request.address)
+        except AddressError as error:
+            raise Malformed(str(error)) from None
+        membership = self._host.membership
+        found = process_at(request.address, membership.tls, membership.transport, self._timeout / 2)
+        if not found or found != request.process:
+            where = f"the address of node {request.candidate_id}, {request.address}"
+            what = f"another process answers at {where}" if found else f"the voter gets no answer at {where}"
+            raise MisdirectedRequest(f"{what}; only the process there gets a vote, not a copy of its data directory")
+
+    def _to_wire(self, reply: Reply) -> WireReply:
+        assert not isinstance(reply, InstallSnapshotReply), "the receiver answers these"
+        membership = self._host.membership
+        return reply_to_wire(reply, membership.incarnation, membership.directory_joined, self._host.wants_commits)
+
+
+class Streams(Protocol):
+    """The interface of the server (server.py) for the streams of peers."""
+
+    def replace_stream(self, purpose: object, call: PeerCall) -> None: ...
+    def appends_ended(self, purpose: tuple[int, bool], call: PeerCall) -> None: ...
+    def settle(self, call: PeerCall, request_type: type[Message], error: BaseException) -> None: ...
+
+
+class AppendStream:
+    """One of a leader's two streams of AppendEntries: one is for entries, the other for heartbeats."""
+
+    def __init__(self, server: Streams, peers: PeerCalls, call: PeerCall, entries_loop: Loop) -> None:
+        """`entries_loop` reads the streams of entries. Its thread may wait for the disk."""
+        self._server = server
+        self._peers = peers
+        self._call = call
+        self._entries_loop = entries_loop
+        self._leader: KnownLeader | None = None
+
+    def received(self, data: bytes) -> None:
+        try:
+            is_new = self._leader is None
+            request, self._leader = self._peers.admit_append(data, self._call, self._leader)
+            has_entries = bool(request.entries)
+            # Only the thread that reads entries may process requests, and so wait for the disk. The thread that
+            # reads heartbeats also reads the first request of every stream. If it waited, unread heartbeats could make
+            # this member start a needless election.
+            self._peers.append_entries(request, self._answer, may_wait=has_entries and not is_new)
+        except BaseException as error:
+            self._server.settle(self._call, wire.AppendEntriesRequest, error)
+        else:
+            if is_new:
+                if has_entries:
+                    self._call.move(self._entries_loop)
+                purpose = request.sender, has_entries
+                self._server.replace_stream(purpose, self._call)
+                self._call.add_callback(partial(self._server.appends_ended, purpose, self._call))
+
+    def closed(self) -> None:
+        self._call.finish()
+
+    def _answer(self, reply: Reply) -> None:
+        """Called by the thread that holds the replica's lock, before it applies committed entries."""
+        assert isinstance(reply, AppendEntriesReply)
+        self._call.send(self._peers.encode(reply))

@@ -1,0 +1,97 @@
+"""The commands LEASE and PUT. A key can be attached to a lease, and is deleted when the lease ends."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from raftkv.cli.commands.options import lease_id, number
+from raftkv.cli.commands.programs import Held, environment_of
+from raftkv.cli.replies import Value
+from raftkv.cli.words import Mistake, to_text
+from raftkv.client.client import Client
+from raftkv.client.clock import now
+from raftkv.client.errors import Error, NotApplied
+from raftkv.client.store import Store
+
+ACTIONS: Final = """\
+LEASE GRANT seconds   create a lease, and print its id
+LEASE GRANT seconds -- program ...
+                      keep a lease while the program runs
+LEASE KEEPALIVE id    keep a lease until Ctrl-C
+LEASE REVOKE id       end a lease, and delete its keys
+LEASE TTL id          how many seconds it still has
+LEASE LIST            all leases"""
+_OTHER_NAMES: Final = {"KEEP-ALIVE": "KEEPALIVE", "TIMETOLIVE": "TTL"}
+"""etcdctl's names of the actions."""
+_AGAIN_S: Final = 1.0
+"""The pause after a renewal that has failed."""
+_USAGE: Final = (
+    "expected LEASE GRANT seconds [-- program ...], LEASE KEEPALIVE id, LEASE REVOKE id, LEASE TTL id or LEASE LIST"
+)
+
+
+def put(client: Client, key: bytes, value: bytes, ttl: int | None = None, lease: int | None = None) -> str:
+    client.put(key, value, lease, ttl)
+    return "OK"
+
+
+def lease(
+    client: Client, action: bytes = b"", *words: bytes, program: Sequence[bytes] = ()
+) -> Value | Held | Iterator[Value]:
+    name = to_text(action).upper()
+    name = _OTHER_NAMES.get(name, name)
+    portal = client._portal
+    try:
+        match name, [*map(to_text, words)]:
+            case "GRANT", [seconds]:
+                return _hold(client, number(seconds), program) if program else f"{_grant(client, number(seconds)):x}"
+            case "KEEPALIVE", [id] if not program:
+                return _keep_alive(client, lease_id(id))
+            case "REVOKE", [id] if not program:
+                portal.run(portal.store.revoke(lease_id(id)))
+                return "OK"
+            case "TTL", [id] if not program:
+                return portal.run(portal.store.time_to_live(lease_id(id)))
+            case "LIST", [] if not program:
+                return [b"%x" % id for id in portal.run(portal.store.leases())]
+    except Error:
+        raise
+    except ValueError as error:
+        raise Mistake(str(error)) from None
+    raise Mistake(_USAGE)
+
+
+def _grant(client: Client, seconds: int) -> int:
+    portal = client._portal
+    return portal.run(portal.store.grant(seconds)).ID
+
+
+def _hold(client: Client, seconds: int, program: Sequence[bytes]) -> Held:
+    lease = client.lease(seconds).grant()
+    return Held(lease, lease.ttl, lease.revoke, program, environment_of(client) | {"RAFTKV_LEASE": f"{lease.id:x}"})
+
+
+def _keep_alive(client: Client, id: int) -> Iterator[Value]:
+    portal = client._portal
+    seconds = portal.run(portal.store.keep_alive(id))
+    if seconds:
+        yield seconds
+        portal.run(_renew_until_it_ends(portal.store, id, seconds))
+    raise NotApplied("there is no such lease", "NOT_FOUND")
+
+
+async def _renew_until_it_ends(store: Store, id: int, seconds: int) -> None:
+    """Renew a lease with a TTL of `seconds` until the cluster has ended it. A renewal that fails is repeated for as
+    long as the lease may last."""
+    ends_at, pause = now() + seconds, seconds / 3
+    while seconds:
+        await asyncio.sleep(pause)
+        try:
+            seconds = await store.keep_alive(id)
+            ends_at, pause = now() + seconds, seconds / 3
+        except Error:
+            if now() >= ends_at:
+                raise
+            pause = _AGAIN_S

@@ -1,0 +1,97 @@
+"""The commands LOCK, LOCKS and ELECT. With ELECT, clients elect a leader among themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from raftkv.cli.commands.programs import CHECK_INTERVAL_S, Held, Holding, NotFree, environment_of
+from raftkv.cli.replies import HeldLock, Place, Value
+from raftkv.cli.words import Mistake
+from raftkv.client.arguments import range_of_prefix
+from raftkv.client.client import Client
+from raftkv.client.coordination.elections import Election
+from raftkv.client.coordination.locks import Lock
+from raftkv.client.errors import NotHeld
+from raftkv.protocol.lock_keys import key_of
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+_TTL_S: Final = 10
+_PAGE: Final = 5000
+"""How many keys LOCKS reads at once."""
+
+
+def lock(
+    client: Client, name: bytes, program: Sequence[bytes] = (), ttl: int = _TTL_S, timeout: float = -1
+) -> Held | Iterator[Value]:
+    if name.startswith(b"--"):
+        raise Mistake("LOCK needs a name; HELP LOCK shows its options")
+    lock = client.lock(name, ttl)
+    if not lock.acquire(timeout=timeout):
+        raise NotFree("the lock was not free in time")
+    return _held(client, lock, "RAFTKV_LOCK", name, program, ttl)
+
+
+def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
+    """Nothing but its keys marks a lock, so this reads all keys with the prefix."""
+    start, end = range_of_prefix(prefix)
+    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE)
+    lines: dict[bytes, list[KeyValue]] = {}
+    while True:
+        found = client._read(request)
+        for item in found.kvs:
+            name = item.key.rpartition(b"/")[0]
+            if item.lease and item.key == key_of(name, item.lease):
+                lines.setdefault(name, []).append(item)
+        if not found.more:
+            break
+        request.key = found.kvs[-1].key + b"\0"
+    holders = {name: min(places, key=lambda place: place.create_revision) for name, places in sorted(lines.items())}
+    return [
+        HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)
+        for name, holder in holders.items()
+    ]
+
+
+def elect(
+    client: Client,
+    name: bytes,
+    value: bytes | None = None,
+    program: Sequence[bytes] = (),
+    ttl: int = _TTL_S,
+    timeout: float = -1,
+) -> Held | Iterator[Value]:
+    if name == b"-l" or name.startswith(b"--"):  # -l is an option of `etcdctl elect`
+        raise Mistake(
+            f"ELECT has no option {name.decode(errors='replace')}: ELECT name, without a value, shows who leads"
+        )
+    if program and value is None:
+        raise Mistake("ELECT needs a value to run a program: ELECT name value -- program")
+    election = client.election(name, ttl)
+    if value is None:
+        return election.observe()
+    if not election.campaign(value, timeout):
+        raise NotFree("this client did not win the election in time")
+    return _held(client, election, "RAFTKV_ELECTION", name, program, ttl)
+
+
+def _held(
+    client: Client, holding: Lock | Election, variable: str, name: bytes, program: Sequence[bytes], ttl: int
+) -> Held | Iterator[Value]:
+    place = Place(holding.compare().key, holding.token)
+    if not program:
+        return until_lost(holding, place)
+    environment = environment_of(client)
+    environment |= {variable: name, f"{variable}_KEY": place.key, f"{variable}_TOKEN": str(place.token)}
+    release = holding.release if isinstance(holding, Lock) else holding.resign
+    return Held(holding, ttl, release, program, environment)
+
+
+def until_lost(holding: Holding, reply: Value) -> Iterator[Value]:
+    """Yield the reply, then wait until the lock or the leadership is lost. Ctrl-C closes the client, which releases the
+    lock or gives up the leadership."""
+    yield reply
+    while holding.remaining:
+        holding.lost.wait(CHECK_INTERVAL_S)
+    raise NotHeld("the lock or leadership is lost: its lease has ended, or its key was deleted")

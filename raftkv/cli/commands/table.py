@@ -1,0 +1,468 @@
+"""The commands of the interactive client: their names, their arguments, and the calls that they make.
+
+`parse` turns a line into a `Request`. For common commands of redis-cli and etcdctl that do not exist here, the error
+says what to use instead. `note` explains a result that a user of these programs may not expect.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from itertools import accumulate
+from typing import Any, Final
+
+from raftkv.cli import words
+from raftkv.cli.arguments import ADMIN
+from raftkv.cli.commands.keys import get, read_range, watch
+from raftkv.cli.commands.leases import ACTIONS as LEASE_ACTIONS
+from raftkv.cli.commands.leases import lease, put
+from raftkv.cli.commands.locks import elect, lock, locks
+from raftkv.cli.commands.options import Options, lease_id, number, seconds, split_program, take_options
+from raftkv.cli.commands.programs import Held
+from raftkv.cli.commands.transactions import CONDITIONS, OPERATIONS, transact
+from raftkv.cli.commands.users import AUTH_ACTIONS, ROLE_ACTIONS, USER_ACTIONS, add_password, authentication, role, user
+from raftkv.cli.replies import TransientLine, Value, shown_keys
+from raftkv.cli.top.live import Observed
+from raftkv.cli.words import Mistake, shown, to_bytes, to_text
+from raftkv.client.client import Client, NodeStatus
+from raftkv.doctor.diagnosis import diagnose
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    usage: str
+    does: str
+    run: Callable[..., Value | Iterator[Value] | Held | Observed]
+    """Called with the client, the words as bytes, and the options. If it returns an iterator, each item is a reply,
+    until Ctrl-C."""
+    words: tuple[int, int]
+    """The lowest and the highest number of words that may follow the command."""
+    last_is_raw: bool = False
+    """The last argument is the unchanged rest of the line, unless it begins with a quote."""
+    changes: bool = False
+    """The command may write. So its outcome is unknown if it is interrupted before the answer."""
+    options: Options = field(default_factory=dict)
+    """The options that may follow the command. `run` gets them as keyword arguments."""
+    runs_program: bool = False
+    """A program and its arguments may follow, with or without `--`. `run` gets them as the keyword argument
+    `program`."""
+    details: str = ""
+    """Additional text of `HELP command`."""
+    complete: Callable[[tuple[bytes, ...]], tuple[bytes, ...]] = lambda given: given
+    """Called by the main thread with the words, before `run`. It may ask the user for missing words."""
+    waits_for: str = ""
+    """What to show on a terminal while the command waits for another client. If the cluster has no leader, the terminal
+    shows that instead."""
+
+    @property
+    def name(self) -> str:
+        return self.usage.split()[0]
+
+    @property
+    def short_usage(self) -> str:
+        """The usage without the options."""
+        return self.usage.partition(" [--")[0]
+
+    @property
+    def names_key(self) -> bool:
+        """Whether its first argument is a key."""
+        return self.usage.split()[1:2] == ["key"]
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    command: Command
+    words: tuple[bytes, ...] = ()
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+def _set(client: Client, key: bytes, value: bytes) -> str:
+    client.set(key, value)
+    return "OK"
+
+
+def _incr(client: Client, key: bytes, amount: bytes = b"1") -> int:
+    if not re.fullmatch(rb"[-+]?[0-9]{1,20}", amount):
+        raise Mistake(f"expected INCR key [amount] with a whole number, not {shown(to_text(amount))}")
+    return client.incr(key, int(amount))
+
+
+def _transfer(client: Client, target: bytes = b"") -> str:
+    try:
+        id = number(to_text(target)) if target else None
+    except ValueError:
+        usage = "expected TRANSFER [id] with a member's id from STATUS"
+        raise Mistake(f"{usage}, not {shown(to_text(target))}") from None
+    return f"node {client.transfer_leadership(id)} leads"
+
+
+def _add(client: Client, member: bytes) -> str:
+    id, separator, address = to_text(member).partition("=")
+    if not separator:
+        raise Mistake("expected ADD id=address")
+    client.add_member(_member_id(id), address)
+    return "OK"
+
+
+def _remove(client: Client, member: bytes) -> str:
+    client.remove_member(_member_id(to_text(member)))
+    return "OK"
+
+
+def _member_id(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 20):
+        raise Mistake(f"{shown(text)} is not a member's id: an id is a whole number from 1 on")
+    return int(text)
+
+
+def _backup(client: Client, path: bytes) -> str:
+    with closing(TransientLine(sys.stderr)) as line:
+
+        def show(done: int, size: int) -> None:
+            line.show(f"{100 * done // size}% of {size / (1 << 20):.1f} MiB" if size else "the leader saves its state")
+
+        made = client.backup(os.path.expanduser(os.fsdecode(path)), show)
+    return f"OK: {shown_keys(made.keys)}, as entry {made.last_index} of the log left them, in {made.size} bytes"
+
+
+_DELETE_SEVERAL: Final = (
+    "TXN DEL a AND DEL b deletes several keys; in Python, Delete(prefix=...) in a transaction deletes all with a prefix"
+)
+
+_RESTORE: Final = f"{ADMIN} restore makes a new cluster out of a backup"
+
+COMMANDS: Final = {
+    command.name: command
+    for command in (
+        Command("SET key value", "give the key this value", _set, (2, 2), last_is_raw=True, changes=True),
+        Command(
+            *("GET key", "the key's value, or (nil); --revision N: as of revision N", get, (1, 1)),
+            options={"revision": number},
+        ),
+        Command(
+            *("DEL key", "remove the key; 1 if it existed", Client.delete, (1, 1)),
+            changes=True,
+            details=_DELETE_SEVERAL,
+        ),
+        Command(
+            *("SETNX key value", "set the key if it does not exist; 1 if done", Client.set_if_absent, (2, 2)),
+            last_is_raw=True,
+            changes=True,
+        ),
+        Command(
+            *("CAS key expected new", "set the key if it has the expected value; 1 if done", Client.compare_and_set),
+            words=(3, 3),
+            changes=True,
+        ),
+        Command("INCR key [amount]", "add 1, or the amount, to the key's number", _incr, (1, 2), changes=True),
+        Command("TTL key", "the seconds until the key is deleted, or (nil)", Client.ttl, (1, 1)),
+        Command("KEYS [prefix]", "the keys that begin with the prefix", Client.keys, (0, 1)),
+        Command(
+            "RANGE [start [end]] [--prefix] [--limit N] [--revision N] [--descending]",
+            "the keys from start up to end (exclusive), with their values",
+            *(read_range, (0, 2)),
+            options={"prefix": None, "limit": number, "revision": number, "descending": None},
+        ),
+        Command(
+            "WATCH key [end] [--prefix] [--limit N] [--revision N] [--previous]",
+            "each change of the key from now on, until Ctrl-C",
+            *(watch, (1, 2)),
+            options={"prefix": None, "limit": number, "revision": number, "previous": None},
+        ),
+        Command(
+            "TXN [IF condition THEN] operation [ELSE operation]",
+            "do all operations in one step; put AND between two operations or conditions",
+            *(transact, (2, sys.maxsize)),
+            changes=True,
+            details=f"conditions: {CONDITIONS}\noperations: {OPERATIONS}",
+        ),
+        Command(
+            "PUT key value [--ttl SECONDS] [--lease ID]",
+            "set the key; with --ttl or --lease, until the lease ends",
+            *(put, (2, 2)),
+            changes=True,
+            options={"ttl": number, "lease": lease_id},
+        ),
+        Command(
+            *("LEASE action", "leases: when one ends, its keys are deleted", lease, (0, 2)),
+            changes=True,
+            runs_program=True,
+            details=LEASE_ACTIONS,
+        ),
+        Command(
+            "LOCK name [--ttl SECONDS] [--timeout SECONDS] [-- program ...]",
+            "run a program while no other client holds the lock",
+            *(lock, (1, 1)),
+            options={"ttl": number, "timeout": seconds},
+            runs_program=True,
+            waits_for="another client holds the lock",
+        ),
+        Command("LOCKS [prefix]", "the locks and elections that are held, and how many wait", locks, (0, 1)),
+        Command(
+            "ELECT name [value] [--ttl SECONDS] [--timeout SECONDS] [-- program ...]",
+            "win an election among clients; without a value: show who has won",
+            *(elect, (1, 2)),
+            options={"ttl": number, "timeout": seconds},
+            runs_program=True,
+            waits_for="another client has won the election",
+        ),
+        Command("STATUS", "what each member says of itself", Client.status, (0, 0)),
+        Command(
+            "TOP [--once]",
+            "watch the members, their logs and elections; q quits",
+            *(Observed, (0, 0)),
+            options={"once": None},
+        ),
+        Command("DOCTOR", "what is wrong with the cluster, and how to fix it", diagnose, (0, 0)),
+        Command(
+            *("TRANSFER [id]", "make this member the leader; without an id: any follower", _transfer, (0, 1)),
+            changes=True,
+        ),
+        Command("MEMBERS", "who belongs to the cluster", Client.members, (0, 0)),
+        Command(
+            *("ADD id=address", "add a member, to be started with --join; or change a member's address", _add, (1, 1)),
+            changes=True,
+        ),
+        Command("REMOVE id", "remove a member", _remove, (1, 1), changes=True),
+        Command(
+            *("USER action", "users, and their passwords", user, (0, 3)),
+            changes=True,
+            complete=add_password,
+            details=USER_ACTIONS,
+        ),
+        Command(
+            *("ROLE action", "roles, which say what users may do", role, (0, 5)),
+            changes=True,
+            options={"prefix": None, "from-key": None},
+            details=ROLE_ACTIONS,
+        ),
+        Command(
+            *("AUTH action", "whether clients need a user", authentication, (0, 1)),
+            changes=True,
+            details=AUTH_ACTIONS,
+        ),
+        Command(
+            *("BACKUP path", "write the state to a new file", _backup, (1, 1)),
+            changes=True,
+            details=_RESTORE,
+        ),
+        Command("HELP [command]", "all commands, or one in detail", lambda _, name=b"": help_on(to_text(name)), (0, 1)),
+        Command("EXIT", "leave (so does Ctrl-D)", lambda _: None, (0, 0)),
+    )
+}
+
+_ABOUT_WORDS: Final = """\
+Quotes may enclose a word that has blanks in it: SET "my key" 'my value'. In SET and SETNX a value that does not begin
+with a quote is the rest of the line as it stands. Ctrl-C clears the line, or gives up the command that is under way."""
+
+
+def help_on(name: str) -> str:
+    """Describe a command, or list all (""). Raises Mistake."""
+    command = find(name)
+    if name and command is None:
+        raise Mistake(f"there is no command {shown(name)}: HELP lists them all")
+    chosen = COMMANDS.values() if command is None else [command]
+    lines = [_help_line(c.short_usage if command is None else c.usage, c.does) for c in chosen]
+    return "\n".join([*lines, "", _ABOUT_WORDS] if command is None else [*lines, command.details]).rstrip()
+
+
+_TASKS: Final = {
+    "SET": "read and write keys",
+    "LEASE": "coordinate programs",
+    "STATUS": "see how the cluster is doing",
+    "TRANSFER": "change the members",
+    "USER": "manage users",
+    "BACKUP": "back up",
+    "HELP": "at the prompt",
+}
+"""The first command of each group in COMMANDS -> the group's heading."""
+
+
+def help_by_task() -> str:
+    """List all commands under headings."""
+    lines = []
+    for name, command in COMMANDS.items():
+        if name in _TASKS:
+            lines += ["", f"{_TASKS[name]}:"]
+        lines += [f"  {line}" for line in _help_line(command.short_usage, command.does).splitlines()]
+    return "\n".join(lines)
+
+
+def _help_line(usage: str, does: str) -> str:
+    return f"{usage:21} {does}" if len(usage) < 30 else f"{usage}\n{'':22}{does}"
+
+
+# ---- from a line to a request ----------------------------------------------------------------------------------------
+
+_OTHER_NAMES: Final = {
+    **dict.fromkeys(("QUIT", "QUIT()", "EXIT()", "\\Q", ":Q", "BYE", "LOGOUT"), "EXIT"),
+    **dict.fromkeys(("?", "\\?", "\\H", "HELP()"), "HELP"),
+}
+"""Names that other programs use for these two commands. They are accepted."""
+_ELSEWHERE: Final = {
+    **dict.fromkeys(("MSET", "STORE", "INSERT"), "SET"),
+    **dict.fromkeys(("MGET", "READ", "FETCH", "EXISTS"), "GET"),
+    **dict.fromkeys(("DELETE", "UNLINK", "RM", "UNSET"), "DEL"),
+    **dict.fromkeys(("SCAN", "LIST", "LS"), "KEYS"),
+    **dict.fromkeys(("PING", "INFO", "ENDPOINT", "HEALTH", "CLUSTER", "DBSIZE"), "STATUS"),
+    **dict.fromkeys(("MEMBER", "NODES"), "MEMBERS"),
+    **dict.fromkeys(("SUBSCRIBE", "PSUBSCRIBE"), "WATCH"),
+    **dict.fromkeys(("ACL", "USERS", "PASSWD"), "USER"),
+    "INCRBY": "INCR",
+    "PTTL": "TTL",
+    **dict.fromkeys(("MULTI", "EXEC"), "TXN"),
+    **dict.fromkeys(("SAVE", "BGSAVE"), "BACKUP"),
+    **dict.fromkeys(("MOVE-LEADER", "FAILOVER"), "TRANSFER"),
+}
+"""Command of another program -> similar command here. Their arguments differ, so the client suggests the similar
+command, but does not run it."""
+_EXPIRY: Final = "PUT key value --ttl SECONDS sets a key that expires"
+_DELETE_ALL: Final = 'in Python, client.transaction(then=Delete(prefix="")) deletes all keys'
+_WITHOUT_COMMAND: Final = {
+    **dict.fromkeys(("DECR", "DECRBY"), "INCR key -1 subtracts 1"),
+    **dict.fromkeys(("SETEX", "PSETEX", "EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT"), _EXPIRY),
+    **dict.fromkeys(("FLUSHALL", "FLUSHDB"), _DELETE_ALL),
+    "SELECT": "there is one database; begin the keys of each program with a prefix of its own",
+    "SNAPSHOT": f"do you mean BACKUP path? {_RESTORE}",
+    "RESTORE": _RESTORE,
+}
+"""Command of another program without a similar one here -> what to do instead."""
+
+
+def find(name: str) -> Command | None:
+    name = name.upper()
+    return COMMANDS.get(_OTHER_NAMES.get(name, name))
+
+
+def is_command(word: str) -> bool:
+    """Whether the word is the name of a command, here or in another program."""
+    return find(word) is not None or word.upper() in {**_ELSEWHERE, **_WITHOUT_COMMAND}
+
+
+def _is_comment(line: str) -> bool:
+    return line.lstrip(words.BLANKS).startswith("#")
+
+
+def can_begin(line: str) -> bool:
+    """Whether the line is blank, is a comment, or begins with the name of a command."""
+    name = line.strip(words.BLANKS).split(maxsplit=1)[:1]
+    return not line.strip(words.BLANKS) or _is_comment(line) or (name != [] and find(name[0]) is not None)
+
+
+def parse(line: str) -> Request | None:
+    """Parse a line. Returns None if it is blank or a comment. Raises Mistake."""
+    if _is_comment(line):
+        return None
+    try:
+        name, rest = words.first_word(line.removesuffix("\r"))
+        if name is None:
+            return None
+        command = find(name)
+        if command is None:
+            raise Mistake(unknown(name))
+        given = _split_raw(rest) if command.last_is_raw else words.split(rest)
+        after, options = list[str](), dict[str, Any]()
+        low, high = command.words
+        if command.runs_program:
+            own, program = split_program(given, command.options, high)
+            given, options["program"] = [*own], tuple(map(to_bytes, program))
+        if command.options and len(given) > low:
+            given, after, taken = take_options(given, command.options)
+            options |= taken
+            if any(word.startswith("--") for word in given):
+                high = 0  # an unknown option: the check of `high` below refuses the line
+    except Mistake:
+        raise
+    except ValueError as error:
+        raise Mistake(str(error)) from None
+    if len(given) + len(after) < low:
+        raise Mistake(f"expected {command.usage}" + (', and "" for an empty value' if command.last_is_raw else ""))
+    given += after
+    if len(given) > high:
+        quotes = ", and quotes around a word with blanks in it" if high else ""
+        raise Mistake(f"expected {command.usage}{advice(command, given) or quotes}")
+    return Request(command, tuple(map(to_bytes, given)), options)
+
+
+def advice(command: Command, given: Sequence[str]) -> str:
+    """Return what to add to the error if a command does not take all the given words. Often it is empty."""
+    if command.name == "GET" and "--prefix" in given:
+        return "; KEYS prefix lists the keys that begin with the prefix"
+    if command.last_is_raw and _OPTIONS_OF_SET.search(" ".join(given)):
+        return f"; {_NO_OPTIONS}"
+    if command.name == "DEL":
+        has_option = any(word.startswith("--") for word in given)
+        return ("" if has_option else ", and quotes around a key with blanks in it") + f"; {_DELETE_SEVERAL}"
+    return ""
+
+
+_VALUE_IN_BRACKETS: Final = re.compile(r"""\s*SET(NX)?\s+("[^"]*"|'[^']*'|\S+)\s+[\[{]""", re.IGNORECASE)
+_STRING: Final = re.compile(r'"(\\.|[^"\\])*"')
+
+
+def pasted(text: str) -> Iterator[str]:
+    """Split pasted text into commands, one for each line. But a value such as JSON may have several lines, up to its
+    closing bracket."""
+    lines = text.split("\n")
+    start = 0
+    while start < len(lines):
+        end = start + 1
+        if _VALUE_IN_BRACKETS.match(lines[start]):
+            opened = accumulate(map(_opened_brackets, lines[start:]))
+            end = next((i for i, still_open in enumerate(opened, end) if still_open <= 0), end)
+        yield "\n".join(lines[start:end])
+        start = end
+
+
+def _opened_brackets(line: str) -> int:
+    line = _STRING.sub("", line)
+    return sum(map(line.count, "[{")) - sum(map(line.count, "]}"))
+
+
+def _split_raw(text: str) -> list[str]:
+    """Split the text into its first word and the rest. A rest that begins with a quote is split into words, too."""
+    word, rest = words.first_word(text)
+    value = rest.lstrip(words.BLANKS)
+    if word is None:
+        return []
+    if value.startswith(words.QUOTES):
+        return [word, *words.split(value)]
+    return [word, value] if value else [word]
+
+
+def unknown(name: str) -> str:
+    """Return the error text for an unknown command, with a hint: a similar command, what to do instead, or HELP."""
+    from difflib import get_close_matches
+
+    upper = name.upper()
+    alike = _ELSEWHERE.get(upper) or next(iter(get_close_matches(upper, COMMANDS, n=1, cutoff=0.65)), None)
+    hint = f"do you mean {COMMANDS[alike].short_usage}?" if alike else "HELP lists the commands"
+    hint = _WITHOUT_COMMAND.get(upper, hint)
+    return f"unknown command {shown(name)}: {hint}"
+
+
+_OPTIONS_OF_SET: Final = re.compile(r"\s((?i:EX|PX|EXAT|PXAT)\s+[0-9]+|KEEPTTL|NX|XX|--(ttl|lease)[\s=]\s*\w+)\s*$")
+_NO_OPTIONS: Final = "SET has no options, but PUT has --ttl SECONDS"
+
+
+def note(line: str, request: Request, value: Value) -> str:
+    """Return an explanation if a user may not expect the reply to this line. Nearly always it is empty."""
+    name, first = request.command.name, to_text(request.words[0]) if request.words else ""
+    if name == "KEYS" and value == [] and (pattern := re.search(r"[*?\[]", first)):
+        prefix = first[: pattern.start()]
+        instead = f"KEYS {prefix}" if prefix else "KEYS alone"
+        return f"KEYS takes the beginning of the keys, not a pattern: {instead} lists {'them' if prefix else 'all'}"
+    if name == "DEL" and not value and re.search(r"[*?\[]", first):
+        return f"DEL takes one key, not a pattern: {_DELETE_SEVERAL}"
+    if name in ("SET", "SETNX") and _OPTIONS_OF_SET.search(line):
+        return f"the value is {shown(to_text(request.words[1]))}: {_NO_OPTIONS}"
+    if name == "GET" and value is None and first.endswith(";"):
+        return f"the key that was looked for is {shown(first)}, with the semicolon"
+    if name == "STATUS" and isinstance(value, list):
+        rows = [row for row in value if isinstance(row, NodeStatus) and row.role == "unreachable"]
+        return f"unreachable: {', '.join(dict.fromkeys(row.error for row in rows))}" if rows else ""
+    return ""

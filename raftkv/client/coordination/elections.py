@@ -1,0 +1,161 @@
+"""Elections among programs, not Raft's: one of several programs leads, and all can see which one.
+
+They are compatible with the elections of etcd's Go package `concurrency` and of `etcdctl elect`. The candidates wait in
+a queue (line.py): each creates a key that holds its value, and the candidate with the oldest key leads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from types import TracebackType
+
+from raftkv.client.arguments import as_bytes
+from raftkv.client.coordination.holding import AsyncHolding, Holding
+from raftkv.client.coordination.leases import OnLost
+from raftkv.client.coordination.line import Lines, Place
+from raftkv.client.errors import NotApplied
+from raftkv.client.portal import Portal
+from raftkv.client.watches.change import next_change
+from raftkv.protocol.lock_keys import bounds
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+
+async def proclaim(holding: AsyncHolding, value: bytes) -> None:
+    place = holding.holder()
+    put = rpc.PutRequest(key=place.key, value=value, lease=place.lease.id)
+    await place.transact(rpc.RequestOp(request_put=put))
+
+
+async def find_leader(lines: Lines, name: bytes) -> bytes | None:
+    places, _ = await lines.places(name, 1)
+    return places[0].value if places else None
+
+
+async def observe(lines: Lines, name: bytes) -> AsyncIterator[bytes | None]:
+    last_yielded: int | None = None
+    while True:
+        places, revision = await lines.places(name, 1)
+        proclaimed = places[0].mod_revision if places else 0
+        if proclaimed != last_yielded:
+            last_yielded = proclaimed
+            yield places[0].value if places else None
+        start, end = (places[0].key, b"") if places else bounds(name)
+        with next_change(lines.store, start, revision, end) as change:
+            await change.outcome
+
+
+class AsyncElection(AsyncHolding):
+    """An election, for the tasks of an event loop.
+
+        async with client.election("scheduler") as election:
+            await election.campaign("host-7")
+            ...  # this program leads
+
+    At the end of the block, the program resigns.
+    """
+
+    def __init__(self, lines: Lines, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
+        super().__init__(lines.keeper, lambda value: Place(lines, name, ttl, value), on_lost)
+        self._lines = lines
+        self._name = name
+
+    async def __aenter__(self) -> AsyncElection:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        with suppress(NotApplied):  # it does not lead, or the client is closed
+            await self.resign()
+
+    async def campaign(self, value: str | bytes = b"", timeout: float = -1) -> bool:
+        """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
+        if that is -1. Returns whether it leads. If it leads already, this only changes its value. Raises NotHeld if
+        another task used this object to lead, and has lost its lease, but has not resigned yet."""
+        if self.is_leader:
+            await self.proclaim(value)
+            return True
+        self.check_resigned(asyncio.current_task())
+        return await self.take(asyncio.current_task(), True, timeout, as_bytes("value", value))
+
+    async def proclaim(self, value: str | bytes) -> None:
+        """Change the leader's value. Raises NotHeld if this program does not lead."""
+        await proclaim(self, as_bytes("value", value))
+
+    async def resign(self) -> None:
+        """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
+        await self.release()
+
+    async def leader(self) -> bytes | None:
+        """Return the leader's value, or None if no program leads."""
+        return await find_leader(self._lines, self._name)
+
+    def observe(self) -> AsyncIterator[bytes | None]:
+        """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
+        leader. Changes between two steps of the iteration are combined into one."""
+        return observe(self._lines, self._name)
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this program leads."""
+        return self.is_held()
+
+
+class Election(Holding):
+    """An election, for threads.
+
+        with client.election("scheduler") as election:
+            election.campaign("host-7")
+            ...  # this program leads
+
+    At the end of the block, the program resigns.
+    """
+
+    def __init__(self, portal: Portal, lines: Lines, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
+        super().__init__(portal, lines.keeper, lambda value: Place(lines, name, ttl, value), on_lost)
+        self._lines = lines
+        self._name = name
+
+    def __enter__(self) -> Election:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        with suppress(NotApplied):  # it does not lead, or the client is closed
+            self.resign()
+
+    def campaign(self, value: str | bytes = b"", timeout: float = -1) -> bool:
+        """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
+        if that is -1. Returns whether it leads. If it leads already, this only changes its value. Raises NotHeld if
+        another thread used this object to lead, and has lost its lease, but has not resigned yet."""
+        if self.is_leader:
+            self.proclaim(value)
+            return True
+        self._holding.check_resigned(threading.get_ident())
+        return self._take(threading.get_ident(), True, timeout, as_bytes("value", value))
+
+    def proclaim(self, value: str | bytes) -> None:
+        """Change the leader's value. Raises NotHeld if this program does not lead."""
+        self._portal.run(proclaim(self._holding, as_bytes("value", value)))
+
+    def resign(self) -> None:
+        """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
+        self._portal.run(self._holding.release())
+
+    def leader(self) -> bytes | None:
+        """Return the leader's value, or None if no program leads."""
+        return self._portal.run(find_leader(self._lines, self._name))
+
+    def observe(self) -> Iterator[bytes | None]:
+        """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
+        leader. Changes between two steps of the iteration are combined into one."""
+        return self._portal.iterate(observe(self._lines, self._name))
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this program leads."""
+        return self._holding.is_held()

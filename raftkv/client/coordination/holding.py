@@ -1,0 +1,303 @@
+"""The common part of locks and elections. A client waits in a line, which is a queue of keys (line.py). It holds the
+lock, or leads, while its key is the first one.
+
+Below, "the lock" also means the leadership. Each lock that is held has a lease of its own. If the program dies, the
+next client gets the lock when this lease ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from raftkv.client.arguments import as_bytes, check_wait
+from raftkv.client.coordination.leases import INHERITED, AsyncLoss, Keeper, Loss, OnLost, in_thread
+from raftkv.client.coordination.line import Place
+from raftkv.client.errors import NotApplied, NotHeld
+from raftkv.client.inheritance import keep
+from raftkv.client.portal import Portal
+from raftkv.client.search import gave_up
+from raftkv.client.store import NOT_DONE
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_ANSWER_S: Final = 1.0
+"""If the caller's timeout is shorter, `take` waits this long for the cluster's first answer before it raises
+NotApplied: the cluster may only be slow. Also, the longest wait until the key of a failed attempt is deleted."""
+_ANY_LEASE: Final = 1
+"""Any lease id. Reading its time to live only shows whether the cluster answers."""
+
+NewPlace = Callable[[bytes], Place]
+"""Creates a place in the line. The argument is the value of its key."""
+
+
+class AsyncHolding:
+    """The base of locks and elections for the tasks of an event loop."""
+
+    def __init__(
+        self,
+        keeper: Keeper,
+        new_place: NewPlace,
+        on_lost: OnLost | None = None,
+        loss: type[AsyncLoss | Loss] = AsyncLoss,
+        is_reentrant: bool = False,
+    ) -> None:
+        self.lost: Any = loss(self._has_run_out)
+        """An event. It is set when the lock is lost, because its lease has ended or its key was deleted. It is cleared
+        when the lock is held again."""
+        self._keeper = keeper
+        self._new_place = new_place
+        self._on_lost = on_lost
+        self._is_reentrant = is_reentrant
+        self._reset()
+
+    def _reset(self) -> None:
+        self._epoch = self._keeper.epoch
+        self._gate = asyncio.Lock()
+        """One task of this program holds this from `take` to `release`, even if the lease is lost. So a late `release`
+        can't release the lock of the next task."""
+        self._queued = 0
+        """How many tasks wait for `_gate`. While any does, the gate counts as taken, although it is unlocked for a
+        moment before the next task gets it."""
+        self._place: Place | None = None
+        """The place in the line, from when the lock is acquired until its release, even if the lease is lost before."""
+        self._is_taken = asyncio.Event()
+        """Set while there is a `_place`, and while the task that holds `_gate` waits because another client holds the
+        lock (Place.is_behind)."""
+        self._leaving: asyncio.Task[None] | None = None
+        """Removes the place of an attempt that has failed."""
+        self._owner: object = None
+        self._depth = 0
+        """How often the owner has acquired the reentrant lock again."""
+
+    @property
+    def token(self) -> int:
+        """A fencing token: a number that is higher for each new holder. A service that remembers the highest one can
+        refuse requests of former holders. Raises NotHeld."""
+        return self.holder().revision
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds the lock will be held without another renewal, unless somebody deletes its key."""
+        return 0.0 if self._place is None else self._place.lease.remaining
+
+    async def set(self, key: str | bytes, value: str | bytes) -> None:
+        """Set the key to this value, but only if the lock is still held. Otherwise raise NotHeld."""
+        put = rpc.PutRequest(key=as_bytes("key", key), value=as_bytes("value", value))
+        await self.holder().transact(rpc.RequestOp(request_put=put))
+
+    async def delete(self, key: str | bytes) -> bool:
+        """Delete the key, but only if the lock is still held. Otherwise raise NotHeld. Returns whether the key
+        existed."""
+        deletion = rpc.DeleteRangeRequest(key=as_bytes("key", key))
+        response = await self.holder().transact(rpc.RequestOp(request_delete_range=deletion))
+        return response.responses[0].response_delete_range.deleted > 0
+
+    def compare(self) -> rpc.Compare:
+        """Return a condition for a transaction: the lock is still held."""
+        return self.holder().compare()
+
+    # ---- for subclasses and other modules ----------------------------------------------------------------------------
+
+    def is_held(self) -> bool:
+        """Whether the lock is held and its lease has not expired by now."""
+        return self._place is not None and self._place.lease.is_alive
+
+    def _has_run_out(self) -> bool:
+        return self._place is not None and self._place.lease.has_run_out()
+
+    def is_lost(self) -> bool:
+        """Whether the lock was lost, and has not been released yet."""
+        return self._place is not None and not self._place.lease.is_alive
+
+    def holder(self) -> Place:
+        if self._place is None:
+            raise NotHeld("not held: it was never acquired, or has been released")
+        if self._keeper.is_inherited(self._epoch):
+            raise NotHeld(INHERITED)
+        return self._place
+
+    async def take(self, owner: object, blocking: bool, timeout: float, value: bytes = b"") -> bool:
+        """Acquire the lock for `owner`, a task or thread. Wait at most `timeout` seconds, or for ever if that is
+        -1. Returns whether the lock is held. The result is False only if the cluster has said that another client
+        holds the lock, or if another task of this program holds it or is acquiring it. If the cluster does not answer
+        in time, this raises an Error. Then the call may last up to a second longer than `timeout`; if it does not wait
+        for the lock, it may last as long as the client's own timeout."""
+        check_wait(timeout)
+        if self._keeper.is_inherited(self._epoch):
+            keep(self)
+            self._reset()
+        if self._is_reentrant and self._owner == owner and self._place is not None:
+            if not self.is_held():  # acquiring it anew, as below, would hide the loss from the outer `with` block
+                raise NotHeld("lost: release the lock before you acquire it again")
+            self._depth += 1
+            return True
+        if self._owner == owner and self.is_lost():
+            self.give_back()  # the owner acquires the lock again, so it need not release the lost one
+        taking = self._take(owner, value, waits=blocking and timeout != 0)
+        is_held = await (self._within(timeout, taking) if blocking and timeout > 0 else taking)
+        if not is_held and self._leaving is not None:
+            # Until this attempt's key is deleted, it could block the next client, or this client's next attempt.
+            await asyncio.wait({self._leaving}, timeout=_ANSWER_S)
+        return is_held
+
+    async def _within(self, timeout: float, taking: Coroutine[Any, Any, bool]) -> bool:
+        attempt = asyncio.ensure_future(taking)
+        is_held = False
+        try:
+            await asyncio.wait([attempt], timeout=timeout)
+            if not (attempt.done() or self._is_taken.is_set()):
+                await self._await_answer(attempt, timeout)
+            is_held = attempt.done() and attempt.result()
+        finally:
+            if not attempt.done():
+                attempt.cancel()
+                await asyncio.wait({attempt})
+            elif not is_held and not attempt.cancelled() and attempt.exception() is None and attempt.result():
+                self.give_back()  # this task was cancelled just when it got the lock
+        return is_held
+
+    async def _await_answer(self, attempt: asyncio.Future[bool], waited: float) -> None:
+        """Wait a moment longer for the cluster's answer. Raises NotApplied if there is none."""
+        hearing = asyncio.ensure_future(self._is_taken.wait())
+        either: list[asyncio.Future[Any]] = [attempt, hearing]
+        try:
+            remaining = max(0.0, _ANSWER_S - waited)
+            await asyncio.wait(either, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            hearing.cancel()
+        if not (attempt.done() or hearing.done() or self._is_taken.is_set()):
+            search = self._keeper.store.cluster.search
+            waited = max(waited, _ANSWER_S)
+            code, text = "UNAVAILABLE", gave_up("the cluster does not answer", waited)
+            if search.leader is None:
+                code, text = search.why_no_leader(waited)
+            raise NotApplied(f"{text}; {NOT_DONE}", code)
+
+    async def _take(self, owner: object, value: bytes, waits: bool) -> bool:
+        if (self._gate.locked() or self._queued) and not waits:
+            if not self._is_taken.is_set():  # another task has asked for it, and has no answer yet
+                await self._keeper.store.time_to_live(_ANY_LEASE)  # fails if there is no leader
+            return False
+        self._queued += 1
+        try:
+            await self._gate.acquire()
+        finally:
+            self._queued -= 1
+        try:
+            while self._place is None:
+                place = self._new_place(value)
+                place.is_behind = self._is_taken
+                try:
+                    if await place.reach_front(waits):
+                        self._hold(place, owner)
+                    elif not waits:
+                        break
+                finally:
+                    if self._place is None:
+                        leaving = self._keeper.drop(place.lease)
+                        self._leaving = leaving if place.key else None
+        finally:
+            if self._place is None:
+                self._gate.release()
+        return self._place is not None
+
+    def _hold(self, place: Place, owner: object) -> None:
+        self._place, self._owner = place, owner  # both before the next `await`, else the previous owner could reenter
+        self._is_taken.set()
+        self.lost.clear()
+        place.lease.events.append(self.lost)
+        place.lease.on_lost = self._on_lost
+        place.guard()
+
+    async def release(self) -> None:
+        """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
+        another client may have held it meanwhile."""
+        place = self.holder()
+        if self._depth:
+            self._depth -= 1
+            return
+        was_held = place.lease.is_alive
+        self._place = None
+        self._is_taken.clear()
+        place.unguard()
+        try:
+            was_held = await place.leave() and was_held
+        finally:
+            self._gate.release()
+        if not was_held:
+            raise NotHeld("lost: the lease had ended before the release, or the key was deleted")
+
+    def check_owner(self, owner: object) -> None:
+        """Raise NotHeld if the lock is reentrant and another thread holds it, as `threading.RLock` does."""
+        if self._is_reentrant and self._place is not None and self._owner != owner:
+            raise NotHeld("not held by this thread: a reentrant lock is released by the thread that acquired it")
+
+    def check_resigned(self, owner: object) -> None:
+        """Raise NotHeld if another thread or task led, has lost its lease, and has not resigned yet. It may still act
+        as the leader, and another campaign with the same object would hide the loss from it."""
+        if self.is_lost() and self._owner != owner and not self._keeper.is_inherited(self._epoch):
+            raise NotHeld("lost: the thread or task that led must resign first; until then use another election object")
+
+    async def undo(self, is_held: bool) -> None:
+        """Undo a `take` whose caller was interrupted before it got the result."""
+        if is_held and self._depth:
+            self._depth -= 1
+        elif is_held:
+            self.give_back()
+
+    def give_back(self) -> None:
+        """Release the lock without waiting for the cluster."""
+        place, self._place = self._place, None
+        if place is not None:
+            self._is_taken.clear()
+            place.unguard()
+            self._keeper.drop(place.lease)
+            self._gate.release()
+
+
+class Holding:
+    """The base of locks and elections for threads."""
+
+    def __init__(
+        self,
+        portal: Portal,
+        keeper: Keeper,
+        new_place: NewPlace,
+        on_lost: OnLost | None = None,
+        is_reentrant: bool = False,
+    ) -> None:
+        self._portal = portal
+        self._holding = AsyncHolding(keeper, new_place, in_thread(on_lost), Loss, is_reentrant)
+        self.lost: threading.Event = self._holding.lost
+        """Set when the lock is lost, because its lease has ended or its key was deleted. Cleared when the lock is held
+        again."""
+
+    @property
+    def token(self) -> int:
+        """A fencing token: a number that is higher for each new holder. A service that remembers the highest one can
+        refuse requests of former holders. Raises NotHeld."""
+        return self._holding.token
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds the lock will be held without another renewal, unless somebody deletes its key."""
+        return self._holding.remaining
+
+    def set(self, key: str | bytes, value: str | bytes) -> None:
+        """Set the key to this value, but only if the lock is still held. Otherwise raise NotHeld."""
+        self._portal.run(self._holding.set(key, value))
+
+    def delete(self, key: str | bytes) -> bool:
+        """Delete the key, but only if the lock is still held. Otherwise raise NotHeld. Returns whether the key
+        existed."""
+        return self._portal.run(self._holding.delete(key))
+
+    def compare(self) -> rpc.Compare:
+        """Return a condition for a transaction: the lock is still held."""
+        return self._holding.compare()
+
+    def _take(self, owner: object, blocking: bool, timeout: float, value: bytes = b"") -> bool:
+        taking = self._holding.take(owner, blocking, timeout, value)
+        return self._portal.run(taking, undo=self._holding.undo)

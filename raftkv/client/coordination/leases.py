@@ -1,0 +1,459 @@
+"""Leases that a client keeps alive until the program ends them.
+
+When a lease ends, the cluster deletes the keys that were written with it. Unless a client revokes the lease, it lasts
+for at least `ttl` seconds after the cluster has received the last renewal. The client counts this time from the moment
+when it sent the renewal, less a margin, on a clock that also runs while the machine is suspended. So the program learns
+that the lease of a lock is lost before another client can get the lock. Timers are late if the process was stopped or
+its event loop was blocked. So `is_alive` and `lost.is_set()` read the clock themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from types import TracebackType
+from typing import Any, Final, Literal
+
+from raftkv.client.access.refusals import REFUSALS
+from raftkv.client.clock import now
+from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.portal import Portal
+from raftkv.client.store import Store
+from raftkv.rpc import StatusCode
+from raftkv.rpc.sockets.portable import start_thread
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_DRIFT: Final = 0.01
+"""The fraction by which the nodes' clocks may run faster than this one. The default of their setting CLOCK_DRIFT is the
+same number."""
+_NOTICE_S: Final = 0.1
+"""How long before the end of a lease the program learns that it is lost, so that it has time to react."""
+_RENEWALS: Final = 3
+"""How often a lease is renewed within its TTL."""
+_TOGETHER_S: Final = 0.2
+"""Renewals that are due within this time are sent together."""
+_MAX_RENEWALS: Final = 16
+"""The most renewals in flight. If thousands were sent at once, the last ones would time out."""
+_CHECK_INTERVAL_S: Final = 0.5
+"""The longest interval between checks for expired leases. Timers stop while the machine is suspended: when it resumes,
+an expired lease is reported after at most this time."""
+_IDLE_S: Final = 5.0
+"""How long an unused lease is kept for the next lock."""
+_MAX_IDLE: Final = 8
+"""The most unused leases that are kept."""
+_AGAIN_S: Final = 0.2
+"""The pause after a renewal or a revocation that has failed."""
+_CLOSE_S: Final = 1.0
+"""How long a client that is closed waits for its leases to be revoked."""
+_LOG: Final = logging.getLogger(__name__)
+
+INHERITED: Final = (
+    "not held: it was acquired before a fork (or a patch by gevent or eventlet), and stays with the parent process; "
+    "nothing was done"
+)
+
+OnLost = Callable[[], object]
+"""A function that is called when a lease is lost. With AsyncClient, it may be a coroutine function."""
+
+
+class AsyncLoss(asyncio.Event):
+    """An event that is set when a lease is lost."""
+
+    def __init__(self, has_run_out: Callable[[], bool]) -> None:
+        super().__init__()
+        self._has_run_out = has_run_out
+
+    def is_set(self) -> bool:
+        return super().is_set() or self._has_run_out()
+
+    async def wait(self) -> Literal[True]:
+        return self.is_set() or await super().wait()
+
+
+class Loss(threading.Event):
+    """Like AsyncLoss, for threads."""
+
+    def __init__(self, has_run_out: Callable[[], bool]) -> None:
+        super().__init__()
+        self._has_run_out = has_run_out
+
+    def is_set(self) -> bool:
+        return super().is_set() or self._has_run_out()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        return self.is_set() or super().wait(timeout) or self.is_set()
+
+
+def in_thread(on_lost: OnLost | None) -> OnLost | None:
+    """Make `on_lost` run in a thread of its own, since it may block and the client's event loop must not."""
+
+    def call() -> None:
+        assert on_lost is not None
+        try:
+            start_thread("on_lost", on_lost)
+        except RuntimeError:  # the system cannot start another thread
+            on_lost()
+
+    return on_lost and call
+
+
+class AsyncLease:
+    """A lease, for the tasks of an event loop.
+
+        async with client.lease(ttl=10) as lease: ...
+
+    The end of the block revokes the lease, which deletes its keys. Without a block, call `grant` to get the lease, and
+    `revoke` to end it.
+    """
+
+    def __init__(
+        self, keeper: Keeper, ttl: int, on_lost: OnLost | None = None, loss: type[AsyncLoss | Loss] = AsyncLoss
+    ) -> None:
+        self.id = 0
+        """The lease's id in the cluster; 0 until it is granted."""
+        self.ttl = ttl
+        """The time to live in seconds. The cluster may grant more than the program has asked for."""
+        self.lost: Any = loss(self.has_run_out)
+        """Set when the lease has ended, unless the program has revoked it or closed the client."""
+        self.events: list[Any] = [self.lost]
+        """All events to set when the lease is lost."""
+        self.waits: list[Any] = []
+        """Events to set when the lease ends, whether it was lost or revoked. Tasks wait for them."""
+        self.on_lost = on_lost
+        self._keeper = keeper
+        self._until = 0.0
+        self._is_kept = False
+        """The lease has been granted, and is neither revoked nor known to be lost."""
+        self.renew_at = 0.0
+        self.idle_since = float("inf")
+        self._epoch = keeper.epoch
+
+    async def __aenter__(self) -> AsyncLease:
+        return await self.grant()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        with suppress(NotHeld):  # in a forked process
+            await self.revoke()
+
+    async def grant(self) -> AsyncLease:
+        """Get the lease from the cluster, and keep it alive from now on."""
+        if self._is_inherited or not self.is_alive:
+            await self._keeper.grant(self)
+        return self
+
+    async def revoke(self) -> None:
+        """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
+        if self._is_inherited:
+            raise NotHeld(INHERITED)
+        await self._keeper.revoke(self)
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether a parent process has granted the lease."""
+        return self._keeper.is_inherited(self._epoch) and self._is_kept
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds the lease is certain to last, even without another renewal."""
+        return max(0.0, self._until - now()) if self._is_kept else 0.0
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the lease is certain to exist in the cluster."""
+        return self._is_kept and now() < self._until
+
+    def has_run_out(self) -> bool:
+        """Whether the lease has expired, but `lose` has not been called yet."""
+        return self._is_kept and now() >= self._until
+
+    # ---- for the keeper ----------------------------------------------------------------------------------------------
+
+    def begin(self, id: int, ttl: int, sent: float) -> None:
+        self.id, self.ttl, self._until = id, ttl, _end_of(ttl, sent)
+        self.lost.clear()
+        self._is_kept, self._epoch = True, self._keeper.epoch
+
+    def extend(self, ttl: int, sent: float) -> None:
+        """Extend the lease after a successful renewal, which was sent at `sent`. But a lost lease stays lost, since the
+        program may already know of the loss."""
+        if self.is_alive:
+            self._until = max(self._until, _end_of(ttl, sent))
+
+    def next_event(self) -> float:
+        return min(self._until, self.renew_at)
+
+    def end(self) -> None:
+        """Mark the lease as ended, lost or not, and wake the tasks that wait for this."""
+        self._is_kept = False
+        for wait in self.waits:
+            wait.set()
+
+    def lose(self) -> None:
+        """Tell the program that the lease has expired, or that the cluster has ended it. A second call does nothing: by
+        then, the lock that had this lease may be held again with a new lease, and must not be reported as lost."""
+        if not self._is_kept:
+            return
+        self.end()
+        for event in self.events:
+            event.set()
+        if self.on_lost is not None:
+            try:
+                outcome = self.on_lost()
+                if asyncio.iscoroutine(outcome):
+                    self._keeper.start(outcome)
+            except Exception:
+                _LOG.exception("the callback for a lost lease has failed")
+
+
+def _end_of(ttl: int, sent: float) -> float:
+    return sent + ttl * (1 - _DRIFT) - _NOTICE_S
+
+
+class Keeper:
+    """Renews all leases of a client in one task, and reports those that are lost."""
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self.epoch = 0
+        """Grows with each `reset`. Leases of earlier epochs are those of a parent process."""
+        self.reset()
+
+    def reset(self) -> None:
+        """Begin without leases."""
+        self.epoch += 1
+        self._leases: dict[AsyncLease, None] = {}
+        """The leases to keep alive, in the order of their grants. A set would have a different order in each run, and
+        the simulator of the tests has to reproduce runs."""
+        self._task: asyncio.Task[None] | None = None
+        self._jobs: set[asyncio.Task[Any]] = set()
+        """The running tasks of `start`. They need a reference, since the event loop keeps none."""
+        self._idle: list[AsyncLease] = []
+        """Leases without keys, for the next locks."""
+        self._few = asyncio.Semaphore(_MAX_RENEWALS)
+        self._is_closed = False
+
+    def is_inherited(self, epoch: int) -> bool:
+        """Whether this epoch is that of a parent process. Afterwards the keeper is ready for use in this process."""
+        self.store.renew()
+        return epoch != self.epoch
+
+    async def grant(self, lease: AsyncLease) -> None:
+        self._check()
+        sent, granting = now(), self.start(self.store.grant(lease.ttl))
+        try:
+            granted = await asyncio.shield(granting)
+        except asyncio.CancelledError:
+            if granting.cancelled():
+                self._check()  # `close` has cancelled only the grant, not this task
+            granting.add_done_callback(self._return)
+            raise
+        self._check()
+        if now() - sent > granted.TTL / _RENEWALS:
+            # The answer was late, and the TTL counts from the sending. So renew the lease at once.
+            sent, ttl = now(), await self.store.keep_alive(granted.ID)
+            if not ttl:
+                raise NotApplied("the lease had ended before its grant was known", "UNAVAILABLE")
+            self._check()
+        lease.begin(granted.ID, granted.TTL, sent)
+        lease.renew_at = sent + lease.ttl / _RENEWALS
+        self._leases[lease] = None
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run())
+
+    def _check(self) -> None:
+        """Raise NotApplied if the client is closed. Otherwise a task that waits for a lock would get a new lease after
+        `close` has revoked its old one."""
+        if self._is_closed:
+            raise NotApplied("the client is closed; nothing was done", "CANCELLED")
+
+    async def revoke(self, lease: AsyncLease) -> None:
+        """End the lease. Returns when the cluster has ended it, at the latest when it has expired or after the client's
+        timeout."""
+        remaining = lease.remaining
+        job = self.drop(lease)
+        if job is not None and remaining:
+            await asyncio.wait({job}, timeout=min(remaining, self.store.timeout))
+
+    def reuse(self, ttl: int) -> AsyncLease:
+        """Return a lease for the key of a lock: an unused one if possible, and otherwise a new one."""
+        for lease in self._idle:
+            if lease.ttl == ttl and lease.remaining > ttl / 2:
+                self._idle.remove(lease)
+                lease.idle_since = float("inf")
+                return lease
+        return AsyncLease(self, ttl)
+
+    async def free(self, lease: AsyncLease, leave: Callable[[], Coroutine[Any, Any, object]]) -> bool:
+        """Delete a key with `leave`, and keep its lease for another lock. Like `revoke`, this waits at most until the
+        lease has expired. Returns False if the cluster has answered that the key no longer existed."""
+        if not lease.is_alive:
+            await self.revoke(lease)
+            return True
+        lease.events, lease.on_lost = [lease.lost], None
+
+        async def free() -> bool:
+            try:
+                await leave()
+            except Error as error:
+                self.drop(lease)
+                return not isinstance(error, NotHeld)
+            if lease.is_alive and len(self._idle) < _MAX_IDLE:  # it may have expired before its key was deleted
+                lease.idle_since = now()
+                self._idle.append(lease)
+            else:
+                self.drop(lease)
+            return True
+
+        job = self.start(free())
+        await asyncio.wait({job}, timeout=lease.remaining)
+        return not job.done() or job.cancelled() or job.result()
+
+    def drop(self, lease: AsyncLease) -> asyncio.Task[None] | None:
+        """Stop renewing a lease, and revoke it in the background."""
+        if lease.has_run_out():
+            self.lose(lease)
+        lease.end()
+        self._forget(lease)
+        return self.start(self._revoke(lease.id)) if lease.id and not self._is_closed else None
+
+    async def close(self) -> None:
+        """Revoke all leases when the client is closed. They do not count as lost."""
+        leases, self._leases = self._leases, {}
+        for lease in leases:
+            self.drop(lease)
+        self._is_closed = True
+        caller = asyncio.current_task()  # it is one of the jobs if `on_lost` closes the client
+        if jobs := self._jobs - {caller}:
+            await asyncio.wait(jobs, timeout=_CLOSE_S)
+        for task in (*self._jobs, self._task):
+            if task is not None and task is not caller:
+                task.cancel()
+
+    def _return(self, granting: asyncio.Task[rpc.LeaseGrantResponse]) -> None:
+        """Revoke a lease that was granted after the caller of `grant` had been cancelled."""
+        if not granting.cancelled() and granting.exception() is None and not self._is_closed:
+            self.start(self._revoke(granting.result().ID))
+
+    def start(self, job: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.create_task(job)
+        self._jobs.add(task)
+        task.add_done_callback(self._jobs.discard)
+        return task
+
+    async def _revoke(self, id: int) -> None:
+        """Revoke a lease. During an outage, try again until it is over: otherwise the lease's key could keep other
+        clients from a lock for the whole TTL, which begins again with each new leader."""
+        while True:
+            try:
+                await self.store.revoke(id)
+                return
+            except Error as error:
+                if self._is_closed or StatusCode[error.code] in REFUSALS:
+                    _LOG.info("a lease could not be revoked, so it ends when its time is over: %s", error)
+                    return
+                await asyncio.sleep(_AGAIN_S)
+
+    async def _run(self) -> None:
+        while self._leases:
+            time = now()
+            for lease in [*self._leases]:
+                if lease.has_run_out():
+                    self.lose(lease)
+                elif lease.idle_since < time - _IDLE_S:
+                    self.drop(lease)
+                elif lease.renew_at <= time + _TOGETHER_S:
+                    lease.renew_at = time + lease.ttl / _RENEWALS
+                    self.start(self._renew(lease))
+            wake_at = min((lease.next_event() for lease in self._leases), default=time)
+            await asyncio.sleep(min(max(wake_at - now(), 0.0), _CHECK_INTERVAL_S))
+
+    async def _renew(self, lease: AsyncLease) -> None:
+        try:
+            async with self._few:
+                id, sent = lease.id, now()
+                ttl = await self.store.keep_alive(id)
+        except Error:
+            lease.renew_at = now() + _AGAIN_S
+            return
+        if id != lease.id:
+            return  # it has been revoked and granted anew
+        if ttl:
+            lease.extend(ttl, sent)
+        elif lease in self._leases:
+            self.lose(lease)
+
+    def lose(self, lease: AsyncLease) -> None:
+        """Stop renewing a lease that the cluster has ended, or may end from now on, and report the loss."""
+        self._forget(lease)
+        lease.lose()
+
+    def _forget(self, lease: AsyncLease) -> None:
+        self._leases.pop(lease, None)
+        if lease in self._idle:
+            self._idle.remove(lease)
+
+
+class Lease:
+    """A lease, for threads.
+
+        with client.lease(ttl=10) as lease: ...
+
+    The end of the block revokes the lease, which deletes its keys. Without a block, call `grant` to get the lease, and
+    `revoke` to end it.
+    """
+
+    def __init__(self, portal: Portal, keeper: Keeper, ttl: int, on_lost: OnLost | None) -> None:
+        self._portal = portal
+        self._lease = AsyncLease(keeper, ttl, in_thread(on_lost), Loss)
+        self.lost: threading.Event = self._lease.lost
+        """Set when the lease has ended, unless the program has revoked it or closed the client."""
+
+    def __enter__(self) -> Lease:
+        return self.grant()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        with suppress(NotApplied):  # the client is closed, and has ended its leases
+            self.revoke()
+
+    def grant(self) -> Lease:
+        """Get the lease from the cluster, and keep it alive from now on."""
+        self._portal.run(self._lease.grant(), undo=self._undo)
+        return self
+
+    async def _undo(self, lease: AsyncLease) -> None:
+        await lease.revoke()
+
+    def revoke(self) -> None:
+        """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
+        self._portal.run(self._lease.revoke())
+
+    @property
+    def id(self) -> int:
+        """The lease's id in the cluster; 0 until it is granted."""
+        return self._lease.id
+
+    @property
+    def ttl(self) -> int:
+        """The time to live in seconds. The cluster may grant more than the program has asked for."""
+        return self._lease.ttl
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds the lease is certain to last, even without another renewal."""
+        return self._lease.remaining
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the lease is certain to exist in the cluster."""
+        return self._lease.is_alive
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._lease._is_inherited

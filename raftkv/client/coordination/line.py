@@ -1,0 +1,167 @@
+"""The line (queue) in which clients wait for a lock, or to win an election (elections.py). It works like etcd's Go
+package `concurrency`.
+
+Each client has a *place* in the line: a key `<name>/<lease in hex>`, which is deleted when its lease ends. The client
+whose key was created first holds the lock. Each of the others watches only the key created just before its own, so that
+a release wakes only one client.
+
+Other keys may begin with `<name>/` too: a program's data, or the places of a lock with a longer name. A key is a place
+only if it has a lease, and the part after `<name>/` is this lease's id. This is also true of the keys that etcd's
+package creates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from raftkv.client.coordination.leases import Keeper
+from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.store import Store
+from raftkv.client.watches.change import next_change
+from raftkv.protocol.lock_keys import bounds, key_of
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+
+_GUARD_AFTER_S: Final = 0.1
+"""How long a lock is held before `guard` watches its key. This saves the watch if the lock is released sooner."""
+_AGAIN_S: Final = 1.0
+"""The pause before a failed check of the key is repeated."""
+_LIMIT_GROWTH: Final = 16
+"""The factor by which a read's limit grows if it has found too many keys that are no places."""
+
+
+class Lines:
+    """The objects that all places of a client share."""
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self.keeper = Keeper(store)
+
+    async def places(self, name: bytes, count: int, last: int = 0) -> tuple[list[KeyValue], int]:
+        """Read up to `count` places at the front of a line. If `last` is given, ignore places created after this
+        revision, and read from the back of the line, newest first. Returns the places and the revision of the read."""
+        start, end = bounds(name)
+        order = rpc.RangeRequest.DESCEND if last else rpc.RangeRequest.ASCEND
+        request = rpc.RangeRequest(key=start, range_end=end, sort_target=rpc.RangeRequest.CREATE, sort_order=order)
+        request.max_create_revision, request.limit = last, count
+        while True:
+            found = await self.store.range(request)
+            places = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)][:count]
+            if len(places) == count or not found.more:
+                return places, found.header.revision
+            request.limit *= _LIMIT_GROWTH
+
+
+class Place:
+    """A place in the line of a name."""
+
+    def __init__(self, lines: Lines, name: bytes, ttl: int, value: bytes = b"") -> None:
+        self.lease = lines.keeper.reuse(ttl)
+        self.key = b""
+        self.revision = 0
+        """The revision at which the key was created. It is higher for each new holder."""
+        self.is_behind = asyncio.Event()
+        """Set while the client waits because the cluster has said that another one holds the lock."""
+        self._guarding: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        self._lines = lines
+        self._name = name
+        self._value = value
+
+    async def reach_front(self, waits: bool = True) -> bool:
+        """Enter the line, and wait until this place is the first one. Returns False if the lease ends first, or,
+        without `waits`, if there are other places before this one."""
+        if not waits and (await self._lines.places(self._name, 1))[0]:
+            return False  # this saves the write of a key
+        is_alone = await self._enter()
+        while not is_alone:
+            places, revision = await self._lines.places(self._name, 2, last=self.revision)
+            if not places or places[0].key != self.key:
+                self._lines.keeper.lose(self.lease)  # the key was deleted, or the lease revoked
+            is_alone = len(places) < 2
+            if not is_alone and not (waits and await self._wait_behind(places[1].key, revision)):
+                return False
+        return self.lease.is_alive
+
+    async def _enter(self) -> bool:
+        """Create the key. Returns whether it is the only one that begins with `<name>/`."""
+        start, end = bounds(self._name)
+        all_places = rpc.RangeRequest(key=start, range_end=end, count_only=True)
+        while True:
+            await self.lease.grant()
+            self.key = key_of(self._name, self.lease.id)
+            put = rpc.PutRequest(key=self.key, value=self._value, lease=self.lease.id)
+            entry = [rpc.RequestOp(request_put=put), rpc.RequestOp(request_range=all_places)]
+            try:
+                entered = await self._lines.store.transact(rpc.TxnRequest(success=entry))
+            except NotApplied as refusal:
+                if refusal.code != "NOT_FOUND":
+                    raise
+                # The lease was revoked, or has expired while this process was paused.
+                self._lines.keeper.lose(self.lease)
+            else:
+                self.revision = entered.header.revision
+                return entered.responses[1].response_range.count == 1
+
+    async def _wait_behind(self, key: bytes, revision: int, range_end: bytes = b"") -> bool:
+        """Like `_await_deletion`, but `is_behind` is set during the wait."""
+        self.is_behind.set()
+        try:
+            return await self._await_deletion(key, revision, range_end)
+        finally:
+            self.is_behind.clear()
+
+    async def _await_deletion(self, key: bytes, revision: int, range_end: bytes = b"") -> bool:
+        """Wait until a key, or any key of a range, is deleted after this revision. The wait also ends if the history
+        was compacted, so the caller has to read the keys again. Returns False if the lease ends first."""
+        waits = self.lease.waits
+        with next_change(self._lines.store, key, revision, range_end, only_deletions=True) as change:
+            waits.append(change)  # the end of the lease ends the wait, too
+            try:
+                if self.lease.is_alive:
+                    await change.outcome
+            finally:
+                waits.remove(change)
+        return self.lease.is_alive
+
+    def guard(self) -> None:
+        """Report the lease as lost if any client deletes the key, until `unguard` is called."""
+
+        def begin() -> None:
+            self._guarding = self._lines.keeper.start(self._guard())
+
+        self._guarding = asyncio.get_running_loop().call_later(_GUARD_AFTER_S, begin)
+
+    def unguard(self) -> None:
+        if self._guarding is not None:
+            self._guarding.cancel()
+
+    async def _guard(self) -> None:
+        revision = self.revision
+        while self.lease.is_alive:
+            try:
+                if await self._await_deletion(self.key, revision):
+                    # This raises NotHeld if the key was deleted, but not if the wait ended because of a compaction.
+                    revision = (await self.transact()).header.revision
+            except NotHeld:
+                return
+            except Error:
+                await asyncio.sleep(_AGAIN_S)
+
+    async def leave(self) -> bool:
+        """Delete the key, so that the next client gets the lock. Returns when it is deleted, at the latest when the
+        lease has expired. The result is False if the cluster has answered that the key no longer existed."""
+        deletion = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=self.key))
+        return await self._lines.keeper.free(self.lease, lambda: self.transact(deletion))
+
+    def compare(self) -> rpc.Compare:
+        """Return the condition that the key still exists, for a transaction."""
+        return rpc.Compare(key=self.key, target=rpc.Compare.CREATE, create_revision=self.revision)
+
+    async def transact(self, *operations: rpc.RequestOp) -> rpc.TxnResponse:
+        """Carry out the operations if the key still exists. Otherwise raise NotHeld."""
+        response = await self._lines.store.transact(rpc.TxnRequest(compare=[self.compare()], success=operations))
+        if not response.succeeded:
+            self._lines.keeper.lose(self.lease)
+            raise NotHeld("lost: the lease has ended, or the key was deleted; nothing was done")
+        return response

@@ -1,0 +1,41 @@
+"""Lets one of several processes run a function (`client.run_once`).
+
+The processes take the lock of the name in turn. The first whose function returns writes the key `<name>/done` while it
+still holds the lock. The later ones find that key.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from raftkv.client.coordination.holding import AsyncHolding
+from raftkv.client.errors import Error, WrongType
+from raftkv.client.store import Store
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+
+class Once:
+    def __init__(self, store: Store, lock: AsyncHolding, name: bytes, function: object) -> None:
+        if not callable(function):
+            raise WrongType(f"function must be a function, not {type(function).__name__}", "INVALID_ARGUMENT")
+        self._store = store
+        self._lock = lock
+        self._done = name + b"/done"
+
+    async def begin(self) -> bool:
+        """Wait until the function is due in this process. Returns False if another process has completed it."""
+        if await self._is_done():
+            return False
+        await self._lock.take(self, True, -1)
+        return not await self._is_done()
+
+    async def complete(self) -> None:
+        await self._lock.set(self._done, b"")
+
+    async def end(self) -> None:
+        """Let the next process go on."""
+        with suppress(Error):  # the lock is not held, or is lost
+            await self._lock.release()
+
+    async def _is_done(self) -> bool:
+        return bool((await self._store.range(RangeRequest(key=self._done, count_only=True))).count)

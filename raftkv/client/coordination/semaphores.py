@@ -1,0 +1,174 @@
+"""Locks that several clients may hold at once: semaphores, and locks for readers and writers.
+
+Clients wait in a line (line.py), in which each has a key `<name>/queue/<lease in hex>`. Only the first client in the
+line watches the holders' keys, `<name>/holders/<lease in hex>`. When there is room for another holder, this client
+replaces its key in the line by a holder's key, and the next client becomes the first. So the clients are served in the
+order of their arrival, and a release wakes only one of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from types import TracebackType
+from typing import Final, TypeVar
+
+from raftkv.client.coordination.line import Lines, Place
+from raftkv.client.coordination.locks import AsyncLock, Lock
+from raftkv.client.errors import NotHeld
+from raftkv.protocol.lock_keys import bounds, key_of
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+
+HasRoom = Callable[[Sequence[KeyValue]], bool]
+"""Takes the keys of the current holders. Returns whether there may be one more."""
+Permit = TypeVar("Permit", AsyncLock, Lock)
+_PASSING_S: Final = 1.0
+"""An attempt with `blocking=False` does not wait for a holder, but the clients before it in the line may need a moment
+to become holders. The attempt waits at most this long for each of them."""
+_MAX_LINE: Final = 1000
+"""The most clients in the line that are counted when an attempt with `blocking=False` checks whether there is room."""
+
+
+class SharedPlace(Place):
+    """A client's place in the line of a lock that several clients may hold at once."""
+
+    def __init__(self, lines: Lines, name: bytes, ttl: int, kind: bytes, has_room: HasRoom) -> None:
+        """`kind` becomes the value of the client's key in the line and of its holder's key, to distinguish readers from
+        writers."""
+        super().__init__(lines, name + b"/queue", ttl, kind)
+        self._holders = name + b"/holders"
+        self._has_room = has_room
+        self._kind = kind
+        self._patience_s: float | None = None
+        """How long to wait for each client before this one in the line; None: for ever."""
+
+    async def reach_front(self, waits: bool = True) -> bool:
+        """Wait until this client is one of the holders. Returns False if the lease ends first, or, without `waits`, if
+        the client would have to wait for a holder."""
+        if not waits:
+            if not await self._has_room_after_line():
+                return False
+            self._patience_s = _PASSING_S
+        if not await super().reach_front():
+            return False
+        start, end = bounds(self._holders)
+        while True:
+            found = await self._lines.store.range(rpc.RangeRequest(key=start, range_end=end))
+            if self._has_room(found.kvs):
+                return await self._join()
+            if not (waits and await self._wait_behind(start, found.header.revision, end)):
+                return False
+
+    async def _wait_behind(self, key: bytes, revision: int, range_end: bytes = b"") -> bool:
+        try:
+            return await asyncio.wait_for(super()._wait_behind(key, revision, range_end), self._patience_s)
+        except asyncio.TimeoutError:
+            return False
+
+    async def _has_room_after_line(self) -> bool:
+        """Whether there is room for this client even if all clients in the line become holders. A line alone does not
+        mean that there is no room: each client enters it for a moment, even if it need not wait."""
+        line, _ = await self._lines.places(self._name, _MAX_LINE)
+        start, end = bounds(self._holders)
+        found = await self._lines.store.range(rpc.RangeRequest(key=start, range_end=end))
+        # A client that became a holder between the two reads is in both.
+        return self._has_room([*{item.lease: item for item in (*line, *found.kvs)}.values()])
+
+    async def _join(self) -> bool:
+        key = key_of(self._holders, self.lease.id)
+        put = rpc.PutRequest(key=key, value=self._kind, lease=self.lease.id)
+        leaving = rpc.DeleteRangeRequest(key=self.key)
+        try:
+            joined = await self.transact(rpc.RequestOp(request_put=put), rpc.RequestOp(request_delete_range=leaving))
+        except NotHeld:
+            return False
+        self.key, self.revision = key, joined.header.revision
+        return self.lease.is_alive
+
+
+def pop_permit(permits: list[tuple[object, Permit]], owner: object) -> Permit:
+    """Remove and return the last permit of this task or thread; if it has none, the oldest permit of the others."""
+    while permits:
+        own = [each for each in permits if each[0] == owner]
+        with suppress(IndexError, ValueError):  # another thread has just released it
+            chosen = own[-1] if own else permits[0]
+            permits.remove(chosen)
+            return chosen[1]
+    raise NotHeld("not held: no permit was acquired, or all have been released")
+
+
+class AsyncSemaphore:
+    """A semaphore, for the tasks of an event loop.
+
+    async with client.semaphore("downloads", 5):
+        ...
+    """
+
+    def __init__(self, new_permit: Callable[[], AsyncLock]) -> None:
+        self._new_permit = new_permit
+        self._permits: list[tuple[object, AsyncLock]] = []
+
+    async def __aenter__(self) -> AsyncLock:
+        """Return the permit, which has the methods of a lock."""
+        await self.acquire()
+        return self._permits[-1][1]
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await pop_permit(self._permits, asyncio.current_task()).__aexit__(kind, error, traceback)
+
+    async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Wait for a permit: at most `timeout` seconds, or for ever if that is -1. Returns whether it was
+        acquired."""
+        permit = self._new_permit()
+        is_held = await permit.acquire(blocking, timeout)
+        if is_held:
+            self._permits.append((asyncio.current_task(), permit))
+        return is_held
+
+    async def release(self) -> None:
+        """Release a permit. Raises NotHeld if there is none, or if it was lost."""
+        await pop_permit(self._permits, asyncio.current_task()).release()
+
+
+class Semaphore:
+    """A semaphore, for threads.
+
+    with client.semaphore("downloads", 5):
+        ...
+    """
+
+    def __init__(self, new_permit: Callable[[], Lock]) -> None:
+        self._new_permit = new_permit
+        self._permits: list[tuple[object, Lock]] = []
+
+    def __enter__(self) -> Lock:
+        """Return the permit, which has the methods of a lock."""
+        permit = self._take(True, -1)
+        assert permit is not None
+        return permit
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        pop_permit(self._permits, threading.get_ident()).__exit__(kind, error, traceback)
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Wait for a permit: at most `timeout` seconds, or for ever if that is -1. Returns whether it was
+        acquired."""
+        return self._take(blocking, timeout) is not None
+
+    def _take(self, blocking: bool, timeout: float) -> Lock | None:
+        permit = self._new_permit()
+        if not permit.acquire(blocking, timeout):
+            return None
+        self._permits.append((threading.get_ident(), permit))
+        return permit
+
+    def release(self) -> None:
+        """Release a permit. Raises NotHeld if there is none, or if it was lost."""
+        pop_permit(self._permits, threading.get_ident()).release()

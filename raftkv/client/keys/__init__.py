@@ -1,0 +1,1 @@
+"""Keys with their revisions, ranges, transactions, and views of a prefix."""

@@ -1,0 +1,235 @@
+"""The conditions and operations of a transaction, and its result.
+
+client.transaction(
+    when=[Equals("anna", "100"), Exists("ben")],
+    then=[Put("anna", "90"), Put("ben", "10")],
+    otherwise=[Get("anna")],
+)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, Protocol
+
+from raftkv.client.arguments import NO_END, as_bytes, range_of_prefix
+from raftkv.client.errors import NotHeld, WrongType, WrongValue
+from raftkv.client.keys.entries import Entry, entry_of
+from raftkv.wire.etcd.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+    TxnResponse,
+)
+
+Text = str | bytes
+
+
+class HasId(Protocol):
+    """A lease."""
+
+    @property
+    def id(self) -> int: ...
+
+
+class Condition(Protocol):
+    def compare(self) -> Compare:
+        """Return the condition as a message of etcd's API."""
+
+
+class Operation(Protocol):
+    def operation(self) -> RequestOp:
+        """Return the operation as a message of etcd's API."""
+
+
+# ---- conditions ------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Equals:
+    """The key exists, and has this value."""
+
+    key: Text
+    value: Text
+
+    def compare(self) -> Compare:
+        return Compare(key=as_bytes("key", self.key), target=Compare.VALUE, value=as_bytes("value", self.value))
+
+
+@dataclass(frozen=True)
+class Exists:
+    """The key exists."""
+
+    key: Text
+
+    def compare(self) -> Compare:
+        return Compare(key=as_bytes("key", self.key), target=Compare.VERSION, result=Compare.GREATER)
+
+
+@dataclass(frozen=True)
+class Absent:
+    """The key does not exist."""
+
+    key: Text
+
+    def compare(self) -> Compare:
+        return Compare(key=as_bytes("key", self.key), target=Compare.VERSION)
+
+
+@dataclass(frozen=True)
+class Unchanged:
+    """The key has not been written or deleted since this entry was read (`client.entry`)."""
+
+    entry: Entry
+
+    def compare(self) -> Compare:
+        if not isinstance(self.entry, Entry):
+            raise WrongType("Unchanged needs an entry, as client.entry gives it", "INVALID_ARGUMENT")
+        return Compare(key=self.entry.key, target=Compare.MOD, mod_revision=self.entry.revision)
+
+
+# ---- operations ------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Put:
+    """Set the key to this value. With a lease, the key is deleted when the lease ends; with `ttl`, after so many
+    seconds."""
+
+    key: Text
+    value: Text
+    lease: HasId | int | None = None
+    ttl: int | None = None
+
+    def operation(self) -> RequestOp:
+        return RequestOp(request_put=put_request(self.key, self.value, self.lease))
+
+
+@dataclass(frozen=True)
+class Delete:
+    """Delete a key, or all keys with a prefix: `Delete(prefix="jobs/")`."""
+
+    key: Text | None = None
+    prefix: Text | None = None
+
+    def operation(self) -> RequestOp:
+        start, end = _bounds(self.key, self.prefix)
+        return RequestOp(request_delete_range=DeleteRangeRequest(key=start, range_end=end))
+
+
+@dataclass(frozen=True)
+class Get:
+    """Read a key, or all keys with a prefix. It sees the writes of earlier operations in the transaction."""
+
+    key: Text | None = None
+    prefix: Text | None = None
+
+    def operation(self) -> RequestOp:
+        start, end = _bounds(self.key, self.prefix)
+        return RequestOp(request_range=RangeRequest(key=start, range_end=end))
+
+
+def _bounds(key: Text | None, prefix: Text | None) -> tuple[bytes, bytes]:
+    if (key is None) == (prefix is None):
+        raise WrongType("give either a key or a prefix", "INVALID_ARGUMENT")
+    return range_of_prefix(prefix) if key is None and prefix is not None else (as_bytes("key", key or b""), b"")
+
+
+def put_request(key: Text, value: Text, lease: HasId | int | None) -> PutRequest:
+    request = PutRequest(key=as_bytes("key", key), value=as_bytes("value", value))
+    if lease is not None:
+        request.lease = _lease_id(lease)
+    return request
+
+
+def _lease_id(lease: HasId | int) -> int:
+    id = getattr(lease, "id", lease)
+    if getattr(lease, "_is_inherited", False):
+        raise NotHeld("the lease was granted before a fork, and stays with the parent process; nothing was done")
+    if not isinstance(id, int):
+        raise WrongType(f"lease must be a lease or its id, not {type(lease).__name__}", "INVALID_ARGUMENT")
+    if not id:
+        raise WrongValue(
+            "the lease has not been granted yet: use `with client.lease(...) as lease`", "INVALID_ARGUMENT"
+        )
+    if not abs(id) < 1 << 63:
+        raise WrongValue(f"{id} is not the id of a lease", "INVALID_ARGUMENT")
+    return id
+
+
+# ---- the whole transaction -------------------------------------------------------------------------------------------
+
+
+def transaction_request(
+    when: Condition | Iterable[Condition],
+    then: Operation | Iterable[Operation],
+    otherwise: Operation | Iterable[Operation],
+) -> tuple[TxnRequest, list[tuple[PutRequest, int]]]:
+    """Return the request, and those of its puts that still need a lease, each with its time to live."""
+    success, failure = _each("then", then, "operation"), _each("otherwise", otherwise, "operation")
+    request = TxnRequest(
+        compare=[part.compare() for part in _each("when", when, "compare")],
+        success=[part.operation() for part in success],
+        failure=[part.operation() for part in failure],
+    )
+    parts = zip([*request.success, *request.failure], success + failure, strict=True)
+    return request, [(op.request_put, part.ttl) for op, part in parts if isinstance(part, Put) and part.ttl is not None]
+
+
+def _each(name: str, parts: Any, method: str) -> list[Any]:
+    """Check one condition or operation, or several, and return them as a list."""
+    if hasattr(parts, method):
+        parts = [parts]
+    if not isinstance(parts, Iterable):
+        raise WrongType(f"{name} must be a list, not {type(parts).__name__}", "INVALID_ARGUMENT")
+    parts = [*parts]
+    for part in parts:
+        if not hasattr(part, method):
+            kinds = "Equals, Exists, Absent or Unchanged" if method == "compare" else "Put, Delete or Get"
+            raise WrongType(f"{name} has a part of type {type(part).__name__}: use {kinds}", "INVALID_ARGUMENT")
+    return [*parts]
+
+
+class Outcome:
+    """The result of a transaction. It is true if all conditions held."""
+
+    def __init__(self, request: TxnRequest, response: TxnResponse) -> None:
+        self.succeeded = response.succeeded
+        """Whether all conditions held, so that the operations in `then` were carried out, and not `otherwise`."""
+        self.revision = response.header.revision
+        """The cluster's revision after the transaction."""
+        carried_out = request.success if response.succeeded else request.failure
+        self._ranges = [each.request_range for each in carried_out if each.HasField("request_range")]
+        found = [each.response_range.kvs for each in response.responses if each.HasField("response_range")]
+        self.reads = [[*map(entry_of, each)] for each in found]
+        """For each `Get`, in order, the entries that it has read."""
+        self.entries = [*chain.from_iterable(self.reads)]
+        """The same entries in one list."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+    def __repr__(self) -> str:
+        return f"Outcome(succeeded={self.succeeded}, revision={self.revision}, entries={self.entries})"
+
+    def entry(self, key: Text) -> Entry | None:
+        """Return the key's entry from the first `Get` that found the key; None if no `Get` found it. Raises WrongValue
+        if no `Get` that was carried out includes the key."""
+        wanted = as_bytes("key", key)
+        if not any(_includes(range, wanted) for range in self._ranges):
+            raise WrongValue(f"the transaction has not read {wanted!r}", "INVALID_ARGUMENT")
+        return next((entry for entry in self.entries if entry.key == wanted), None)
+
+    def get(self, key: Text) -> bytes | None:
+        """As `entry`, but return only the value."""
+        entry = self.entry(key)
+        return None if entry is None else entry.value
+
+
+def _includes(range: RangeRequest, key: bytes) -> bool:
+    return range.key == key or (range.key <= key and (key < range.range_end or range.range_end == NO_END))

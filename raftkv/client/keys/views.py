@@ -1,0 +1,219 @@
+"""Views (`client.view`): the keys with a prefix as a mapping from the rest of each key to its decoded value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
+from typing import Any, Final, Generic, TypeVar, overload
+
+from raftkv.client.arguments import as_bytes
+from raftkv.client.errors import WrongType, WrongValue
+from raftkv.client.keys.codecs import Choice, Codec
+from raftkv.client.keys.transactions import Absent, Delete, Get, Put
+
+V = TypeVar("V")
+T = TypeVar("T")
+_NO_DEFAULT: Final[Any] = object()
+
+
+class _Prefix(Generic[V]):
+    """Converts keys and values. Bytes of a key that are not UTF-8 become surrogates, as in file names."""
+
+    def __init__(self, prefix: str | bytes, codec: Choice) -> None:
+        self.prefix = as_bytes("prefix", prefix)
+        self.codec = Codec[V](codec)
+
+    def key(self, name: str) -> bytes:
+        if not isinstance(name, str):
+            raise WrongType(f"the key of a view must be str, not {type(name).__name__}", "INVALID_ARGUMENT")
+        try:
+            return self.prefix + name.encode(errors="surrogateescape")
+        except UnicodeEncodeError as error:
+            raise WrongValue(f"key can't be written as UTF-8: {error.reason}", "INVALID_ARGUMENT") from None
+
+    def name(self, key: bytes) -> str:
+        return key[len(self.prefix) :].decode(errors="surrogateescape")
+
+    def value(self, name: str, data: bytes | None, default: Any = _NO_DEFAULT) -> V:
+        if data is None and default is _NO_DEFAULT:
+            raise KeyError(name)
+        return default if data is None else self.codec.decode(self.key(name), data)
+
+    def decoded(self, items: Iterable[tuple[bytes, bytes]]) -> dict[str, V]:
+        return {self.name(key): self.codec.decode(key, data) for key, data in items}
+
+    def callback(self, on_change: Callable[[str, V | None], object] | None) -> Any:
+        if not callable(on_change):
+            return on_change  # the mirror refuses it, unless it is None
+        return lambda key, data: on_change(self.name(key), None if data is None else self.codec.decode(key, data))
+
+
+class _Decoded(Mapping[str, V]):
+    """A mapping on a client or a mirror. Each read decodes anew, so a caller may change the value that it gets."""
+
+    def __init__(self, source: Any, prefix: _Prefix[V]) -> None:
+        self._source = source
+        self._prefix = prefix
+
+    def __getitem__(self, key: str) -> V:
+        return self._prefix.value(key, self._source.get(self._prefix.key(key)))
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, str) and self._source.get(self._prefix.key(key)) is not None
+
+    def __iter__(self) -> Iterator[str]:
+        return map(self._prefix.name, self._keys())
+
+    def __len__(self) -> int:
+        return len(self._keys())
+
+    def items(self) -> ItemsView[str, V]:
+        """All keys and values at one moment."""
+        return self._prefix.decoded(self._items()).items()
+
+    def values(self) -> ValuesView[V]:
+        """All values at one moment."""
+        return self._prefix.decoded(self._items()).values()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._prefix.prefix!r}>"
+
+    def _keys(self) -> list[bytes]:
+        return [*self._source]
+
+    def _items(self) -> Iterable[tuple[bytes, bytes]]:
+        return [*self._source.items()]
+
+
+class _DecodedMirror(_Decoded[V]):
+    @property
+    def age(self) -> float:
+        """As `Mirror.age`."""
+        return float(self._source.age)
+
+
+class ViewMirror(_DecodedMirror[V]):
+    """A `Mirror` with the keys and values of a view."""
+
+    def __enter__(self) -> ViewMirror[V]:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def refresh(self) -> None:
+        """As `Mirror.refresh`."""
+        self._source.refresh()
+
+    def close(self) -> None:
+        """As `Mirror.close`."""
+        self._source.close()
+
+
+class AsyncViewMirror(_DecodedMirror[V]):
+    """An `AsyncMirror` with the keys and values of a view."""
+
+    def __await__(self) -> Generator[Any, None, AsyncViewMirror[V]]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> AsyncViewMirror[V]:
+        await self._source
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def refresh(self) -> None:
+        """As `AsyncMirror.refresh`."""
+        await self._source.refresh()
+
+    async def close(self) -> None:
+        """As `AsyncMirror.close`."""
+        await self._source.close()
+
+
+class View(_Decoded[V], MutableMapping[str, V]):
+    """A `dict` whose keys and values are in the cluster. Each access is a call of the client.
+
+    users = client.view("users/")
+    users["anna"] = {"age": 31}
+    """
+
+    def __init__(self, client: Any, prefix: str | bytes, codec: Choice) -> None:
+        super().__init__(client, _Prefix[V](prefix, codec))
+
+    def set(self, key: str, value: V, ttl: int | None = None) -> None:
+        """Set the key. With `ttl`, it is deleted after so many seconds."""
+        self._source.set(self._prefix.key(key), self._prefix.codec.encode(value), ttl=ttl)
+
+    def __setitem__(self, key: str, value: V) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        if not self._source.delete(self._prefix.key(key)):
+            raise KeyError(key)
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        """Set the key if it does not exist, and return its value, in one step."""
+        whole = self._prefix.key(key)
+        put = Put(whole, self._prefix.codec.encode(default))
+        outcome = self._source.transaction(Absent(whole), put, Get(whole))
+        return default if outcome else self._prefix.value(key, outcome.get(whole))
+
+    def pop(self, key: str, default: Any = _NO_DEFAULT) -> Any:
+        """Delete the key and return its value, in one step."""
+        whole = self._prefix.key(key)
+        return self._prefix.value(key, self._source.transaction(then=[Get(whole), Delete(whole)]).get(whole), default)
+
+    def clear(self) -> None:
+        """Delete all keys in one step."""
+        self._source.transaction(then=Delete(prefix=self._prefix.prefix))
+
+    def mirror(
+        self, on_change: Callable[[str, V | None], object] | None = None, *, max_age: float | None = None
+    ) -> ViewMirror[V]:
+        """A local copy of the view that stays current, as `Client.mirror`."""
+        prefix = self._prefix
+        return ViewMirror(self._source.mirror(prefix.prefix, prefix.callback(on_change), max_age=max_age), prefix)
+
+    def _keys(self) -> list[bytes]:
+        return [*self._source.keys(self._prefix.prefix)]
+
+    def _items(self) -> Iterable[tuple[bytes, bytes]]:
+        return [*self._source.items(self._prefix.prefix)]
+
+
+class AsyncView(Generic[V]):
+    """`View` for asyncio. It has methods in place of a mapping's operators, which can't be awaited."""
+
+    def __init__(self, client: Any, prefix: str | bytes, codec: Choice) -> None:
+        self._client = client
+        self._prefix = _Prefix[V](prefix, codec)
+
+    @overload
+    async def get(self, key: str) -> V | None: ...
+
+    @overload
+    async def get(self, key: str, default: T) -> V | T: ...
+
+    async def get(self, key: str, default: object = None) -> object:
+        """The key's value, or `default`."""
+        return self._prefix.value(key, await self._client.get(self._prefix.key(key)), default)
+
+    async def set(self, key: str, value: V, ttl: int | None = None) -> None:
+        """Set the key. With `ttl`, it is deleted after so many seconds."""
+        await self._client.set(self._prefix.key(key), self._prefix.codec.encode(value), ttl=ttl)
+
+    async def delete(self, key: str) -> bool:
+        """Delete the key. Returns whether it existed."""
+        return bool(await self._client.delete(self._prefix.key(key)))
+
+    async def items(self) -> ItemsView[str, V]:
+        """All keys and values at one moment."""
+        return self._prefix.decoded(await self._client.items(self._prefix.prefix)).items()
+
+    def mirror(
+        self, on_change: Callable[[str, V | None], object] | None = None, *, max_age: float | None = None
+    ) -> AsyncViewMirror[V]:
+        """A local copy of the view that stays current, as `AsyncClient.mirror`."""
+        prefix = self._prefix
+        return AsyncViewMirror(self._client.mirror(prefix.prefix, prefix.callback(on_change), max_age=max_age), prefix)

@@ -1,0 +1,456 @@
+"""Calls etcd's API for the client's tools (locks, watches and others), from the tasks of an event loop.
+
+Every call goes to the leader. If the leader changes or the connection fails, the call is repeated until its deadline.
+Only `ask_leader` sends its request just once. A call that fails raises `NotApplied`, or `OutcomeUnknown` if it may have
+changed the state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from raftkv.client.access.refusals import explain
+from raftkv.client.cluster import NO_EFFECT, NOT_READ, Cluster
+from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.inheritance import Inheritable, keep
+from raftkv.client.keys.entries import checked_number
+from raftkv.client.keys.lost_response import read_again
+from raftkv.client.pipeline.answers import plain
+from raftkv.client.pipeline.calls import CALL, Call, RequestOutcome
+from raftkv.client.pipeline.pipeline import Pipeline
+from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, Member
+from raftkv.protocol.checks import check_transaction
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.member_call import MemberCall
+from raftkv.protocol.operations import Operation
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.rpc import StatusCode
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_GRACE_S: Final = 0.2
+"""At the deadline, the client's background thread (worker.py) reports that it has found no leader. A task waits this
+long for the report. Also, a call may end this long after its deadline, so that few calls need
+`Pipeline.watch_deadline`."""
+_PATIENCE_S: Final = 1.0
+"""How long to wait for the answer to a lease's renewal or to a status request, before another attempt begins. Also, how
+long a `set` or `delete` of an `AsyncClient` waits behind earlier calls of etcd's API while not all members can apply
+those (`Store.is_served`)."""
+NOT_DONE: Final = "nothing was done"
+
+
+class _StoreCall(Call):
+    """A call that a task waits for."""
+
+    __slots__ = ("_loop", "future", "meaning")
+
+    def __init__(self, operation: Operation | tuple[int, bytes, bytes, bytes], deadline: float, meaning: str) -> None:
+        """`meaning` is the end of the error text if the call certainly had no effect."""
+        code, key, value, expected, *_ = operation
+        super().__init__(code, key, value, expected, deadline)
+        self.meaning = meaning
+        self._loop = asyncio.get_running_loop()
+        self.future: asyncio.Future[Any] = self._loop.create_future()
+
+    def finish(self, answer: Any) -> None:
+        if isinstance(answer, bool):  # before the first change of any key, the leader sends no revision
+            answer = RequestOutcome(answer, revision=1, has_changed=False, response=b"")
+        self._settle(self.future.set_result, answer)
+
+    def fail(self, error: Error) -> None:
+        self._settle(self.future.set_exception, error)
+
+    def _settle(self, settle: Callable[[Any], None], outcome: Any) -> None:
+        def settle_once() -> None:
+            if not self.future.done():
+                settle(outcome)
+
+        with suppress(RuntimeError):  # the loop is closed, so no task waits
+            self._loop.call_soon_threadsafe(settle_once)
+
+    def error(self, code: str, text: str) -> Error:
+        text = explain(text) or text
+        if self.in_doubt and self.meaning != NOT_READ:
+            return OutcomeUnknown(f"{text}; it may have been done", code)
+        kind = WrongValue if code == "INVALID_ARGUMENT" else NotApplied
+        return kind(f"{text}; {self.meaning}", code)
+
+
+class Store:
+    """Takes and returns messages of etcd's API (raftkv/wire/etcd/rpc.proto)."""
+
+    def __init__(self, cluster: Cluster, pipeline: Pipeline, client: Inheritable) -> None:
+        """The store keeps a reference to `client`. Otherwise the client would be garbage-collected, and closed, if the
+        program keeps only a lock."""
+        self.client = client
+        self.timeout = cluster.timeout
+        """How long each call may take, in seconds."""
+        self.reset(cluster, pipeline)
+
+    def reset(self, cluster: Cluster, pipeline: Pipeline) -> None:
+        """Begin with these parts of the client, and without calls. After a fork, the client has new ones."""
+        self.cluster = cluster
+        self._pipeline = pipeline
+        self.hubs: dict[bool, Any] = {}
+        """The connections for watches (`hub_of`)."""
+        self.calls: set[asyncio.Future[None]] = set()
+        """A future for each call in progress. It is done when the call ends."""
+        self.is_served = False
+        """Whether all members can apply requests of etcd's API. Once true, it stays true."""
+        self._line: deque[Any] = deque()
+        """Calls that wait, in their order, until `is_served` is true. Meanwhile it is also `Pipeline.line`, to which an
+        `AsyncClient` adds its other writes, so that none overtakes these calls."""
+        self._is_outdated = False
+        """A member is of an earlier version. Its upgrade may take long, so other writes no longer wait."""
+        self.turns: dict[bytes, asyncio.Future[None]] = {}
+        """Calls of `update` for the same key take turns (updates.py). Key -> a future that is done when the last of
+        these calls has had its turn."""
+        self._granted_ttls: set[int] = set()
+        """TTLs that the cluster has granted without making them longer."""
+
+    def renew(self) -> None:
+        """After a fork, let the client replace its parts. An object that the program may keep, such as a lock, calls
+        this before it uses the store."""
+        self.client._renew()
+
+    async def wait_for_calls(self) -> None:
+        """Wait until all calls have ended, but at most for `timeout`."""
+        until = time.monotonic() + self.timeout
+        while self.calls and time.monotonic() < until:
+            await asyncio.wait(self.calls, timeout=until - time.monotonic())
+
+    async def range(self, request: rpc.RangeRequest, timeout: float | None = None) -> rpc.RangeResponse:
+        """Read keys. The read is linearizable unless the request is serializable."""
+        return rpc.RangeResponse.FromString(await self._call("Range", request, NOT_READ, timeout))
+
+    async def put(self, request: rpc.PutRequest, ttl: int | None = None) -> int:
+        """Write a key. With `ttl`, it gets a lease of its own, which ends after so many seconds. Returns the
+        revision."""
+        deadline = time.monotonic() + self.timeout
+        leases = await self._attach_leases([] if ttl is None else [(request, ttl)])
+        try:
+            return (await self._write(put_operation(request), deadline)).revision
+        except NotApplied:
+            await self._revoke_unused(leases, deadline)
+            raise
+
+    async def transact_with_ttls(
+        self, request: rpc.TxnRequest, puts: Sequence[tuple[rpc.PutRequest, int]]
+    ) -> rpc.TxnResponse:
+        """Like `transact`. The `puts` of the request first get leases of so many seconds."""
+        deadline = time.monotonic() + self.timeout
+        leases = await self._attach_leases(puts)
+        try:
+            response = await self.transact(request, deadline)
+        except NotApplied:
+            await self._revoke_unused(leases, deadline)
+            raise
+        if leases:
+            carried_out = request.success if response.succeeded else request.failure
+            await self._revoke_unused(leases - {op.request_put.lease for op in carried_out}, deadline)
+        return response
+
+    async def _attach_leases(self, puts: Sequence[tuple[rpc.PutRequest, int]]) -> set[int]:
+        """Grant a lease for each time to live, and enter it into the puts. Returns the ids."""
+        if not puts:
+            return set()
+        if any(put.lease for put, _ in puts):
+            raise WrongType("give either ttl or lease", "INVALID_ARGUMENT")
+        ttls = [*{checked_number("ttl", ttl) for _, ttl in puts}]
+        try:
+            granted = [await self.grant(*ttls)] if len(ttls) == 1 else await asyncio.gather(*map(self.grant, ttls))
+        except OutcomeUnknown as error:
+            raise NotApplied(
+                "it is not known whether a lease was granted; the write was not applied", error.code
+            ) from error
+        for put, ttl in puts:
+            put.lease = granted[ttls.index(ttl)].ID
+        return {lease.ID for lease in granted}
+
+    async def _revoke_unused(self, leases: Iterable[int], deadline: float) -> None:
+        for lease in leases:
+            with suppress(Error):  # if this fails, the lease expires by itself
+                await self.revoke(lease, deadline)
+
+    async def ttl_of(self, key: bytes) -> int | None:
+        """Return the remaining seconds of a key's lease; None if there is no such key, or it has no lease."""
+        deadline = time.monotonic() + self.timeout
+        found = (await self.range(rpc.RangeRequest(key=key, keys_only=True))).kvs
+        if not (found and found[0].lease):
+            return None
+        return await self.time_to_live(found[0].lease, deadline - time.monotonic())
+
+    async def transact(self, request: rpc.TxnRequest, deadline: float | None = None) -> rpc.TxnResponse:
+        """Carry out a transaction at most once, even if it is sent again. `deadline` is in seconds of time.monotonic;
+        without it, the call may take `timeout`."""
+        try:
+            check_transaction(request)
+        except RequestFailed as failed:
+            raise WrongValue(f"{plain(str(failed))}; {NOT_DONE}", "INVALID_ARGUMENT") from None
+        outcome = await self._write(request_operation(RequestKind.TXN, request), deadline)
+        response = rpc.TxnResponse.FromString(outcome.response)
+        if not outcome.response:
+            response.succeeded = outcome.is_done
+            operations = request.success if outcome.is_done else request.failure
+            response.responses.extend([each async for each in read_again(operations, outcome, self.range)])
+        response.header.revision = outcome.revision
+        return response
+
+    async def grant(self, ttl: int) -> rpc.LeaseGrantResponse:
+        """Create a lease of `ttl` seconds. The cluster may make it longer."""
+        # With 17 digits or more, it can't be taken for a hexadecimal id (cli/commands/options.py).
+        lease = random.SystemRandom().randrange(10**16, 1 << 63)
+        request = rpc.LeaseGrantRequest(ID=lease, TTL=ttl)
+        if ttl in self._granted_ttls:
+            # The method LeaseGrant would not change this TTL. So write the lease directly: a write can share a message
+            # with others.
+            await self._write(request_operation(RequestKind.LEASE_GRANT, request))
+            return rpc.LeaseGrantResponse(ID=lease, TTL=ttl)
+        try:
+            granted = rpc.LeaseGrantResponse.FromString(await self._call("LeaseGrant", request, NOT_DONE))
+        except NotApplied as refused:
+            if plain(RequestError.LEASE_EXISTS.text) not in str(refused):
+                raise
+            # An earlier attempt has granted it, and its answer was lost: no other client uses this random id.
+            granted = rpc.LeaseGrantResponse(ID=lease, TTL=await self.keep_alive(lease))
+        if ttl == granted.TTL:
+            self._granted_ttls.add(ttl)
+        return granted
+
+    async def revoke(self, lease: int, deadline: float | None = None) -> None:
+        """End a lease, and delete its keys. Does nothing if there is no such lease. `deadline` is as for `transact`."""
+        try:
+            await self._write(request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease)), deadline)
+        except NotApplied as refused:
+            if plain(RequestError.LEASE_NOT_FOUND.text) not in str(refused):
+                raise
+
+    async def keep_alive(self, lease: int) -> int:
+        """Renew a lease. Returns its TTL in seconds, or 0 if there is no such lease."""
+        request, deadline = rpc.LeaseKeepAliveRequest(ID=lease), time.monotonic() + self.timeout
+        try:
+            data = await self._call("LeaseKeepAlive", request, NOT_DONE, min(self.timeout, _PATIENCE_S))
+        except Error as error:
+            if error.code != "DEADLINE_EXCEEDED" or time.monotonic() >= deadline:
+                raise
+            # Large answers may block the shared connection for longer than the lease lasts.
+            data = await self.ask_leader("/etcdserverpb.Lease/LeaseKeepAlive", request, deadline)
+        return rpc.LeaseKeepAliveResponse.FromString(data).TTL
+
+    async def time_to_live(self, lease: int, timeout: float | None = None) -> int | None:
+        """Return the remaining seconds of a lease, or None if there is no such lease."""
+        data = await self._call("LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(ID=lease), NOT_READ, timeout)
+        seconds = rpc.LeaseTimeToLiveResponse.FromString(data).TTL
+        return None if seconds < 0 else seconds
+
+    async def leases(self) -> list[int]:
+        """Return the ids of all leases."""
+        data = await self._call("LeaseLeases", rpc.LeaseLeasesRequest(), NOT_READ)
+        return [lease.ID for lease in rpc.LeaseLeasesResponse.FromString(data).leases]
+
+    # ---- calls of the client's pipeline ------------------------------------------------------------------------------
+
+    async def _call(self, method: str, request: Message, meaning: str, timeout: float | None = None) -> bytes:
+        """Call a method of etcd's API at the leader, and repeat the call if the leader changes."""
+        deadline = time.monotonic() + (timeout or self.timeout)
+        data: bytes = await self._finish(
+            _StoreCall((CALL, method.encode(), request.SerializeToString(), b""), deadline, meaning)
+        )
+        return data
+
+    async def _write(self, operation: Operation, deadline: float | None = None) -> RequestOutcome:
+        """Apply a request of etcd's API in the client's session."""
+        deadline = deadline or time.monotonic() + self.timeout
+        outcome: RequestOutcome = await self._finish(_StoreCall(operation, deadline, NOT_DONE))
+        return outcome
+
+    async def _finish(self, call: _StoreCall) -> Any:
+        self.renew()
+        ended = asyncio.get_running_loop().create_future()
+        self.calls.add(ended)
+        try:
+            if self.is_served:
+                self._submit(call)
+            else:
+                self._line.append(call)
+                if not self._is_outdated:
+                    self._pipeline.line = self._line
+                await self._wait_until_served(call.deadline, call.meaning)
+            return await call.future
+        except Error:
+            raise
+        except BaseException:  # the task was cancelled
+            self._pipeline.give_up(call)
+            raise
+        finally:
+            if self._line:
+                call.future.cancel()
+                self._submit_line()
+            self.calls.discard(ended)
+            ended.cancel()
+
+    def _submit(self, call: Any, latest: float = 0.0) -> None:
+        """`latest` is the latest deadline of the calls submitted so far; 0: unknown, so assume `timeout` from now."""
+        try:
+            self._pipeline.submit(call)
+        except Error as error:
+            call.future.set_exception(error)
+            return
+        if call.deadline < (latest or time.monotonic() + self.timeout) - _GRACE_S:
+            self._pipeline.watch_deadline(call)
+        self._pipeline.sender.send(call)
+
+    def _submit_line(self) -> None:
+        """Submit the calls that need not wait any longer, all at once: no later call can come between them."""
+        line, latest = self._line, 0.0
+        while line and (self.is_served or line[0].future.done() or not isinstance(line[0], _StoreCall)):
+            call = line.popleft()
+            if not call.future.done():
+                # Meanwhile, the other writes of an `AsyncClient` waited in this line too. So compare the deadline of a
+                # write only with those before it in the line, and not with `timeout` from now: then few writes need
+                # `watch_deadline`.
+                latest = max(latest, call.deadline)
+                self._submit(call, latest if call.code > 0 and self._pipeline.line is not None else 0.0)
+        if not line:
+            self._pipeline.line = None
+
+    async def _wait_until_served(self, deadline: float, meaning: str) -> None:
+        """Wait until all members can apply the requests of etcd's API. In a new cluster that takes a moment.
+
+        If another call finds out first that they can, it submits the whole line, including this call. Then this call
+        may have been applied, so it must not fail here.
+        """
+        backoff, refused_at = Backoff(), 0.0
+        while self._line:
+            leader = await self.leader(deadline)
+            if not self._line:
+                return
+            if leader is None:
+                self.cluster.check(meaning)
+                raise self.cluster.no_leader(meaning)
+            status = await self.answer_to(partial(self.cluster.ask_status, leader), deadline)
+            if not self._line:
+                return
+            if status is not None and status.serves_requests:
+                self.is_served = True
+                self._submit_line()
+                return
+            if status is not None and not self._is_outdated:
+                refused_at = refused_at or time.monotonic()
+                if time.monotonic() >= refused_at + _PATIENCE_S:
+                    self._is_outdated = True
+                    self._line = deque(sorted(self._line, key=lambda call: isinstance(call, _StoreCall)))
+                    self._submit_line()
+                    self._pipeline.line = None
+            pause = backoff.next_seconds()
+            if time.monotonic() + pause + SHORTEST_ATTEMPT_S > deadline:
+                if status is None:
+                    raise NotApplied(f"{leader.address}: no answer in time; {meaning}", "DEADLINE_EXCEEDED")
+                text = "a member of the cluster is of an earlier version, which knows no transactions and leases"
+                raise NotApplied(f"{text}; {meaning}", "FAILED_PRECONDITION")
+            await asyncio.sleep(pause)
+
+    # ---- calls on a connection of their own --------------------------------------------------------------------------
+
+    async def ask_leader(self, path: str, request: Message, deadline: float, meaning: str = NOT_DONE) -> bytes:
+        """Call a method on a new connection to the leader. Returns the first message of the answer. For a read,
+        `meaning` is NOT_READ: a read that fails has certainly changed nothing."""
+        self.renew()
+        leader = await self._checked_leader(deadline, meaning)
+        calls: list[MemberCall] = []
+
+        def begin(callback: Callable[[Any], object]) -> None:
+            data = request.SerializeToString()
+            calls.append(self.cluster.access.call(leader.address, path, data, lambda *end: callback(end[1:]), callback))
+
+        try:
+            answer = await self.answer_to(begin, deadline)
+        finally:
+            for call in calls:
+                call.cancel()
+        if isinstance(answer, bytes):
+            return answer
+        code, details = answer or (StatusCode.DEADLINE_EXCEEDED, "no answer in time")
+        text, is_refused, advice = details.partition("; nothing has been done")
+        if code in NO_EFFECT:
+            text = plain(text)
+            raise NotApplied(f"{explain(text) or text}; {meaning}{advice}", code.name)
+        if is_refused or meaning == NOT_READ:
+            raise NotApplied(f"{leader.address}: {text}; {meaning}{advice}", code.name)
+        raise OutcomeUnknown(f"{leader.address}: {details}; it may have been done", code.name)
+
+    async def _checked_leader(self, deadline: float, meaning: str) -> Member:
+        """Return the leader after it has answered. If a request were sent to a member that has just failed, its outcome
+        would be unknown."""
+        backoff = Backoff()
+        while True:
+            leader = await self.leader(deadline)
+            if leader is None:
+                raise self.cluster.no_leader(meaning)
+            until = min(deadline, time.monotonic() + _PATIENCE_S)
+            status = await self.answer_to(partial(self.cluster.ask_status, leader), until)
+            if status is not None and status.role == "leader":
+                return leader
+            self.cluster.suspect(leader)
+            await asyncio.sleep(backoff.next_seconds())
+
+    async def leader(self, deadline: float) -> Member | None:
+        """Return the leader, or None if none is found by the deadline (time.monotonic)."""
+        self.cluster.check(NOT_DONE)
+        found: Member | None = await self.answer_to(
+            lambda callback: self.cluster.seek(deadline, callback), deadline + _GRACE_S
+        )
+        return found
+
+    async def answer_to(self, ask: Callable[[Callable[[Any], object]], object], deadline: float) -> Any:
+        """Call `ask` with a callback, and wait until any thread calls the callback. Returns its argument, or None if it
+        is not called by the deadline (time.monotonic), or the client's thread ends."""
+        loop, worker = asyncio.get_running_loop(), self.cluster.worker
+        answer: asyncio.Future[Any] = loop.create_future()
+
+        def settle(value: Any) -> None:
+            if not answer.done():
+                answer.set_result(value)
+
+        def callback(value: Any = None) -> None:
+            with suppress(RuntimeError):  # the loop is closed, so no task waits
+                loop.call_soon_threadsafe(settle, value)
+
+        worker.at_end.append(callback)
+        try:
+            ask(callback)
+            if not worker.is_closed or worker.is_running:
+                await asyncio.wait([answer], timeout=max(0.0, deadline - time.monotonic()))
+            return answer.result() if answer.done() else None
+        finally:
+            with suppress(ValueError):
+                worker.at_end.remove(callback)
+
+
+class AsyncToolbox(Inheritable):
+    """Creates the `Store` that the methods of `AsyncClient` use."""
+
+    _pipeline: Pipeline
+
+    @property
+    def _store(self) -> Store:
+        self._renew()
+        store: Store | None = self.__dict__.get("_tools")
+        return store or self.__dict__.setdefault("_tools", Store(self._cluster, self._pipeline, self))
+
+    def _reset_tools(self, cluster: Cluster) -> None:
+        """Let the existing tools use the client's new parts."""
+        if store := self.__dict__.get("_tools"):
+            keep(store)
+            store.reset(cluster, self._pipeline)
+
+    async def _end_tools(self) -> None:
+        """End the background tasks of the tools. Subclasses that start any override this."""

@@ -1,1 +1,0 @@
-"""The client library's tools: transactions, leases, locks, elections and watches."""

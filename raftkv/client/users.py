@@ -1,0 +1,237 @@
+"""Changes and lists the users of the cluster, and the roles that say what they may do.
+
+A change that may have been made is not sent again: if its answer is lost, its outcome is unknown.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal, TypeVar, get_args
+
+from google.protobuf.message import Message
+
+from raftkv.client.arguments import as_bytes, checked_range
+from raftkv.client.cluster import NOT_READ
+from raftkv.client.errors import NotApplied, WrongType, WrongValue
+from raftkv.client.keys.transactions import Text
+from raftkv.client.pipeline.answers import plain
+from raftkv.client.portal import Portal
+from raftkv.client.store import Store
+from raftkv.protocol.errors import RequestError
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.auth_pb2 import Permission as PermissionMessage
+
+Response = TypeVar("Response", bound=Message)
+Rights = Literal["read", "write", "readwrite"]
+
+_SERVICE: Final = "/etcdserverpb.Auth/"
+_RIGHTS: Final[Sequence[Rights]] = get_args(Rights)
+"""In the order of their numbers in etcd's API."""
+_NOT_FOUND: Final = RequestError.USER_NOT_FOUND, RequestError.ROLE_NOT_FOUND
+
+
+@dataclass(frozen=True, slots=True)
+class Permission:
+    """The right to a key or a range of keys."""
+
+    rights: Rights
+    key: bytes
+    end: bytes = b""
+    """The end of the range, which does not belong to it. Empty: only `key`. A zero byte: all keys from `key` on."""
+
+
+class AsyncUsers:
+    """The users and roles of a cluster. After `enable`, only a user with the role `root` may change them."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def enable(self) -> None:
+        """From now on, each client needs a user. The user `root` must exist, and gets the role `root`."""
+        deadline = self._deadline()
+        try:
+            await self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
+        except NotApplied as refused:
+            if plain(RequestError.ROOT_ROLE_MISSING.text) not in str(refused):
+                raise
+            await self._change("UserGrantRole", rpc.AuthUserGrantRoleRequest(user="root", role="root"), deadline)
+            await self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
+
+    async def disable(self) -> None:
+        """Let every client do everything again. Users and roles stay."""
+        await self._change("AuthDisable", rpc.AuthDisableRequest())
+
+    async def is_enabled(self) -> bool:
+        """Whether clients need a user."""
+        return (await self._read("AuthStatus", rpc.AuthStatusRequest(), rpc.AuthStatusResponse)).enabled
+
+    async def add(self, user: str, password: str) -> None:
+        """Add a user, who may do nothing yet."""
+        request = rpc.AuthUserAddRequest(name=_name("user", user), password=_name("password", password))
+        await self._change("UserAdd", request)
+
+    async def remove(self, user: str) -> None:
+        """Remove a user."""
+        await self._change("UserDelete", rpc.AuthUserDeleteRequest(name=_name("user", user)))
+
+    async def set_password(self, user: str, password: str) -> None:
+        """Change a user's password. If this client logs in as that user, it uses the new password from now on, unless
+        it reads its password from a file."""
+        request = rpc.AuthUserChangePasswordRequest(name=_name("user", user), password=_name("password", password))
+        await self._change("UserChangePassword", request)
+        self._store.cluster.access.password_changed(user, password)
+
+    async def grant(self, user: str, role: str) -> None:
+        """Give a user a role."""
+        request = rpc.AuthUserGrantRoleRequest(user=_name("user", user), role=_name("role", role))
+        await self._change("UserGrantRole", request)
+
+    async def revoke(self, user: str, role: str) -> None:
+        """Take a role from a user."""
+        request = rpc.AuthUserRevokeRoleRequest(name=_name("user", user), role=_name("role", role))
+        await self._change("UserRevokeRole", request)
+
+    async def all(self) -> dict[str, list[str]]:
+        """Return the roles of each user."""
+        users = (await self._read("UserList", rpc.AuthUserListRequest(), rpc.AuthUserListResponse)).users
+        requests = {user: rpc.AuthUserGetRequest(name=user) for user in users}
+        found = await self._read_each("UserGet", requests, rpc.AuthUserGetResponse)
+        return {user: [*response.roles] for user, response in found.items()}
+
+    async def add_role(self, role: str) -> None:
+        """Add a role, which gives no rights yet."""
+        await self._change("RoleAdd", rpc.AuthRoleAddRequest(name=_name("role", role)))
+
+    async def remove_role(self, role: str) -> None:
+        """Remove a role, also from its users."""
+        await self._change("RoleDelete", rpc.AuthRoleDeleteRequest(role=_name("role", role)))
+
+    async def allow(
+        self, role: str, rights: Rights, key: Text | None = None, end: Text | None = None, prefix: Text | None = None
+    ) -> None:
+        """Grant a role the right to read, to write, or both. It applies to one key, to all keys from `key` up to but
+        not including `end`, or to all keys that begin with `prefix`. The end `b"\\0"` means all keys from `key` on."""
+        if rights not in _RIGHTS:
+            raise WrongValue(f"rights must be read, write or readwrite, not {rights!r}", "INVALID_ARGUMENT")
+        start, range_end = checked_range(key, end, prefix)
+        permission = PermissionMessage(permType=_RIGHTS.index(rights), key=start, range_end=range_end)  # type: ignore[arg-type]
+        request = rpc.AuthRoleGrantPermissionRequest(name=_name("role", role), perm=permission)
+        await self._change("RoleGrantPermission", request)
+
+    async def forbid(
+        self, role: str, key: Text | None = None, end: Text | None = None, prefix: Text | None = None
+    ) -> None:
+        """Take back what `allow` has given for exactly this key or range."""
+        start, range_end = checked_range(key, end, prefix)
+        request = rpc.AuthRoleRevokePermissionRequest(role=_name("role", role), key=start, range_end=range_end)
+        await self._change("RoleRevokePermission", request)
+
+    async def roles(self) -> dict[str, list[Permission]]:
+        """Return the permissions of each role."""
+        roles = (await self._read("RoleList", rpc.AuthRoleListRequest(), rpc.AuthRoleListResponse)).roles
+        requests = {role: rpc.AuthRoleGetRequest(role=role) for role in roles}
+        found = await self._read_each("RoleGet", requests, rpc.AuthRoleGetResponse)
+        return {
+            role: [Permission(_RIGHTS[each.permType], each.key, each.range_end) for each in response.perm]
+            for role, response in found.items()
+        }
+
+    async def _read_each(
+        self, method: str, requests: Mapping[str, Message], response: type[Response]
+    ) -> dict[str, Response]:
+        """Read each of the listed users or roles. Those that another client has removed since are left out. Each read
+        has a timeout of its own, since a list may be long."""
+        found = {}
+        for name, request in requests.items():
+            try:
+                found[name] = await self._read(method, request, response)
+            except NotApplied as refused:
+                if not any(plain(error.text) in str(refused) for error in _NOT_FOUND):
+                    raise
+        return found
+
+    async def _read(self, method: str, request: Message, response: type[Response]) -> Response:
+        return response.FromString(await self._store.ask_leader(_SERVICE + method, request, self._deadline(), NOT_READ))
+
+    async def _change(self, method: str, request: Message, deadline: float | None = None) -> None:
+        await self._store.ask_leader(_SERVICE + method, request, deadline or self._deadline())
+
+    def _deadline(self) -> float:
+        return time.monotonic() + self._store.timeout
+
+
+class Users:
+    """`AsyncUsers` for threads."""
+
+    def __init__(self, portal: Portal) -> None:
+        self._portal = portal
+        self._users = AsyncUsers(portal.store)
+
+    def enable(self) -> None:
+        """From now on, each client needs a user. The user `root` must exist, and gets the role `root`."""
+        self._portal.run(self._users.enable())
+
+    def disable(self) -> None:
+        """Let every client do everything again. Users and roles stay."""
+        self._portal.run(self._users.disable())
+
+    def is_enabled(self) -> bool:
+        """Whether clients need a user."""
+        return self._portal.run(self._users.is_enabled())
+
+    def add(self, user: str, password: str) -> None:
+        """Add a user, who may do nothing yet."""
+        self._portal.run(self._users.add(user, password))
+
+    def remove(self, user: str) -> None:
+        """Remove a user."""
+        self._portal.run(self._users.remove(user))
+
+    def set_password(self, user: str, password: str) -> None:
+        """Change a user's password. If this client logs in as that user, it uses the new password from now on, unless
+        it reads its password from a file."""
+        self._portal.run(self._users.set_password(user, password))
+
+    def grant(self, user: str, role: str) -> None:
+        """Give a user a role."""
+        self._portal.run(self._users.grant(user, role))
+
+    def revoke(self, user: str, role: str) -> None:
+        """Take a role from a user."""
+        self._portal.run(self._users.revoke(user, role))
+
+    def all(self) -> dict[str, list[str]]:
+        """Return the roles of each user."""
+        return self._portal.run(self._users.all())
+
+    def add_role(self, role: str) -> None:
+        """Add a role, which gives no rights yet."""
+        self._portal.run(self._users.add_role(role))
+
+    def remove_role(self, role: str) -> None:
+        """Remove a role, also from its users."""
+        self._portal.run(self._users.remove_role(role))
+
+    def allow(
+        self, role: str, rights: Rights, key: Text | None = None, end: Text | None = None, prefix: Text | None = None
+    ) -> None:
+        """Grant a role the right to read, to write, or both. It applies to one key, to all keys from `key` up to but
+        not including `end`, or to all keys that begin with `prefix`. The end `b"\\0"` means all keys from `key` on."""
+        self._portal.run(self._users.allow(role, rights, key, end, prefix))
+
+    def forbid(self, role: str, key: Text | None = None, end: Text | None = None, prefix: Text | None = None) -> None:
+        """Take back what `allow` has given for exactly this key or range."""
+        self._portal.run(self._users.forbid(role, key, end, prefix))
+
+    def roles(self) -> dict[str, list[Permission]]:
+        """Return the permissions of each role."""
+        return self._portal.run(self._users.roles())
+
+
+def _name(argument: str, text: str) -> str:
+    if not isinstance(text, str):
+        raise WrongType(f"{argument} must be str, not {type(text).__name__}", "INVALID_ARGUMENT")
+    as_bytes(argument, text)
+    return text

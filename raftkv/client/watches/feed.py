@@ -1,0 +1,201 @@
+"""Buffers the events of one watch for its reader, in order.
+
+The buffer has a limit. When it is full, the client ends the watch at the member. When the reader has taken half of the
+events, the client begins it again where it ended, and the member sends the missing events from its history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import Final, Literal, NamedTuple
+
+from raftkv.client.clock import now
+from raftkv.client.errors import Compacted, Error, NotApplied
+from raftkv.client.search import gave_up
+from raftkv.client.watches.hub import Watcher, WatchHub
+from raftkv.wire.etcd import kv_pb2 as kv
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+_MAX_WAITING_BYTES: Final = 4 << 20
+"""If the events in the buffer take more bytes than this, the watch is paused."""
+_EVENT_BYTES: Final = 300
+"""The approximate size of an event in memory without its key and values."""
+
+
+class Event(NamedTuple):
+    """A change that a watch delivers."""
+
+    kind: Literal["put", "delete", "reset"]
+    """"reset" means that the program has to forget all keys. The existing ones follow, each as a "put". This happens
+    only in a watch with `state`: at its beginning, unless it was given a revision, and whenever changes were compacted
+    before the watch received them."""
+    key: bytes
+    value: bytes | None
+    """The new value; None if the key was deleted."""
+    revision: int
+    """The revision of the change. All events of a transaction have the same revision, and a program may stop between
+    them. So it has to begin its next watch at the revision of the last event, not after it, and receives the events of
+    this revision again."""
+    previous: bytes | None = None
+    """The previous value, if the watch was created with `previous`, and there was one."""
+
+
+class Feed(Watcher):
+    def __init__(
+        self, hub: WatchHub, key: bytes, end: bytes, revision: int | None, with_previous: bool, with_state: bool
+    ) -> None:
+        """Begin at `revision`; None: after all changes that were acknowledged before this call. `with_state`: deliver
+        the whole state first if there is no `revision`, and again whenever changes were compacted before this watch
+        received them."""
+        super().__init__(key, end, revision or 0, with_previous)
+        self.events: deque[Event] = deque()
+        self.is_closed = False
+        self.worker = hub.worker
+        self._hub = hub
+        self._first = revision or 0
+        """Earlier events are dropped. A member reports no progress on a connection with a watch of a future revision,
+        so such a watch begins at the present one."""
+        self._with_state = with_state
+        self._bytes = 0
+        """The size of `events`."""
+        self._is_paused = False
+        self._news = asyncio.Event()
+        """Set when there may be new events, or the watch has ended."""
+        self._error: Error | None = None
+        """The error with which the watch has ended."""
+        self._beginning = asyncio.create_task(self._begin(reads_state=with_state and not revision, is_patient=False))
+
+    @property
+    def age(self) -> float:
+        """The reader can have all changes that were acknowledged at least this many seconds ago."""
+        return now() - self.confirmed_at
+
+    async def begun(self) -> None:
+        """Wait until it is certain that all later changes will be delivered. Raises NotApplied."""
+        await asyncio.wait([self._beginning])
+        if self._error is not None:
+            raise self._error
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Wait until there are events. Returns False if there are none after `timeout` seconds. Raises the error with
+        which the watch has ended, if it has."""
+        times_up = asyncio.Event()
+
+        def give_up() -> None:
+            times_up.set()
+            self._news.set()
+
+        # Not wait_for, which may lose the task's cancellation (Python 3.11).
+        timer = None if timeout is None else asyncio.get_running_loop().call_later(timeout, give_up)
+        try:
+            while not self.events:
+                if self._error is not None:
+                    raise self._error
+                if times_up.is_set():
+                    return False
+                self._news.clear()
+                await self._news.wait()
+            return True
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def pop(self) -> Event:
+        """Remove and return the next event. There must be one."""
+        event = self.events.popleft()
+        self._bytes -= _size(event)
+        self._go_on()
+        return event
+
+    async def catch_up(self) -> None:
+        """Wait until the reader has taken the events of all changes acknowledged before the call. Raises NotApplied."""
+        began, revision = now(), await self._hub.revision(self.key)
+        while self.next_revision <= revision or self.events:
+            if self._error is not None:
+                raise self._error
+            if now() >= began + self._hub.timeout:
+                raise NotApplied(
+                    gave_up("no member has sent the latest changes", self._hub.timeout), "DEADLINE_EXCEEDED"
+                )
+            await self._hub.ask_progress()
+        self.confirmed_at = max(self.confirmed_at, began)
+
+    def close(self) -> None:
+        self.is_closed = True
+        self._beginning.cancel()
+        self._hub.remove(self)
+        self.events.clear()
+        self._end(NotApplied("the watch is closed", "CANCELLED"))
+
+    # ---- called by the hub -------------------------------------------------------------------------------------------
+
+    def take(self, events: Iterable[kv.Event]) -> None:
+        self._add(_event(event) for event in events if event.kv.mod_revision >= self._first)
+        if self._bytes > _MAX_WAITING_BYTES:
+            self._hub.remove(self)
+            self._is_paused = True
+
+    def fail(self, error: Error) -> None:
+        if isinstance(error, Compacted) and self.next_revision < error.revision <= self._first:
+            self.next_revision = error.revision  # only changes that the watch would drop are gone
+            self._hub.add(self)
+        elif self._with_state and isinstance(error, Compacted):
+            self._beginning = asyncio.create_task(self._begin(reads_state=True, is_patient=True))
+        else:
+            self._end(error)
+
+    async def _begin(self, reads_state: bool, is_patient: bool) -> None:
+        began = now()
+        try:
+            if reads_state:
+                found = await self._hub.read(RangeRequest(key=self.key, range_end=self.end), is_patient)
+                self._add(_state(found.kvs, self.next_revision - 1))
+                self.next_revision, self.confirmed_at = found.header.revision + 1, began
+            else:
+                revision = await self._hub.revision(self.key)
+                if not 0 < self.next_revision <= revision:
+                    self.next_revision, self.confirmed_at = revision + 1, began
+        except Error as error:
+            self._end(error)
+        else:
+            self._is_paused = True
+            self._go_on()
+
+    def _go_on(self) -> None:
+        """Continue a paused watch if there is room for more events."""
+        if self._is_paused and self._bytes <= _MAX_WAITING_BYTES // 2:
+            self._is_paused = False
+            self._hub.add(self)
+
+    def _add(self, events: Iterable[Event]) -> None:
+        for event in events:
+            self.events.append(event)
+            self._bytes += _size(event)
+        self._news.set()
+
+    def _end(self, error: Error) -> None:
+        self._is_paused = False
+        self._error = self._error or error
+        self._news.set()
+
+
+def _size(event: Event) -> int:
+    return _EVENT_BYTES + len(event.key) + len(event.value or b"") + len(event.previous or b"")
+
+
+def _event(event: kv.Event) -> Event:
+    previous = event.prev_kv.value if event.HasField("prev_kv") else None
+    if event.type == kv.Event.DELETE:
+        return Event("delete", event.kv.key, None, event.kv.mod_revision, previous)
+    return Event("put", event.kv.key, event.kv.value, event.kv.mod_revision, previous)
+
+
+def _state(items: Iterable[kv.KeyValue], revision: int) -> Iterator[Event]:
+    """Convert the state to events: a "reset" at `revision`, which the watch had reached before, then a "put" for each
+    key, sorted by revision. So a program that stops in the middle can begin again at the revision of the last event
+    that it has seen."""
+    yield Event("reset", b"", None, max(revision, 1))
+    for item in sorted(items, key=lambda item: item.mod_revision):
+        yield Event("put", item.key, item.value, item.mod_revision)

@@ -1,0 +1,438 @@
+"""Serves many watches of a client on one connection to one member, and switches to another member when that one fails.
+
+Each watcher stores the first revision whose events it has not received. The next member begins there, so no event is
+lost or repeated. While the keys do not change, progress responses increase this revision. Otherwise the watcher of a
+key that rarely changes would keep an old revision. Once that is compacted, the next member would refuse the watch.
+
+A member may be partitioned or paused while its connection stays open. So every `_CHECK_S` seconds, the hub asks the
+leader for the current revision, and checks that the member has sent all events up to this revision. If
+these checks fail for long, the hub logs that. If the cluster has been replaced, it ends the watches with an error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+from weakref import WeakMethod
+
+from raftkv.client.access.refusals import explain
+from raftkv.client.clock import now
+from raftkv.client.errors import Compacted, Error, NotApplied
+from raftkv.client.search import OTHER_CLUSTER, Backoff
+from raftkv.client.store import Store
+from raftkv.client.watches.stream import MemberStream, StreamEnded
+from raftkv.protocol.key_ranges import describe_keys, quoted
+from raftkv.protocol.operations import DENIED
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import Event
+
+_LOG: Final = logging.getLogger(__name__)
+_CHECK_S: Final = 2.0
+_STALE_S: Final = 10.0
+"""If no check succeeds for this long, the hub logs a warning."""
+_STEP_S: Final = 0.25
+_STEPS: Final = 8
+"""To check a member, the hub asks for its progress every `_STEP_S` seconds. After this many requests in a row without
+progress, it switches to another member. It counts requests instead of time, because the event loop may have been
+blocked meanwhile."""
+_MAX_STEPS: Final = 240
+"""The upper limit for the number of these requests. The number doubles each time a member has answered but was too
+slow, because a member may need long to search its history. An event or a successful check resets the number to
+`_STEPS`."""
+_IDLE_S: Final = 30.0
+"""How long the connection stays open without watches."""
+_FIRST_KEY: Final = b"\0"
+_PAUSE_S: Final = 0.002
+"""The pause at the end of `ask_progress`, whose caller may ask again at once."""
+_ALL: Final = -1
+"""The watch id in a response that is for all watches of the connection."""
+_PASSING: Final = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED")
+"""Codes of failures after which the next attempt may succeed."""
+_PROGRESS: Final = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
+
+
+class Watcher:
+    """One watch of a key or a range. The hub calls the methods in the event loop, so they must not block."""
+
+    def __init__(
+        self, key: bytes, end: bytes, next_revision: int, with_previous: bool = False, no_puts: bool = False
+    ) -> None:
+        self.key = key
+        self.end = end
+        """The exclusive end of the range, as in a request of etcd's API. Empty for the single key `key`."""
+        self.next_revision = next_revision
+        """The first revision whose events the watcher has not received."""
+        self.id = 0
+        """The id on the current connection; 0: the hub does not serve this watcher."""
+        self.is_created = False
+        """The member has confirmed the watch."""
+        self.confirmed_at = float("-inf")
+        """The watcher has received all changes that were acknowledged before this time (clock.now)."""
+        self._with_previous = with_previous
+        self._no_puts = no_puts
+
+    def request(self) -> rpc.WatchRequest:
+        """Return the request that creates the watch."""
+        return rpc.WatchRequest(
+            create_request=rpc.WatchCreateRequest(
+                key=self.key,
+                range_end=self.end,
+                start_revision=self.next_revision,
+                filters=[rpc.WatchCreateRequest.NOPUT] if self._no_puts else [],
+                prev_kv=self._with_previous,
+                watch_id=self.id,
+            )
+        )
+
+    def take(self, events: Iterable[Event]) -> None:
+        """Process the next changes. All changes of a revision come in the same call."""
+        raise NotImplementedError
+
+    def fail(self, error: Error) -> None:
+        """Process the error with which the watch has ended: Compacted, or NotApplied if the member refuses the watch,
+        the client can't log in, or the client is closed."""
+        raise NotImplementedError
+
+
+class WatchHub:
+    """The watches that share a connection. They belong to the event loop that creates the hub."""
+
+    def __init__(self, store: Store, prefers_leader: bool = False) -> None:
+        """`prefers_leader`: use the leader if possible, because it applies changes first. By default any member is
+        used, so that the leader does not have to serve thousands of watches."""
+        self._store = store
+        self._prefers_leader = prefers_leader
+        self._loop = asyncio.get_running_loop()
+        self._watchers: dict[int, Watcher] = {}
+        """Id -> watcher."""
+        self._last_id = 0
+        self._asked: deque[int] = deque()
+        """The ids of the watchers that the member has to create, in the order in which it answers."""
+        self._stream: MemberStream | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._cluster_id = 0
+        """The cluster's id in etcd's API; 0: not known yet."""
+        self._steps = _STEPS
+        self._is_heard = False
+        """The member has answered since this was last set to False."""
+        self._has_moved = False
+        """The member has created a watch or sent events since this was last set to False."""
+        self._news = asyncio.Event()
+        """Set when the member has answered."""
+        self._is_closed = False
+        self._confirmed_at = 0.0
+        """When the last successful check began (clock.now)."""
+        self._has_met_stranger = False
+        """A member of another cluster has answered since this was last set to False."""
+        self.worker = store.cluster.worker
+        self.timeout = store.timeout
+        client_ended = WeakMethod(self._client_ended)  # else `at_end` would keep a client alive that is never closed
+        store.cluster.worker.at_end.append(lambda: (end := client_ended()) and end())
+
+    async def read(self, request: rpc.RangeRequest, is_patient: bool = False) -> rpc.RangeResponse:
+        """Read keys. `is_patient`: repeat the read until there is a leader. Raises NotApplied."""
+        backoff = Backoff()
+        while True:
+            try:
+                response = await self._store.range(request)
+                self._cluster_id = response.header.cluster_id
+                return response
+            except NotApplied as error:
+                if is_patient and (replaced := self._replaced()):
+                    raise replaced from None
+                if not is_patient or error.code not in _PASSING or self._store.cluster.worker.refusal():
+                    raise
+            await asyncio.sleep(backoff.next_seconds())
+
+    async def revision(self, key: bytes, is_patient: bool = False) -> int:
+        """Return the cluster's current revision, which includes all changes acknowledged before. `key` is one that the
+        client's user may read; its value does not matter. Raises NotApplied."""
+        return (await self.read(rpc.RangeRequest(key=key, count_only=True), is_patient)).header.revision
+
+    def add(self, watcher: Watcher) -> None:
+        """Serve a watcher from its `next_revision` on."""
+        if self._is_closed:
+            watcher.fail(_closed())
+            return
+        self._last_id += 1
+        watcher.id, watcher.is_created = self._last_id, False
+        self._watchers[watcher.id] = watcher
+        if self._stream is not None:
+            self._create(self._stream, watcher)
+        if self._task is None:
+            self._task = asyncio.create_task(self._run())
+
+    def remove(self, watcher: Watcher, delay: float = 0.0) -> None:
+        """Stop serving a watcher. It may be added again. `delay`: tell the member only after this many seconds, so that
+        it can process more urgent requests first."""
+        if self._watchers.pop(watcher.id, None) and self._stream is not None:
+            cancel = rpc.WatchRequest(cancel_request=rpc.WatchCancelRequest(watch_id=watcher.id))
+            if delay:
+                self._loop.call_later(delay, self._stream.send, cancel)
+            else:
+                self._stream.send(cancel)
+        watcher.id = 0
+
+    async def ask_progress(self) -> None:
+        """Ask the member for its progress, and wait a moment for the answer."""
+        self._news.clear()
+        if self._stream is not None:
+            self._stream.send(_PROGRESS)
+        timer = self._loop.call_later(_STEP_S, self._news.set)
+        try:
+            await self._news.wait()
+        finally:
+            timer.cancel()
+        await asyncio.sleep(_PAUSE_S)
+
+    def _any_key(self) -> bytes:
+        """A watched key, because the client may read it; any key if none is watched."""
+        return next((watcher.key for watcher in self._watchers.values()), _FIRST_KEY)
+
+    def _client_ended(self) -> None:
+        """End all watches, because the client has been closed. Any thread may call this."""
+        try:
+            self._loop.call_soon_threadsafe(self._close)
+        except RuntimeError:  # the loop is closed
+            if self._stream is not None:
+                self._stream.cancel()
+
+    def _close(self) -> None:
+        self._is_closed = True
+        self._end_all(_closed())  # `_run` does not do this if it is cancelled before its first step
+        if self._task is not None:
+            self._task.cancel()
+
+    def _end_all(self, error: Error) -> None:
+        for watcher in [*self._watchers.values()]:
+            self.remove(watcher)
+            watcher.fail(error)
+
+    # ---- the connection ----------------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        """Keep a connection to some member while there are watchers."""
+        error = _closed()
+        warning = None if self._prefers_leader else asyncio.create_task(self._warn_while_stale())
+        try:
+            if not self._cluster_id:
+                await self._check_login()
+            tried, backoff = set[str](), Backoff()
+            while self._watchers:
+                address = self._choose(tried)
+                tried.add(address)
+                if await self._serve(address):
+                    tried, backoff = {address}, Backoff()
+                elif self._has_met_stranger:
+                    self._has_met_stranger = False
+                    await self._revision_now()
+                elif self._watchers and self._store.cluster.access.login is not None:
+                    await self._check_login()
+                await asyncio.sleep(backoff.next_seconds())
+        except NotApplied as refusal:
+            error = refusal
+        finally:
+            self._task = None
+            if warning is not None:
+                warning.cancel()
+            self._end_all(error)
+
+    async def _warn_while_stale(self) -> None:
+        self._confirmed_at, has_warned = now(), False
+        while True:
+            await asyncio.sleep(_CHECK_S)
+            age = now() - self._confirmed_at if self._watchers else 0.0
+            if age > _STALE_S and not has_warned:
+                text = "raftkv: watches and mirrors may be out of date: the cluster has not confirmed them for %.0f s"
+                _LOG.warning(text, age)
+            elif age <= _STALE_S and has_warned and self._watchers:
+                _LOG.warning("raftkv: watches and mirrors are current again")
+            has_warned = age > _STALE_S
+
+    async def _check_login(self) -> None:
+        """Read the key of a watch. This also finds out the cluster's id. Raises NotApplied if the password is wrong. A
+        watch whose key the user may no longer read fails alone."""
+        while self._watchers:
+            watcher = next(iter(self._watchers.values()))
+            try:
+                await self.revision(watcher.key, is_patient=True)
+                return
+            except NotApplied as error:
+                if error.code != "PERMISSION_DENIED":
+                    raise
+                if watcher.id:  # else it was removed meanwhile
+                    self.remove(watcher)
+                    watcher.fail(error)
+
+    def _choose(self, tried: set[str]) -> str:
+        """Choose the leader if this hub prefers it, otherwise a random member. Avoid members that have failed
+        recently if there is another one."""
+        addresses = [member.address for member in self._store.cluster.search.members]
+        untried = [address for address in addresses if address not in tried]
+        if not untried:
+            tried.clear()
+        leader = self._store.cluster.search.leader if self._prefers_leader else None
+        if leader is not None and leader.address in untried:
+            return leader.address
+        return random.SystemRandom().choice(untried or addresses)
+
+    async def _serve(self, address: str) -> bool:
+        """Serve the watchers from one member until the connection ends. Returns whether the member has answered."""
+        has_served = False
+        stream = self._stream = MemberStream(address, self._store.cluster.access.open)
+        self._asked.clear()
+        for watcher in self._watchers.values():
+            watcher.is_created = False
+            self._create(stream, watcher)
+        checks = [asyncio.create_task(self._check(stream))]
+        if self._prefers_leader:
+            checks.append(asyncio.create_task(self._follow_leader(stream)))
+        try:
+            while True:
+                for response in await stream.receive():
+                    if response.header.cluster_id != self._cluster_id:
+                        self._has_met_stranger = True
+                        return False
+                    self._take(response)
+                    has_served = True
+                self._news.set()
+        except StreamEnded:
+            return has_served
+        finally:
+            self._stream = None
+            for check in checks:
+                check.cancel()
+            stream.cancel()
+
+    def _create(self, stream: MemberStream, watcher: Watcher) -> None:
+        stream.send(watcher.request())
+        self._asked.append(watcher.id)
+
+    def _take(self, response: rpc.WatchResponse) -> None:
+        self._is_heard = True
+        id = response.watch_id
+        if response.created and self._asked:
+            id = self._asked.popleft()  # a response that refuses the watch does not have its id
+        watcher = self._watchers.get(id)
+        if id == _ALL:
+            for each in self._watchers.values():
+                if each.is_created:  # else the response does not concern it
+                    each.next_revision = max(each.next_revision, response.header.revision + 1)
+        elif watcher is None:
+            return  # it has been removed
+        elif response.created and not response.canceled:
+            watcher.is_created = self._has_moved = True
+        elif response.canceled and self._store.cluster.access.renew_token(response.cancel_reason):
+            raise StreamEnded("the token has expired")  # the next stream gets a new one
+        elif response.canceled:
+            del self._watchers[watcher.id]
+            watcher.id = 0
+            revision, reason = response.compact_revision, response.cancel_reason
+            code = "PERMISSION_DENIED" if DENIED in reason else "FAILED_PRECONDITION"
+            text = reason.rpartition("etcdserver: ")[2]
+            if text == DENIED:  # etcd's text, which names neither
+                user = self._store.cluster.access.arguments.get("user")
+                who = f"user {quoted(user.encode())}" if user else "the certificate's user"
+                text += f": {who} may not read {describe_keys(watcher.key, watcher.end)}"
+            watcher.fail(Compacted(revision) if revision else NotApplied(explain(text) or text, code))
+        elif response.events:
+            self._has_moved, self._steps = True, _STEPS
+            watcher.next_revision = response.events[-1].kv.mod_revision + 1
+            watcher.take(response.events)
+
+    # ---- checks of the member ----------------------------------------------------------------------------------------
+
+    async def _check(self, stream: MemberStream) -> None:
+        """Close the connection if the member hangs or lags behind the leader, or after `_IDLE_S` without watches."""
+        needed_at = now()
+        while True:
+            began = now()
+            if self._watchers:
+                needed_at = began
+                if not await self._is_current(stream, began):
+                    if any(watcher.is_created for watcher in self._watchers.values()):
+                        self._steps = min(2 * self._steps, _MAX_STEPS)
+                    stream.cancel("the member does not follow the leader")
+                    return
+                self._steps = _STEPS
+            elif began - needed_at > _IDLE_S:
+                stream.cancel("not needed")
+                return
+            else:
+                self._confirmed_at = began
+            await asyncio.sleep(_CHECK_S)
+
+    async def _follow_leader(self, stream: MemberStream) -> None:
+        """Close the connection when there is a new leader, unless the connection is to that member."""
+        search = self._store.cluster.search
+        first = search.leader
+        while search.leader in (None, first) or search.leader.address == stream.address:
+            await asyncio.sleep(_STEP_S)
+        stream.cancel("another member leads")
+
+    async def _is_current(self, stream: MemberStream, began: float) -> bool:
+        """Whether the member has sent all watchers the changes that were acknowledged before `began`. If there is no
+        leader to ask for the revision, it is enough that the member answers."""
+        asking = asyncio.create_task(self._revision_now())
+        silent = 0
+        try:
+            while silent < self._steps and self._watchers:
+                self._is_heard = self._has_moved = False
+                stream.send(_PROGRESS)
+                await asyncio.sleep(_STEP_S)
+                if not asking.done():  # the read may have to wait for a new leader
+                    silent = 0 if self._is_heard else silent + 1
+                    continue
+                revision, watchers = asking.result(), [*self._watchers.values()]
+                if self._is_heard and all(watcher.next_revision > revision for watcher in watchers):
+                    for watcher in watchers if revision else ():
+                        watcher.confirmed_at = self._confirmed_at = began
+                    return True
+                silent = 0 if self._has_moved else silent + 1
+            return not self._watchers
+        finally:
+            asking.cancel()
+
+    async def _revision_now(self) -> int:
+        """Return the current revision, or 0 if the read fails: there is probably no leader, and so no new revision.
+        Ends the watches that would wait in vain, because the cluster or its data have been replaced."""
+        seen = {watcher: watcher.next_revision - 1 for watcher in self._watchers.values()}
+        try:
+            revision = await self.revision(self._any_key())
+        except NotApplied:
+            if replaced := self._replaced():
+                self._end_all(replaced)
+            return 0
+        for watcher, last in seen.items():
+            if last > revision and watcher.id:
+                self.remove(watcher)
+                text = f"the cluster has gone back from revision {last} to {revision}: its data have been replaced"
+                watcher.fail(NotApplied(f"{text}; begin the watch or mirror anew", "DATA_LOSS"))
+        return revision
+
+    def _replaced(self) -> NotApplied | None:
+        """The error for all watches if only members of another cluster answer, as after a restore from a backup."""
+        members = self._store.cluster.search.members
+        stranger = next((member for member in members if member.error == OTHER_CLUSTER), None)
+        if stranger is not None and all(member.error for member in members):
+            text = f"{stranger.address} {OTHER_CLUSTER} now: if it was restored from a backup, create a new client"
+            return NotApplied(text, "FAILED_PRECONDITION")
+        return None
+
+
+def _closed() -> NotApplied:
+    return NotApplied("the client is closed", "CANCELLED")
+
+
+def hub_of(store: Store, prefers_leader: bool = False) -> WatchHub:
+    """Return the hub that all watches of a client share. With `prefers_leader`, return a second one, for watches that
+    the leader should serve. Call this in the client's event loop."""
+    store.renew()
+    if prefers_leader not in store.hubs:
+        store.hubs[prefers_leader] = WatchHub(store, prefers_leader)
+    hub: WatchHub = store.hubs[prefers_leader]
+    return hub

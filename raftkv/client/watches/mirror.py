@@ -1,0 +1,300 @@
+"""Keeps an up-to-date copy of all keys with a prefix (`client.mirror`)."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import time
+from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, ValuesView
+from contextlib import suppress
+from typing import Any, Final, TypeVar, overload
+
+from raftkv.client.arguments import as_bytes, checked_max_age
+from raftkv.client.errors import Error, NotApplied, WrongType
+from raftkv.client.inheritance import WITH_CALLBACKS, keep
+from raftkv.client.portal import Portal
+from raftkv.client.threads import in_thread
+from raftkv.client.watches.feed import Event, Feed
+
+_LOG: Final = logging.getLogger(__name__)
+
+T = TypeVar("T")
+OnChange = Callable[[bytes, bytes | None], object]
+"""Takes a key and its value, or None if the key has been deleted."""
+
+
+class _Copy(Mapping[bytes, bytes]):
+    """Any thread may read it at any time. All changes of a transaction become visible together."""
+
+    def __init__(self, begin: Callable[[], Feed], on_change: OnChange | None, max_age: float | None = None) -> None:
+        if on_change is not None and not callable(on_change):
+            raise WrongType(f"on_change must be a function, not {type(on_change).__name__}", "INVALID_ARGUMENT")
+        self._max_age = None if max_age is None else checked_max_age(max_age)
+        self._is_closed = False
+        self._begin = begin
+        self._on_change = on_change
+        self._items: dict[bytes, bytes] = {}
+        """It is changed in place only by single atomic operations, and otherwise replaced: so other threads never see a
+        part of a transaction."""
+        self._feed: Feed | None = None
+        self._error: Error | None = None
+        """Why the cluster has refused to send more changes. All reads raise it."""
+        self._tasks: list[asyncio.Task[None]] = []
+        self._pending: dict[bytes, bytes | None] = {}
+        """Changed keys for which `on_change` has not been called yet, each with its value before these changes."""
+        self._has_pending = asyncio.Event()
+        self._next_feed: Feed | None = None
+        """Replaces `_feed` when it has all keys."""
+
+    @property
+    def age(self) -> float:
+        """How old the mirror may be, in seconds: it has all changes that were acknowledged at least that long ago.
+        Below 3 while the cluster can be reached."""
+        return float("inf") if self._feed is None else self._feed.age
+
+    def _is_inherited(self) -> bool:
+        """Whether the mirror was open in a parent process, and has not caught up in this one."""
+        feed = self._feed
+        return feed is not None and feed.worker.is_inherited() and not (self._is_closed or feed.worker.is_closed)
+
+    def _resume(self) -> None:
+        """Let an inherited mirror catch up, or raise NotApplied."""
+        text = "the mirror was begun before a fork: write `await mirror` once in this process; nothing was read"
+        raise NotApplied(text, "FAILED_PRECONDITION")
+
+    def _current(self) -> dict[bytes, bytes]:
+        if self._feed is None:
+            raise NotApplied("the mirror has not begun: write `await client.mirror(...)`", "FAILED_PRECONDITION")
+        if self._is_inherited():
+            self._resume()
+        if self._error is not None:
+            raise self._error.with_traceback(None)  # else the traceback would grow with each read
+        if self._max_age is not None and self.age > self._max_age:
+            raise NotApplied(f"the cluster has not confirmed the mirror for {self.age:.0f} s (max_age)", "UNAVAILABLE")
+        return self._items
+
+    def __getitem__(self, key: str | bytes) -> bytes:
+        return self._current()[as_bytes("key", key)]
+
+    @overload
+    def get(self, key: str | bytes) -> bytes | None: ...
+
+    @overload
+    def get(self, key: str | bytes, default: bytes | T) -> bytes | T: ...
+
+    def get(self, key: str | bytes, default: object = None) -> object:
+        return self._current().get(as_bytes("key", key), default)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._current().copy())
+
+    def __len__(self) -> int:
+        return len(self._current())
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        return self._current().copy().items()
+
+    def values(self) -> ValuesView[bytes]:
+        return self._current().copy().values()
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._items.copy()!r})"
+
+    # ---- in the event loop -------------------------------------------------------------------------------------------
+
+    async def _open(self) -> None:
+        if self._feed is not None and not (self._is_closed or self._is_inherited()):
+            return  # the mirror was awaited before, as in `async with await client.mirror(...)`
+        feed = self._next_feed
+        if feed is None or feed.worker.is_inherited():
+            if self._is_inherited():
+                keep(self)
+            feed = self._next_feed = self._begin()
+        try:
+            await feed.begun()
+        except BaseException:
+            feed.close()
+            raise
+        finally:
+            if self._next_feed is feed:
+                self._next_feed = None
+        if self._feed is not feed:  # else another caller has waited for it too
+            self._adopt(feed)
+
+    def _adopt(self, feed: Feed) -> None:
+        self._has_pending = asyncio.Event()
+        self._apply([feed.pop() for _ in range(len(feed.events))])
+        if not self._is_inherited():  # else `on_change` gets the changes since the fork
+            self._pending.clear()
+        self._error, self._is_closed = None, False
+        self._feed = feed  # last, since other threads then read the mirror
+        self._tasks = [asyncio.create_task(self._follow(feed))]
+        if self._on_change is not None:
+            self._tasks.append(asyncio.create_task(self._call_back(self._on_change)))
+
+    async def _refresh(self) -> None:
+        if self._is_inherited():
+            await self._open()
+        elif self._error is not None:
+            raise self._error.with_traceback(None)
+        elif self._is_closed:
+            raise NotApplied("the mirror is closed", "CANCELLED")
+        elif self._feed is not None:
+            await self._feed.catch_up()
+
+    async def _end(self) -> None:
+        self._is_closed = True
+        for feed in (self._feed, self._next_feed):
+            if feed is not None and not feed.worker.is_inherited():
+                feed.close()
+        if self._feed is not None and not self._feed.worker.is_inherited():
+            for task in self._tasks:
+                task.cancel()
+
+    async def _follow(self, feed: Feed) -> None:
+        try:
+            while await feed.wait():
+                self._apply([feed.pop() for _ in range(len(feed.events))])
+        except Error as error:
+            if error.code != "CANCELLED":  # else the client or the mirror is closed
+                self._error = error
+                _LOG.error("a mirror has ended: %s", error)
+
+    def _apply(self, events: list[Event]) -> None:
+        before = self._items
+        changed = {event.key: before.get(event.key) for event in events}
+        puts = {event.key: event.value for event in events if event.value is not None}
+        if len(puts) == len(events):
+            before.update(puts)
+        elif len(events) == 1 and events[0].kind == "delete":
+            before.pop(events[0].key, None)
+        else:
+            after = before.copy()
+            for event in events:
+                _change(after, event)
+            self._items = after
+            if any(event.kind == "reset" for event in events):
+                changed = {key: before.get(key) for key in before.keys() | after.keys()}
+        if self._on_change is not None:
+            for key, value in changed.items():
+                self._pending.setdefault(key, value)
+            self._has_pending.set()
+
+    async def _call_back(self, on_change: OnChange) -> None:
+        while True:
+            await self._has_pending.wait()
+            self._has_pending.clear()
+            while self._pending:
+                key = next(iter(self._pending))
+                previous, value = self._pending.pop(key), self._items.get(key)
+                if value != previous:
+                    try:
+                        await self._call(on_change, key, value)
+                    except Exception:
+                        _LOG.exception("on_change of a mirror has failed")
+
+    async def _call(self, on_change: OnChange, key: bytes, value: bytes | None) -> None:
+        raise NotImplementedError
+
+
+def _change(items: dict[bytes, bytes], event: Event) -> None:
+    if event.kind == "reset":
+        items.clear()
+    elif event.value is None:
+        items.pop(event.key, None)
+    else:
+        items[event.key] = event.value
+
+
+class AsyncMirror(_Copy):
+    """A read-only `dict` of the keys with a prefix, which stays current.
+
+        async with client.mirror("settings/") as settings:
+            print(settings["settings/color"])
+
+    It has all keys as soon as the `async with` block begins, or `await client.mirror(...)` returns.
+    """
+
+    def __await__(self) -> Generator[Any, None, AsyncMirror]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> AsyncMirror:
+        await self._open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def refresh(self) -> None:
+        """Wait until the mirror has all changes that have been acknowledged by now."""
+        await self._refresh()
+
+    async def close(self) -> None:
+        """Stop following the store. What the mirror has can still be read."""
+        await self._end()
+
+    async def _call(self, on_change: OnChange, key: bytes, value: bytes | None) -> None:
+        result = on_change(key, value)
+        if inspect.isawaitable(result):
+            await result
+
+
+class Mirror(_Copy):
+    """A read-only `dict` of the keys with a prefix, which stays current.
+
+        with client.mirror("settings/") as settings:
+            print(settings["settings/color"])
+
+    It has all keys when `client.mirror` returns, and stays current until the mirror or the client is closed.
+    """
+
+    def __init__(
+        self, portal: Portal, begin: Callable[[], Feed], on_change: OnChange | None, max_age: float | None = None
+    ) -> None:
+        super().__init__(begin, on_change, max_age)
+        self._portal = portal
+        portal.run(self._open(), undo=lambda _: self._end())
+        if on_change is not None:
+            portal.resumers[id(self)] = self._resume_callbacks
+            WITH_CALLBACKS.add(portal.store.client)
+
+    @property
+    def age(self) -> float:
+        """How old the mirror may be, in seconds: it has all changes that were acknowledged at least that long ago.
+        Below 3 while the cluster can be reached."""
+        if self._is_inherited():
+            with suppress(NotApplied):
+                self._resume()
+        return super().age
+
+    def _resume(self) -> None:
+        self._portal.run(self._open())
+
+    def _resume_callbacks(self) -> None:
+        while self._is_inherited() and self._portal.store.cluster.worker.refusal() is None:
+            try:
+                self._resume()
+            except NotApplied as error:
+                _LOG.warning("raftkv: a mirror is out of date since the fork: %s", error)
+                time.sleep(self._portal.store.timeout)
+
+    def __enter__(self) -> Mirror:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def refresh(self) -> None:
+        """Wait until the mirror has all changes that have been acknowledged by now."""
+        self._portal.run(self._refresh())
+
+    def close(self) -> None:
+        """Stop following the store. What the mirror has can still be read."""
+        self._is_closed = True
+        self._portal.resumers.pop(id(self), None)
+        with suppress(NotApplied):  # the client is closed
+            self._portal.run(self._end())
+
+    async def _call(self, on_change: OnChange, key: bytes, value: bytes | None) -> None:
+        await in_thread(on_change, key, value)  # it may take long, and may use the client

@@ -1,0 +1,101 @@
+"""Calls the RPC Watch of one member, from an event loop.
+
+A thread reads the connection. If the loop does not process the messages, the thread stops reading, and then the member
+stops sending. So the memory for waiting messages is limited.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from contextlib import suppress
+from typing import Final
+
+from raftkv.protocol.member_call import CONNECT_S, OpenStream
+from raftkv.rpc import StatusCode
+from raftkv.wire.etcd.rpc_pb2 import WatchRequest, WatchResponse
+
+_MAX_WAITING_BYTES: Final = 4 << 20
+"""If this many bytes wait for the loop, the thread stops reading."""
+_CHECK_INTERVAL_S: Final = 1.0
+"""How often the waiting thread checks whether the loop has been closed."""
+
+
+class StreamEnded(Exception):
+    """The text is the reason."""
+
+
+class MemberStream:
+    def __init__(self, address: str, open_stream: OpenStream) -> None:
+        """Begin a call of the member at `address`. The caller has to end it with `cancel`."""
+        self.address = address
+        self._loop = asyncio.get_running_loop()
+        self._arrived: deque[bytes] = deque()
+        self._arrived_bytes = 0
+        """The size of all messages so far. Only the thread changes it."""
+        self._taken_bytes = 0
+        """The size of those that the loop has taken. Only the loop changes it."""
+        self._news = asyncio.Event()
+        self._is_announced = False
+        """Whether the loop has been asked to set `_news`."""
+        self._room = threading.Lock()
+        self._room.acquire()
+        """The loop releases this lock when it has taken messages. The thread waits for it."""
+        self._why_ended = ""
+        self._stream = open_stream(address, "/etcdserverpb.Watch/Watch", self._received, self._ended, CONNECT_S)
+
+    def send(self, request: WatchRequest) -> None:
+        """Send a request without blocking. If the call has ended, the request is dropped."""
+        self._stream.send(request.SerializeToString())
+
+    async def receive(self) -> list[WatchResponse]:
+        """Wait for responses, and return all that have arrived. Raises StreamEnded."""
+        while True:
+            self._news.clear()
+            self._is_announced = False  # before taking messages, so that later ones are announced again
+            messages = [self._arrived.popleft() for _ in range(len(self._arrived))]
+            if messages:
+                self._taken_bytes += sum(map(len, messages))
+                self._make_room()
+                return [WatchResponse.FromString(message) for message in messages]
+            if self._why_ended:
+                raise StreamEnded(self._why_ended)
+            await self._news.wait()
+
+    def cancel(self, why: str = "cancelled") -> None:
+        """End the call. `receive` raises StreamEnded."""
+        self._why_ended = self._why_ended or why
+        self._news.set()
+        self._make_room()
+        self._stream.cancel()
+
+    def _make_room(self) -> None:
+        if self._room.locked():
+            with suppress(RuntimeError):
+                self._room.release()
+
+    # ---- the stream's thread -----------------------------------------------------------------------------------------
+
+    def _received(self, message: bytes) -> None:
+        self._arrived.append(message)
+        self._arrived_bytes += len(message)
+        self._announce()
+        while self._arrived_bytes - self._taken_bytes > _MAX_WAITING_BYTES and not self._is_over():
+            self._room.acquire(timeout=_CHECK_INTERVAL_S)
+        if self._is_over():
+            self._stream.cancel()
+
+    def _is_over(self) -> bool:
+        return bool(self._why_ended) or self._loop.is_closed()
+
+    def _ended(self, code: StatusCode, details: str) -> None:
+        self._why_ended = self._why_ended or details or code.name
+        self._is_announced = False
+        self._announce()
+
+    def _announce(self) -> None:
+        if not self._is_announced:
+            self._is_announced = True
+            with suppress(RuntimeError):  # the loop is closed, so no task listens
+                self._loop.call_soon_threadsafe(self._news.set)

@@ -1,0 +1,172 @@
+"""The iterators over events that `client.watch` returns, for asyncio and for threads."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from typing import Any
+
+from raftkv.client.arguments import check_seconds
+from raftkv.client.errors import NotApplied
+from raftkv.client.portal import Portal
+from raftkv.client.watches.feed import Event, Feed
+
+
+class AsyncWatch:
+    """The changes of some keys, in order, each once.
+
+        async with client.watch(prefix="settings/") as watch:
+            async for event in watch:
+                print(event.kind, event.key, event.value)
+
+    `async with` and `await client.watch(...)` begin the watch, which delivers all later changes. Without either, the
+    watch begins when the program waits for the first event.
+    """
+
+    def __init__(self, begin: Callable[[], Feed]) -> None:
+        self._begin = begin
+        self._feed: Feed | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def __await__(self) -> Generator[Any, None, AsyncWatch]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> AsyncWatch:
+        try:
+            await self._opened().begun()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __aiter__(self) -> AsyncWatch:
+        return self
+
+    async def __anext__(self) -> Event:
+        feed = self._opened()
+        try:
+            await feed.wait()
+        except NotApplied:
+            if feed.is_closed:
+                raise StopAsyncIteration from None
+            raise
+        return feed.pop()
+
+    async def next(self, timeout: float | None = None) -> Event | None:
+        """The next event; None if there is none within `timeout` seconds."""
+        check_seconds(timeout or 0)
+        feed = self._opened()
+        return feed.pop() if await feed.wait(timeout) else None
+
+    async def close(self) -> None:
+        """End the watch. Loops over it end, too."""
+        if not self._is_inherited():
+            self._opened().close()
+
+    @property
+    def age(self) -> float:
+        """The watch has received all changes that were acknowledged at least this many seconds ago. Below 3 while the
+        cluster can be reached, and the program reads the events."""
+        return float("inf") if self._feed is None else self._feed.age
+
+    def _opened(self) -> Feed:
+        self._check_process()
+        if self._feed is None:
+            self._feed, self._loop = self._begin(), asyncio.get_running_loop()
+        return self._feed
+
+    def _is_inherited(self) -> bool:
+        return self._feed is not None and self._feed.worker.is_inherited()
+
+    def _check_process(self) -> None:
+        if self._feed is not None and (loss := self._feed.worker.loss()):
+            raise NotApplied(f"the watch has ended: {loss[1]}; begin a new one", loss[0])
+
+    def __del__(self) -> None:
+        if self._feed is not None and self._loop is not None and not (self._feed.is_closed or self._is_inherited()):
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._feed.close)
+
+    async def read_into(self, events: deque[Event], timeout: float | None = None) -> bool:
+        """Wait for events, and move all that have arrived to `events`. Returns False if there are none within `timeout`
+        seconds."""
+        feed = self._opened()
+        has_events = await feed.wait(timeout)
+        while feed.events:
+            events.append(feed.pop())
+        return has_events
+
+
+class Watch:
+    """The changes of some keys, in order, each once.
+
+        with client.watch(prefix="settings/") as watch:
+            for event in watch:
+                print(event.kind, event.key, event.value)
+
+    It delivers all changes that are made after `client.watch` has returned.
+    """
+
+    def __init__(self, portal: Portal, watch: AsyncWatch) -> None:
+        self._portal = portal
+        self._watch = watch
+        self._events: deque[Event] = deque()
+        """The next events. The event loop adds them here. If it returned them to the waiting thread instead, they could
+        be lost if Ctrl-C interrupted that thread."""
+        self._is_closed = False
+        portal.run(watch.__aenter__())
+
+    def __enter__(self) -> Watch:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Watch:
+        return self
+
+    @property
+    def age(self) -> float:
+        """The watch has received all changes that were acknowledged at least this many seconds ago. Below 3 while the
+        cluster can be reached, and the program reads the events."""
+        return self._watch.age
+
+    def __next__(self) -> Event:
+        try:
+            self._watch._check_process()
+            while True:
+                try:
+                    return self._events.popleft()
+                except IndexError:
+                    self._portal.run(self._watch.read_into(self._events))
+        except NotApplied:
+            if self._is_closed:
+                raise StopIteration from None
+            raise
+
+    def next(self, timeout: float | None = None) -> Event | None:
+        """The next event; None if there is none within `timeout` seconds."""
+        check_seconds(timeout or 0)
+        self._watch._check_process()
+        until = time.monotonic() + (timeout or 0)
+        while True:
+            try:
+                return self._events.popleft()
+            except IndexError:
+                left = None if timeout is None else max(until - time.monotonic(), 0.0)
+                if not self._portal.run(self._watch.read_into(self._events, left)):
+                    return None
+
+    def close(self) -> None:
+        """End the watch. Loops over it end, too."""
+        self._is_closed = True
+        self._events.clear()
+        if not self._watch._is_inherited():
+            with suppress(NotApplied):  # the client is closed, and all its watches with it
+                self._portal.run(self._watch.close())

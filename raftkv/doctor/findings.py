@@ -1,0 +1,62 @@
+"""Makes the checks of the command DOCTOR for a node's page."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from dataclasses import asdict
+from queue import Empty, SimpleQueue
+from typing import Any, Final
+
+from raftkv.client.cluster import CallFailed
+from raftkv.client.threads import start
+from raftkv.doctor.diagnosis import report_on
+from raftkv.doctor.view import MemberView, View, examine
+from raftkv.protocol.member_call import Done
+from raftkv.rpc import StatusCode
+from raftkv.wire.raft_pb2 import StatusRequest
+
+_TIMEOUT_S: Final = 2.0
+
+CallStatus = Callable[[str, StatusRequest, Done], Callable[[], object]]
+"""Calls `Status` at an address, without waiting. Returns a function that cancels the call."""
+
+
+class Findings:
+    """Safe from any thread. It does nothing between requests."""
+
+    def __init__(self, members: Callable[[], Mapping[int, str]], call: CallStatus) -> None:
+        self._members = members
+        self._call = call
+        self._lock = threading.Lock()
+        self._report: Future[dict[str, Any]] | None = None
+
+    def report(self) -> Future[dict[str, Any]]:
+        """The report, as JSON, after a little more than a second. Callers share an examination that is in progress, so
+        many pages cost no more than one. Raises NotApplied if the system can't start a thread."""
+        with self._lock:
+            if self._report is None or self._report.done():
+                self._report = start(self._diagnose)
+            return self._report
+
+    def _diagnose(self) -> dict[str, Any]:
+        asked = [start(self._examine, id, address) for id, address in sorted(self._members().items())]
+        report = report_on(View([each.result() for each in asked]))
+        return {"summary": report.summary, "findings": [asdict(finding) for finding in report.findings]}
+
+    def _examine(self, id: int, address: str) -> MemberView:
+        def call(request: StatusRequest) -> bytes:
+            ends: SimpleQueue[tuple[bytes, StatusCode, str]] = SimpleQueue()
+            cancel = self._call(address, request, lambda message, code, details: ends.put((message, code, details)))
+            try:
+                message, code, details = ends.get(timeout=_TIMEOUT_S)
+            except Empty:
+                cancel()
+                raise CallFailed(StatusCode.DEADLINE_EXCEEDED, "no answer in time") from None
+            if code is not StatusCode.OK:
+                raise CallFailed(code, details)
+            return message
+
+        reply, clocks, error = examine(address, call)
+        return MemberView(id, address, reply, error, clocks)

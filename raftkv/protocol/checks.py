@@ -1,0 +1,116 @@
+"""Checks requests of etcd's API before they are carried out. These checks do not need the state."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from google.protobuf.message import Message
+
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+MAX_OPERATIONS: Final = 128
+"""The most comparisons in a transaction, and the most operations in each of its two branches."""
+
+
+_SORT_ORDERS: Final = frozenset(rpc.RangeRequest.SortOrder.values())
+_SORT_TARGETS: Final = frozenset(rpc.RangeRequest.SortTarget.values())
+
+
+def check_request(request: Message) -> None:
+    """Check a request of any type. Raises RequestFailed, like all functions here."""
+    check = _REQUEST_CHECKS.get(type(request))
+    if check is not None:
+        check(request)
+
+
+def check_range(request: rpc.RangeRequest) -> None:
+    _require_key(request.key)
+    if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
+        raise RequestFailed(RequestError.INVALID_SORT)
+
+
+def check_put(request: rpc.PutRequest) -> None:
+    _require_key(request.key)
+    if request.ignore_value and request.value:
+        raise RequestFailed(RequestError.VALUE_PROVIDED)
+    if request.ignore_lease and request.lease:
+        raise RequestFailed(RequestError.LEASE_PROVIDED)
+
+
+def check_delete_range(request: rpc.DeleteRangeRequest) -> None:
+    _require_key(request.key)
+
+
+def check_transaction(request: rpc.TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:
+    """`max_operations` limits three numbers: the comparisons, and the operations in each of the two branches. For a
+    nested transaction, the limit is lower by the largest of these numbers in the outer one, as in etcd."""
+    _check_operations(request, max_operations)
+    _Writes(request.success)
+    _Writes(request.failure)
+
+
+def _require_key(key: bytes) -> None:
+    if not key:
+        raise RequestFailed(RequestError.EMPTY_KEY)
+
+
+def _check_operations(request: rpc.TxnRequest, max_operations: int) -> None:
+    count = max(len(request.compare), len(request.success), len(request.failure))
+    if count > max_operations:
+        raise RequestFailed(RequestError.TOO_MANY_OPERATIONS)
+    for compare in request.compare:
+        _require_key(compare.key)
+    for op in (*request.success, *request.failure):
+        kind = op.WhichOneof("request")
+        if kind is None:
+            raise RequestFailed(RequestError.KEY_NOT_FOUND)
+        if kind == "request_txn":
+            _check_operations(op.request_txn, max_operations - count)
+        else:
+            _CHECKS[kind](getattr(op, kind))
+
+
+_CHECKS: Final[dict[str, Callable[..., None]]] = {
+    "request_range": check_range,
+    "request_put": check_put,
+    "request_delete_range": check_delete_range,
+}
+
+
+_REQUEST_CHECKS: Final[dict[type[Message], Callable[..., None]]] = {
+    rpc.RangeRequest: check_range,
+    rpc.PutRequest: check_put,
+    rpc.DeleteRangeRequest: check_delete_range,
+    rpc.TxnRequest: check_transaction,
+}
+
+
+class _Writes:
+    """The keys that the operations of one branch may write, including those of nested transactions. Raises
+    RequestFailed if they may put a key twice, or put a key and delete it. As in etcd, two cases are not noticed: the
+    deleted range has no end, or a nested transaction deletes a key that an earlier nested one puts."""
+
+    def __init__(self, operations: Iterable[rpc.RequestOp]) -> None:
+        self.puts: set[bytes] = set()
+        self.deletions: list[tuple[bytes, bytes]] = []
+        """Ranges of keys: the first key, and the exclusive end."""
+        nested = [op.request_txn for op in operations if op.HasField("request_txn")]
+        own = [op.request_put.key for op in operations if op.HasField("request_put")]
+        for op in operations:
+            if op.HasField("request_delete_range"):
+                start, end = op.request_delete_range.key, op.request_delete_range.range_end
+                self.deletions.append((start, end or start + b"\0"))
+        for transaction in nested:
+            then, otherwise = _Writes(transaction.success), _Writes(transaction.failure)
+            # Only one of the branches runs. So both may put the same key, or one may put it and the other delete it.
+            self._add(then.puts | otherwise.puts)
+            self.deletions += then.deletions + otherwise.deletions
+        for key in own:
+            self._add({key})
+
+    def _add(self, keys: set[bytes]) -> None:
+        if not self.puts.isdisjoint(keys) or any(start <= key < end for key in keys for start, end in self.deletions):
+            raise RequestFailed(RequestError.DUPLICATE_KEY)
+        self.puts |= keys

@@ -1,0 +1,34 @@
+"""Ranges of keys as the requests of etcd's API name them: `key` and `range_end`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_SHOWN_BYTES: Final = 80
+
+
+def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
+    """Return the range of all keys with this prefix."""
+    head = prefix.rstrip(b"\xff")
+    return prefix or b"\0", head[:-1] + bytes([head[-1] + 1]) if head else b"\0"
+
+
+def describe_keys(key: bytes, end: bytes) -> str:
+    """Name a key or a range in an error."""
+    if not end:
+        return f"the key {quoted(key)}"
+    if end == b"\0":
+        return "all keys" if key in (b"", b"\0") else f"all keys from {quoted(key)} on"
+    if key[:-1] == end[:-1] and key and end[-1] == key[-1] + 1:
+        return f"all keys that begin with {quoted(key)}"
+    return f"all keys from {quoted(key)} up to {quoted(end)}"
+
+
+def quoted(name: bytes) -> str:
+    """Quote a key or a name for an error. Clients search errors for phrases, and split them at "; ". So spaces are
+    escaped too: no key can pass for a part of the message."""
+    try:
+        text = repr(name[:_SHOWN_BYTES].decode())
+    except UnicodeDecodeError:
+        text = repr(name[:_SHOWN_BYTES])[1:]
+    return text.replace(" ", "\\x20") + "..." * (len(name) > _SHOWN_BYTES)

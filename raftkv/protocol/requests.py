@@ -1,0 +1,99 @@
+"""Encodes the requests of etcd's API that change the state as operations of a batch."""
+
+from __future__ import annotations
+
+import struct
+from enum import IntEnum
+from typing import Final
+
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.text_format import MessageToString
+
+from raftkv.protocol.operations import Code, Malformed, Operation
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+
+class RequestKind(IntEnum):
+    """The type of a request in the log. The numbers are part of the log's format."""
+
+    PUT = 1
+    DELETE_RANGE = 2
+    TXN = 3
+    COMPACT = 4
+    LEASE_GRANT = 5
+    LEASE_REVOKE = 6
+    ALARM = 7
+    # The following change users and roles. They are valid only in log entries of the kind CHECKED, which say under
+    # which revision of the users and roles their requests were allowed (auth/checked_batch.py).
+    AUTH_ENABLE = 8
+    AUTH_DISABLE = 9
+    USER_ADD = 10
+    USER_DELETE = 11
+    USER_CHANGE_PASSWORD = 12
+    USER_GRANT_ROLE = 13
+    USER_REVOKE_ROLE = 14
+    ROLE_ADD = 15
+    ROLE_DELETE = 16
+    ROLE_GRANT_PERMISSION = 17
+    ROLE_REVOKE_PERMISSION = 18
+
+
+MESSAGES: Final[dict[RequestKind, tuple[type[Message], type[Message]]]] = {
+    RequestKind.PUT: (rpc.PutRequest, rpc.PutResponse),
+    RequestKind.DELETE_RANGE: (rpc.DeleteRangeRequest, rpc.DeleteRangeResponse),
+    RequestKind.TXN: (rpc.TxnRequest, rpc.TxnResponse),
+    RequestKind.COMPACT: (rpc.CompactionRequest, rpc.CompactionResponse),
+    RequestKind.LEASE_GRANT: (rpc.LeaseGrantRequest, rpc.LeaseGrantResponse),
+    RequestKind.LEASE_REVOKE: (rpc.LeaseRevokeRequest, rpc.LeaseRevokeResponse),
+    RequestKind.ALARM: (rpc.AlarmRequest, rpc.AlarmResponse),
+    RequestKind.AUTH_ENABLE: (rpc.AuthEnableRequest, rpc.AuthEnableResponse),
+    RequestKind.AUTH_DISABLE: (rpc.AuthDisableRequest, rpc.AuthDisableResponse),
+    RequestKind.USER_ADD: (rpc.AuthUserAddRequest, rpc.AuthUserAddResponse),
+    RequestKind.USER_DELETE: (rpc.AuthUserDeleteRequest, rpc.AuthUserDeleteResponse),
+    RequestKind.USER_CHANGE_PASSWORD: (rpc.AuthUserChangePasswordRequest, rpc.AuthUserChangePasswordResponse),
+    RequestKind.USER_GRANT_ROLE: (rpc.AuthUserGrantRoleRequest, rpc.AuthUserGrantRoleResponse),
+    RequestKind.USER_REVOKE_ROLE: (rpc.AuthUserRevokeRoleRequest, rpc.AuthUserRevokeRoleResponse),
+    RequestKind.ROLE_ADD: (rpc.AuthRoleAddRequest, rpc.AuthRoleAddResponse),
+    RequestKind.ROLE_DELETE: (rpc.AuthRoleDeleteRequest, rpc.AuthRoleDeleteResponse),
+    RequestKind.ROLE_GRANT_PERMISSION: (rpc.AuthRoleGrantPermissionRequest, rpc.AuthRoleGrantPermissionResponse),
+    RequestKind.ROLE_REVOKE_PERMISSION: (rpc.AuthRoleRevokePermissionRequest, rpc.AuthRoleRevokePermissionResponse),
+}
+"""Kind -> the types of the request and of the response."""
+LEASE_ID: Final = struct.Struct("<q")
+
+
+def put_operation(request: rpc.PutRequest) -> Operation:
+    """Encode a put with `Code.PUT` if possible, since that is smaller and faster than `Code.REQUEST`."""
+    if request.prev_kv or request.ignore_value or request.ignore_lease:
+        return request_operation(RequestKind.PUT, request)
+    return Operation(Code.PUT, request.key, request.value, LEASE_ID.pack(request.lease) if request.lease else b"")
+
+
+def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") -> Operation:
+    """`secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash
+    of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys."""
+    return Operation(Code.REQUEST, bytes([kind]), request.SerializeToString(), secret)
+
+
+def decode_request(operation: Operation) -> Message:
+    """Decode a REQUEST. Raises Malformed."""
+    try:
+        request = MESSAGES[RequestKind(operation.key[0])][0].FromString(operation.value)
+    except (IndexError, ValueError, DecodeError):
+        raise Malformed("no request of etcd's API that is known here") from None
+    return request
+
+
+def describe_request(operation: Operation) -> str:
+    """Describe a REQUEST on one line, for people. Raises Malformed."""
+    request = decode_request(operation)
+    kind = RequestKind(operation.key[0]).name.replace("_", "-")
+    return f"{kind} {MessageToString(request, as_one_line=True)}".rstrip()
+
+
+def lease_of_put(operation: Operation) -> int:
+    """The lease that a PUT attaches its key to; 0: none. Raises Malformed."""
+    try:
+        return int(LEASE_ID.unpack(operation.expected)[0]) if operation.expected else 0
+    except struct.error:
+        raise Malformed("the id of a lease has 8 bytes") from None

@@ -1,0 +1,159 @@
+"""Identifies the user who makes a call, by the token that the client sends or by the common name of its certificate.
+
+Each decision uses the current users and roles, so a change takes effect at once, also for streams that are open.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from typing import Final, Protocol
+
+from raftkv.peers.membership import JOINING, MEMBER_HEADER
+from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.operations import DENIED
+from raftkv.server.access.permissions import Use
+from raftkv.server.failures import INVALID_TOKEN, NO_USER, PERMISSION_DENIED, Failure
+from raftkv.state.auth.auth import Auth
+from raftkv.state.auth.rights import Rights
+from raftkv.state.etcd.leases import Leases
+
+_BEARER: Final = "Bearer "
+_ALL: Final = Rights(is_root=True)
+
+
+class Denied(Exception):
+    """The caller may not do this. Nothing has been done."""
+
+    def __init__(self, failure: Failure, reason: str = "") -> None:
+        super().__init__(failure.text)
+        self.failure = failure
+        """The error in etcd's API, whose clients compare the whole text."""
+        self.reason = reason or failure.text.removeprefix("etcdserver: ")
+        """The text everywhere else."""
+
+
+class Call(Protocol):
+    """The part of a call that identifies the caller."""
+
+    @property
+    def common_name(self) -> str:
+        """The common name in the client's certificate; empty if it has presented none."""
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the client has proved by its certificate that it is a member."""
+
+    def metadata(self, name: str) -> str:
+        """A header of the call; empty if there is none."""
+
+
+class State(Protocol):
+    """The part of the state machine that any thread may read."""
+
+    auth: Auth
+    leases: Leases
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    name: str
+    """Empty: another member, which has checked the rights of its clients."""
+    rights: Rights
+    auth: Auth
+    """The users and roles from which `rights` was determined."""
+    state: State
+    password: bytes | None = field(default=None, repr=False)
+    """The hash of the user's password when its token was checked; None: the caller was not identified by a token."""
+
+    @property
+    def roles(self) -> frozenset[str]:
+        user = self.auth.users.get(self.name)
+        return frozenset() if user is None else user.roles
+
+    @property
+    def revision(self) -> int:
+        """The auth revision with which the caller's writes enter the log; 0 while authentication is off."""
+        return self.auth.revision if self.auth.enabled else 0
+
+    def renewed(self) -> Caller:
+        """Return the same user with its current rights. Raises Denied if the user has been deleted since this object
+        was created, or if its token is no longer valid because its password has changed."""
+        auth = self.state.auth
+        if auth is self.auth:
+            return self
+        if not self.name or not auth.enabled:
+            return replace(self, rights=_ALL, auth=auth)
+        rights = auth.rights(self.name)
+        if rights is None or self.password not in (None, auth.users[self.name].password):
+            raise Denied(INVALID_TOKEN)
+        return replace(self, rights=rights, auth=auth)
+
+    @property
+    def is_member(self) -> bool:
+        return not self.name
+
+    def keys_of_lease(self, lease: int) -> tuple[bytes, ...]:
+        found = self.state.leases.get(lease)
+        return () if found is None else tuple(found.keys)  # this copy is atomic
+
+    def denial(self, uses: Iterable[Use]) -> str:
+        """Name the first use to which the user has no right; empty if it has all rights."""
+        for use in () if self.rights.is_root else uses:
+            if not use.is_allowed_to(self):
+                return f"{DENIED}: user {quoted(self.name.encode())} may not {use.describe()}"
+        return ""
+
+    def require(self, uses: Iterable[Use]) -> None:
+        """Raise Denied unless the user has the right to each use, such as reading or writing a key."""
+        if reason := self.denial(uses):
+            raise Denied(PERMISSION_DENIED, reason)
+
+
+class Callers:
+    def __init__(self, state: State, user_of: Callable[[str], str | Failure] = lambda _: INVALID_TOKEN) -> None:
+        """`user_of` returns the user of a token, or why it is not valid."""
+        self.state = state
+        self._user_of = user_of
+        self.needs_proof = False
+        """Whether members must prove by certificates that they are members. Otherwise a header proves it (`_prove`).
+        This is less secure: anyone who has a backup can compute the header."""
+
+    def is_joining(self, call: Call) -> bool:
+        """Whether a header says that the call comes from a node that is about to join the cluster. Any client can send
+        this header, so it permits only requests whose answers show no data (guard.py). It is ignored if members have
+        certificates: then the node is known by its certificate."""
+        return not self.needs_proof and call.metadata(MEMBER_HEADER) == JOINING
+
+    def is_member(self, call: Call) -> bool:
+        """Whether the caller has proved to be a member."""
+        auth, proof = self.state.auth, call.metadata(MEMBER_HEADER)
+        may_prove = bool(proof and auth.token_key) and not self.needs_proof
+        return call.is_member or (may_prove and hmac.compare_digest(proof.encode(), _prove(auth).encode()))
+
+    def identify(self, call: Call) -> Caller:
+        """Return the user who calls, with its current rights. Raises Denied."""
+        auth = self.state.auth
+        if self.is_member(call):
+            return Caller("", _ALL, auth, self.state)
+        token = call.metadata("token") or call.metadata("authorization")
+        name = self._user_of(token.removeprefix(_BEARER)) if token else call.common_name or NO_USER
+        if isinstance(name, Failure):
+            raise Denied(name)
+        rights = auth.rights(name)
+        if rights is None and token:
+            raise Denied(INVALID_TOKEN)
+        if rights is None:
+            raise Denied(PERMISSION_DENIED, f"{DENIED}: the certificate names {quoted(name.encode())}, who is no user")
+        return Caller(name, rights, auth, self.state, auth.users[name].password if token else None)
+
+
+def proof_of_membership(auth: Auth) -> tuple[tuple[str, str], ...]:
+    """The headers with which a member calls another one, so that it is not taken for a client."""
+    return ((MEMBER_HEADER, _prove(auth)),) if auth.enabled else ()
+
+
+def _prove(auth: Auth) -> str:
+    """Return a proof of membership. Its key is part of the replicated state, so members and backups have it."""
+    return hmac.digest(auth.token_key, b"member", "sha256").hex()

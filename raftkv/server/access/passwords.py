@@ -1,0 +1,116 @@
+"""Hashes and checks passwords with bcrypt, in threads of its own.
+
+A hash takes tens of milliseconds of a processor on purpose. At most half of the processors (but at least one) compute
+hashes, and the number of waiting requests is limited. So other calls are not blocked, even by many logins at once.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import threading
+from base64 import b64decode
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from raftkv.server.failures import INTERNAL, INVALID_HASH, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS, Failure
+
+log = logging.getLogger("raftkv")
+
+T = TypeVar("T")
+
+_MAX_WAITING: Final = 100
+MAX_BYTES: Final = 72
+"""bcrypt uses at most this many bytes of a password, so longer ones are refused."""
+_HASH: Final = re.compile(rb"\$2[aby]\$(0[4-9]|1[0-9]|20)\$[./A-Za-z0-9]{21}[.Oeu][./A-Za-z0-9]{31}")
+"""Version, cost, salt and digest. The costs are those of the setting BCRYPT_COST: anyone may try to log in, and with
+the cost 31 each attempt would occupy a thread for days."""
+
+
+class Passwords:
+    """Safe from any thread. `hash` and `check` pass their result to `done`, perhaps in another thread."""
+
+    def __init__(self, cost: int) -> None:
+        """Each further unit of `cost` doubles the time of a hash."""
+        self._cost = cost
+        self._threads = ThreadPoolExecutor(max(1, (os.cpu_count() or 1) // 2), "passwords")
+        # This starts the first thread now. If the system can't start another one later, this one does the work.
+        self._threads.submit(int)
+        self._room = threading.BoundedSemaphore(_MAX_WAITING)
+        self._other_hash = b""
+        """Takes the place of the hash of a user that does not exist."""
+
+    def hash(self, password: str, done: Callable[[bytes | Failure], None]) -> None:
+        """An empty password gets the hash of a random one, which nobody knows."""
+        given = password.encode()
+        if len(given) > MAX_BYTES:
+            done(PASSWORD_TOO_LONG)
+            return
+        self._submit(lambda: self._hash(os.urandom(16).hex().encode() if _is_empty(given) else given), done)
+
+    def check(self, password: str, hashed: bytes | None, done: Callable[[bool | Failure], None]) -> None:
+        """Check a user's password. If there is no such user, `hashed` is None: this takes as long as a wrong password,
+        so that nobody can find out which users exist. The empty password is always wrong: earlier versions stored its
+        hash if a request had no password."""
+
+        def work() -> bool:
+            given = password.encode()
+            self._other_hash = self._other_hash or self._hash(os.urandom(16))
+            is_correct = _bcrypt().checkpw(given[:MAX_BYTES], hashed or self._other_hash)
+            return is_correct and hashed is not None and len(given) <= MAX_BYTES and not _is_empty(given)
+
+        self._submit(work, done)
+
+    def stop(self) -> None:
+        self._threads.shutdown(wait=False, cancel_futures=True)
+
+    def _hash(self, password: bytes) -> bytes:
+        bcrypt = _bcrypt()
+        hashed: bytes = bcrypt.hashpw(password, bcrypt.gensalt(self._cost))
+        return hashed
+
+    def _submit(self, work: Callable[[], T], done: Callable[[T | Failure], None]) -> None:
+        def run() -> None:
+            outcome: T | Failure = INTERNAL
+            try:
+                outcome = work()
+            except Exception:
+                log.exception("a password could not be processed for a reason that is a bug")
+            try:
+                done(outcome)
+            except Exception:
+                log.exception("a call with a password has failed for a reason that is a bug")
+            finally:
+                self._room.release()
+
+        if self._room.acquire(blocking=False):
+            # RuntimeError: the node has stopped; or the system can't start another thread, and the existing ones do the
+            # work.
+            with suppress(RuntimeError):
+                self._threads.submit(run)
+        else:
+            done(TOO_MANY_REQUESTS)
+
+
+def decode_hash(encoded: str) -> bytes | Failure:
+    """Return the hash in the field `hashedPassword` of a request."""
+    try:
+        hashed = b64decode(encoded.replace("\r", "").replace("\n", ""), validate=True)  # `base64` wraps its output
+    except ValueError:
+        return INVALID_HASH
+    return hashed if _HASH.fullmatch(hashed) else INVALID_HASH
+
+
+def _is_empty(password: bytes) -> bool:
+    """bcrypt repeats a password with a zero byte after it, so it can't tell zero bytes from the empty password."""
+    return not password.strip(b"\0")
+
+
+def _bcrypt() -> Any:
+    """Import the library when it is needed first: most nodes have no users."""
+    import bcrypt
+
+    return bcrypt

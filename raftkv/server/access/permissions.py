@@ -1,0 +1,280 @@
+"""Lists the *uses* of a request: those of its actions that need a right (permission), mostly reads and writes of keys.
+
+The uses of a transaction are those of its comparisons and of both branches. So whether it is refused does not depend on
+the values of keys, and reveals nothing about them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, Protocol
+
+from google.protobuf.message import Message
+
+from raftkv.protocol.key_ranges import describe_keys, prefix_range
+from raftkv.protocol.lock_keys import bounds, key_of
+from raftkv.protocol.operations import Code, Malformed, Operation, decode_batch
+from raftkv.protocol.requests import decode_request, lease_of_put
+from raftkv.server import text_form
+from raftkv.server.limits import invalid
+from raftkv.state.auth.rights import Rights
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import election_pb2 as elections
+from raftkv.wire.etcd import lock_pb2 as locks
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+
+class User(Protocol):
+    """The user who calls (callers.Caller)."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def rights(self) -> Rights: ...
+    @property
+    def roles(self) -> frozenset[str]: ...
+
+    def keys_of_lease(self, lease: int) -> tuple[bytes, ...]: ...
+
+
+class Use(Protocol):
+    @property
+    def is_read(self) -> bool: ...
+
+    def is_allowed_to(self, user: User) -> bool: ...
+
+    def describe(self) -> str:
+        """What a user may not do, as in "read the key 'a'". It names only what the request has named."""
+
+
+class Read(NamedTuple):
+    """Reads a key or a range, or shows whether there are such keys."""
+
+    key: bytes
+    end: bytes = b""
+
+    @property
+    def is_read(self) -> bool:
+        return True
+
+    def is_allowed_to(self, user: User) -> bool:
+        return user.rights.may_read(self.key, self.end)
+
+    def describe(self) -> str:
+        return f"read {describe_keys(self.key, self.end)}"
+
+
+class Write(NamedTuple):
+    key: bytes
+    end: bytes = b""
+
+    @property
+    def is_read(self) -> bool:
+        return False
+
+    def is_allowed_to(self, user: User) -> bool:
+        return user.rights.may_write(self.key, self.end)
+
+    def describe(self) -> str:
+        return f"write {describe_keys(self.key, self.end)}"
+
+
+class ReadLease(NamedTuple):
+    """Reads the keys that are attached to a lease."""
+
+    lease: int
+
+    @property
+    def is_read(self) -> bool:
+        return True
+
+    def is_allowed_to(self, user: User) -> bool:
+        return _covers(user.rights.may_read, user.keys_of_lease(self.lease))
+
+    def describe(self) -> str:
+        return f"read all keys of the lease {self.lease}"
+
+
+class WriteLease(NamedTuple):
+    """Renews or revokes a lease, and so decides when its keys are deleted. Or attaches a key to the lease: as in etcd,
+    this needs the right to revoke the lease."""
+
+    lease: int
+
+    @property
+    def is_read(self) -> bool:
+        return False
+
+    def is_allowed_to(self, user: User) -> bool:
+        return _covers(user.rights.may_write, user.keys_of_lease(self.lease))
+
+    def describe(self) -> str:
+        return f"write all keys of the lease {self.lease}"
+
+
+def _covers(allows: Callable[[bytes, bytes], bool], keys: tuple[bytes, ...]) -> bool:
+    """Whether a user has a right to all these keys."""
+    return not keys or allows(min(keys), max(keys) + b"\0") or all(allows(key, b"") for key in keys)
+
+
+class Administer(NamedTuple):
+    """Needs the role `root`, unless the request is only about the caller: its own user, or a role that it has."""
+
+    own_user: str = ""
+    own_role: str = ""
+
+    @property
+    def is_read(self) -> bool:
+        return False
+
+    def is_allowed_to(self, user: User) -> bool:
+        is_own = self.own_user == user.name if self.own_user else self.own_role in user.roles
+        return user.rights.is_root or is_own
+
+    def describe(self) -> str:
+        return "do this without the role root"
+
+
+def uses_of(request: Message | Operation) -> Iterator[Use]:
+    """The uses of a request. An unknown type needs the role `root`. May raise Refusal if the request is invalid."""
+    find = _USES.get(type(request))
+    return iter([Administer()]) if find is None else find(request)
+
+
+def _of_range(request: rpc.RangeRequest) -> Iterator[Use]:
+    yield Read(request.key, request.range_end)
+
+
+def _of_put(request: rpc.PutRequest) -> Iterator[Use]:
+    yield Write(request.key)
+    if request.prev_kv:
+        yield Read(request.key)
+    if request.lease:
+        yield WriteLease(request.lease)
+
+
+def _of_deletion(request: rpc.DeleteRangeRequest) -> Iterator[Use]:
+    yield Write(request.key, request.range_end)
+    if request.prev_kv:
+        yield Read(request.key, request.range_end)
+
+
+def _of_transaction(request: rpc.TxnRequest) -> Iterator[Use]:
+    for compare in request.compare:
+        yield Read(compare.key, compare.range_end)
+    for op in (*request.success, *request.failure):
+        kind = op.WhichOneof("request")
+        if kind is not None:
+            yield from uses_of(getattr(op, kind))
+
+
+def _of_watch(request: rpc.WatchCreateRequest) -> Iterator[Use]:
+    yield Read(request.key or b"\0", request.range_end)
+
+
+def _of_place(request: locks.LockRequest | elections.CampaignRequest) -> Iterator[Use]:
+    """Each caller who wants the lock, or wants to win the election, writes the key `name/<lease>`, and waits until the
+    keys of earlier callers are gone. If the request has no lease, the server creates one later. The key is not known
+    yet, so the caller needs the right to write all such keys."""
+    yield Read(*bounds(request.name))
+    if request.lease:
+        yield Write(key_of(request.name, request.lease))
+        yield WriteLease(request.lease)
+    else:
+        yield Write(*bounds(request.name))
+
+
+def _of_leader(request: elections.LeaderRequest) -> Iterator[Use]:
+    yield Read(*bounds(request.name))
+
+
+def _of_own_place(request: elections.ProclaimRequest | elections.ResignRequest) -> Iterator[Use]:
+    if request.HasField("leader"):  # else the request is invalid, and is refused later
+        yield Read(request.leader.key)
+        yield Write(request.leader.key)
+        if isinstance(request, elections.ProclaimRequest) and request.leader.lease:
+            yield WriteLease(request.leader.lease)
+
+
+def _of_alarm(request: rpc.AlarmRequest) -> Iterator[Use]:
+    if request.action != rpc.AlarmRequest.GET:
+        yield Administer()
+
+
+def _of_listed_lease(request: rpc.LeaseTimeToLiveRequest) -> Iterator[Use]:
+    if request.keys:
+        yield ReadLease(request.ID)
+
+
+def uses_of_operation(operation: Operation) -> Iterator[Use]:
+    """The uses of an operation in a batch. An operation with a condition also reads its key: the result tells whether
+    the key exists, or has a given value."""
+    try:
+        match operation.code:
+            case Code.OPEN_SESSION | Code.CLOSE_SESSION:
+                return
+            case Code.REQUEST:
+                yield from uses_of(decode_request(operation))
+                return
+            case Code.SET_IF_ABSENT | Code.COMPARE_AND_SET | Code.INCREMENT:
+                yield Read(operation.key)
+            case Code.PUT if lease := lease_of_put(operation):
+                yield WriteLease(lease)
+        yield Write(operation.key)
+    except Malformed:
+        yield Administer()
+
+
+def uses_of_keys(prefix: bytes) -> Iterator[Use]:
+    """The uses of a request that lists the keys with a prefix."""
+    yield Read(*prefix_range(prefix))
+
+
+def _of_serve_client(request: wire.ServeClientRequest) -> Iterator[Use]:
+    if request.batch:
+        try:
+            batch = decode_batch(request.batch)
+        except Malformed as error:
+            raise invalid(str(error)) from None
+        if batch.session:  # users get encrypted session ids (session_ids.py), and only streams decrypt them
+            raise invalid("while authentication is on, only ServeClientStream takes the writes of a session")
+        for operation in batch.operations:
+            yield from uses_of_operation(operation)
+    if request.HasField("get"):
+        yield Read(request.get)
+    if request.HasField("keys"):
+        yield from uses_of_keys(request.keys)
+    if request.request:
+        match text_form.parse_request(request.request):
+            case Operation() as operation:
+                yield from uses_of_operation(operation)
+            case text_form.Get(key) if key != text_form.RESERVED_WORD:
+                yield Read(key.encode())
+            case text_form.Keys(prefix):
+                yield from uses_of_keys(prefix.encode())
+
+
+_USES: Final[Mapping[type[Message | Operation], Callable[[Any], Iterator[Use]]]] = {
+    Operation: uses_of_operation,
+    wire.ServeClientRequest: _of_serve_client,
+    rpc.RangeRequest: _of_range,
+    rpc.PutRequest: _of_put,
+    rpc.DeleteRangeRequest: _of_deletion,
+    rpc.TxnRequest: _of_transaction,
+    rpc.CompactionRequest: lambda _: iter([Administer()]),
+    rpc.WatchCreateRequest: _of_watch,
+    rpc.LeaseGrantRequest: lambda _: iter(()),
+    rpc.LeaseRevokeRequest: lambda request: iter([WriteLease(request.ID)]),
+    rpc.LeaseKeepAliveRequest: lambda request: iter([WriteLease(request.ID)]),
+    rpc.LeaseTimeToLiveRequest: _of_listed_lease,
+    rpc.LeaseLeasesRequest: lambda _: iter(()),
+    rpc.AlarmRequest: _of_alarm,
+    rpc.AuthUserGetRequest: lambda request: iter([Administer(own_user=request.name)]),
+    rpc.AuthRoleGetRequest: lambda request: iter([Administer(own_role=request.role)]),
+    locks.LockRequest: _of_place,
+    locks.UnlockRequest: lambda request: iter([Write(request.key)]),
+    elections.CampaignRequest: _of_place,
+    elections.ProclaimRequest: _of_own_place,
+    elections.ResignRequest: _of_own_place,
+    elections.LeaderRequest: _of_leader,
+}

@@ -1,0 +1,124 @@
+"""Makes and checks tokens, with which a client proves that it has given a user's password.
+
+A token contains the user's name and the time of its creation. It is signed with a key that all members have until
+authentication is disabled, and with the hash of the user's password. So every member can check the token, and it
+expires when the password changes, the user is deleted, or authentication is disabled.
+
+A token also expires if it has not been used at any member for TTL_S seconds (token_exchange.py). Before its first use,
+this time counts from its creation, by the clock of the member that created it. So the members' clocks should agree.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import struct
+import time
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from raftkv.server.failures import INVALID_TOKEN, Failure
+from raftkv.state.auth.auth import Auth
+
+TTL_S: Final = 300
+_MADE_AT: Final = struct.Struct(">d")
+_SIGNATURE_BYTES: Final = 16
+
+
+@dataclass(slots=True)
+class _Known:
+    user: str
+    auth: Auth
+    """The users and their passwords (`Auth`) against which the signature was last checked."""
+    last_use: float
+    digest: bytes
+    """Stands for the token between members, whose connections may not be encrypted."""
+
+
+class Tokens:
+    """Safe from any thread."""
+
+    def __init__(self, auth: Callable[[], Auth], now: Callable[[], float] = time.time) -> None:
+        """`auth` returns this member's current users."""
+        self._auth = auth
+        self._now = now
+        self._known: dict[str, _Known] = {}
+        """Tokens that were used here. Single operations on a dict are atomic."""
+        self._used_elsewhere: dict[bytes, float] = {}
+        """Digest of a token -> its last use that another member has reported."""
+        self._removed_at = 0.0
+
+    def make(self, user: str, auth: Auth) -> str:
+        """Make a token for a user whose password was correct according to `auth`."""
+        content = _MADE_AT.pack(self._now()) + user.encode()
+        return urlsafe_b64encode(_sign(content, user, auth) + content).decode()
+
+    def user_of(self, token: str) -> str | Failure:
+        """Return the user, and count this as a use of the token."""
+        auth, now = self._auth(), self._now()
+        known = self._known.get(token)
+        if known is None or known.auth is not auth:
+            checked = _check(token, auth)
+            if checked is None:
+                return INVALID_TOKEN
+            user, made_at = checked
+            digest = hashlib.sha256(token.encode()).digest()[:_SIGNATURE_BYTES]
+            known = _Known(user, auth, made_at if known is None else known.last_use, digest)
+        if _is_expired(known.last_use, now) and _is_expired(self._used_elsewhere.get(known.digest, 0.0), now):
+            return INVALID_TOKEN
+        known.last_use = now
+        self._known[token] = known
+        self._remove_expired(now)
+        return known.user
+
+    def uses(self, seconds: float) -> dict[bytes, float]:
+        """Return the tokens that were used at any member within this time: digest -> seconds since the last use."""
+        now, last = self._now(), self._used_elsewhere.copy()
+        for known in list(self._known.values()):
+            last[known.digest] = max(known.last_use, last.get(known.digest, 0.0))
+        return {digest: now - used for digest, used in last.items() if 0 <= now - used <= seconds}
+
+    def add_uses(self, ages: Mapping[bytes, float]) -> None:
+        """Take note of what `uses` has returned at another member."""
+        now = self._now()
+        self._remove_expired(now)
+        for digest, age in ages.items():
+            self._used_elsewhere[digest] = max(now - age, self._used_elsewhere.get(digest, 0.0))
+
+    def _remove_expired(self, now: float) -> None:
+        if _is_expired(self._removed_at, now):
+            self._removed_at = now
+            for old, each in list(self._known.items()):
+                if _is_expired(each.last_use, now):
+                    self._known.pop(old, None)
+            for digest, used in list(self._used_elsewhere.items()):
+                if _is_expired(used, now):
+                    self._used_elsewhere.pop(digest, None)
+
+
+def _is_expired(since: float, now: float) -> bool:
+    """Whether more than TTL_S seconds have passed since this time. Also true if it is more than TTL_S seconds in the
+    future: otherwise, if the clock is set back by months, a token would stay valid for months."""
+    return abs(now - since) > TTL_S
+
+
+def _check(token: str, auth: Auth) -> tuple[str, float] | None:
+    """Return the user, and when the token was made; None if the signature is wrong."""
+    try:
+        data = urlsafe_b64decode(token.encode())
+        signature, content = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
+        made_at: float = _MADE_AT.unpack_from(content)[0]
+        user = content[_MADE_AT.size :].decode()
+    except (ValueError, struct.error):
+        return None
+    if urlsafe_b64encode(data) != token.encode():
+        return None  # the decoder skips invalid characters: many spellings of one token could fill `_known`
+    is_valid = auth.enabled and user in auth.users and hmac.compare_digest(signature, _sign(content, user, auth))
+    return (user, made_at) if is_valid else None
+
+
+def _sign(content: bytes, user: str, auth: Auth) -> bytes:
+    signed = b"token" + content + b"\0" + auth.users[user].password
+    return hmac.digest(auth.token_key, signed, "sha256")[:_SIGNATURE_BYTES]

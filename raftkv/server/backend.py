@@ -1,0 +1,365 @@
+"""Carries out the reads and writes of etcd's API on any member.
+
+The leader proposes writes itself. A follower forwards them to the leader (leader_link.py), and answers once it has
+applied the write itself, so that its client can read its own writes there.
+
+The leader serves a linearizable read itself (`replica.inputs.Query`). A follower asks for the leader's applied index,
+and reads its own state once it has applied the entry at this index.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, Protocol, TypeVar
+
+from raftkv.protocol.operations import Operation, encode_operations
+from raftkv.raft.types import EntryKind, Proposal
+from raftkv.replica.inputs import Applied, Input, LocalQuery, NotLeader, Outcome, Query, Served, Write
+from raftkv.replica.replica import Status
+from raftkv.server import failures
+from raftkv.server.access.revision import CHECKED
+from raftkv.server.encoding import field_head
+from raftkv.server.failures import Failure
+from raftkv.state.auth.checked_batch import checked_batch
+from raftkv.state.machine import StateMachine
+from raftkv.wire.etcd.rpc_pb2 import ResponseHeader
+
+log = logging.getLogger("raftkv")
+
+T = TypeVar("T")
+Done = Callable[[Any], None]
+"""Takes the outcome of a read or a write, or a Failure. Called once, from any thread, and must not wait."""
+
+
+_Write = tuple[Operation, int, int]
+"""An operation, the number of the call that waits for it, and the auth revision under which it was allowed
+(access/revision.py)."""
+_MAX_OPERATIONS: Final = 500
+"""The most operations in an entry. While the leader applies an entry, it can't send heartbeats."""
+_ENTRY_BYTES: Final = 1 << 18
+"""The most bytes of keys and values in an entry, unless it holds a single large write."""
+
+
+_REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
+"""The tag of the field `revision` in an encoded header."""
+
+
+class Host(Protocol):
+    """The interface of the node for the services of etcd's API."""
+
+    @property
+    def member_id(self) -> int: ...
+    @property
+    def cluster_id(self) -> int:
+        """The cluster's id as etcd has it: a 64-bit number other than 0."""
+
+    @property
+    def term(self) -> int: ...
+    @property
+    def revision(self) -> int:
+        """The revision of this member's state."""
+
+    @property
+    def serves_requests(self) -> bool:
+        """Whether all members are known to have a version that can apply writes of etcd's API. In a new cluster, this
+        becomes true soon after the start."""
+
+    @property
+    def applies_checked(self) -> bool:
+        """Whether all members can apply entries of the kind CHECKED (batches with an auth revision), as far as the
+        leader knows."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this member leads, as far as it knows. Safe from any thread."""
+
+    def status(self) -> Status: ...
+    def enqueue(self, item: Input) -> None: ...
+    def run_queued(self) -> None: ...
+
+
+class Link(Protocol):
+    """The way to the leader (leader_link.LeaderLink)."""
+
+    def write(self, operation: Operation, done: Done, auth_revision: int = 0) -> None: ...
+    def read_index(self, done: Done) -> None: ...
+    def flush(self) -> None: ...
+
+
+class Backend:
+    """Safe from any thread. After one or more calls of `write` and `read`, the same thread has to call `run`. This lets
+    the replica process requests together if they arrive together."""
+
+    def __init__(self, host: Host, link: Link, timeout: float, max_batch_bytes: int = 2 * _ENTRY_BYTES) -> None:
+        """A call without an outcome fails after `timeout` seconds. No entry of the log may be larger than
+        `max_batch_bytes`."""
+        self.host = host
+        self._link = link
+        self._timeout = timeout
+        self._entry_bytes = min(_ENTRY_BYTES, max_batch_bytes // 2)  # leaves room for the encoding
+        self._numbers = itertools.count(1)
+        self.first_number = 0
+        """Reads with lower numbers began before authentication was enabled, and fail."""
+        self._open: dict[int, Done] = {}
+        """Calls without an outcome. The thread that removes a call answers it. Removing is atomic, so no call is
+        answered twice."""
+        self._deadlines: deque[tuple[float, int]] = deque()
+        self._early: deque[_Write] = deque()
+        """Writes that arrived before `host.serves_requests` was true."""
+        self._collected: deque[_Write] = deque()
+        """Writes that `flush` passes on."""
+        self.auth_revision = 0
+        """The current auth revision; 0 while authentication is off."""
+        self._header = -1, b"", b""
+        """A term, and two parts of the encoded header in this term: the fields before the revision, and those after."""
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the backend is in use: a call has begun in the last `timeout` seconds."""
+        return bool(self._deadlines)
+
+    def header(self, revision: int) -> ResponseHeader:
+        """`revision` is the state machine's, which counts from 0; etcd's counts from 1."""
+        host = self.host
+        return ResponseHeader(
+            cluster_id=host.cluster_id, member_id=host.member_id, revision=revision + 1, raft_term=host.term
+        )
+
+    def encoded_header(self, revision: int) -> bytes:
+        """`header(revision)` in its encoded form, in a third of the time."""
+        host = self.host
+        current = host.term
+        term, start, end = self._header
+        if term != current:
+            # Keep the header only once the cluster serves requests: until then, its id may still change in this term.
+            is_final = host.serves_requests
+            start = ResponseHeader(cluster_id=host.cluster_id, member_id=host.member_id).SerializeToString()
+            end = ResponseHeader(raft_term=current).SerializeToString()
+            if is_final:
+                self._header = current, start, end
+        return start + field_head(_REVISION, revision + 1) + end
+
+    def write(self, operation: Operation, done: Done) -> None:
+        """Apply an operation once, and call `done` with its Result."""
+        self._collected.append((operation, self._begin(done), CHECKED.revision))
+
+    def write_as_server(self, operation: Operation, done: Done) -> None:
+        """Like `write`, but with the current auth revision: for calls such as `Lock`, which may write long after the
+        client's rights were checked."""
+        self._collected.append((operation, self._begin(done), self.auth_revision))
+
+    def write_in_term(self, operation: Operation, term: int, done: Done) -> None:
+        """Like `write_as_server`, but only if this member is the leader of `term`."""
+        self._propose_together([(operation, self._begin(done), self.auth_revision)], term)
+
+    def _pass_on(self) -> None:
+        """Propose the collected writes, or forward them to the leader."""
+        host = self.host
+        if host.serves_requests and host.is_leader:
+            self._propose_collected()
+            return
+        with suppress(IndexError):  # another thread may take the last one
+            while self._collected:
+                write = self._collected.popleft()
+                if host.serves_requests:
+                    self.forward(write)
+                else:
+                    self._early.append(write)
+
+    def _propose_collected(self) -> None:
+        """Propose the collected writes, many in an entry: that costs every member less than an entry for each."""
+        while self._collected:
+            writes: list[_Write] = []
+            size = 0
+            while self._collected and size < self._entry_bytes and len(writes) < _MAX_OPERATIONS:
+                try:
+                    write = self._collected.popleft()
+                except IndexError:  # another thread has taken the last one
+                    break
+                grown = len(write[0].key) + len(write[0].value)
+                if writes and (size + grown > self._entry_bytes or write[2] != writes[0][2]):
+                    self._propose_together(writes)
+                    writes, size = [], 0
+                writes.append(write)
+                size += grown
+            if writes:
+                self._propose_together(writes)
+
+    def _propose_together(self, writes: list[_Write], term: int = 0) -> None:
+        """All must have the same auth revision."""
+        batch = encode_operations([write[0] for write in writes], 0, 0)
+        revision = writes[0][2]
+        is_checked = revision and self.host.applies_checked
+        proposal = checked_batch(batch, revision) if is_checked else Proposal(EntryKind.BATCH, batch)
+        self.host.enqueue(Write(proposal, _Writers(self, writes, term)))
+
+    def read(self, read: Callable[[StateMachine], T], done: Done, serializable: bool = False) -> None:
+        """Call `done` with what `read` returns. The state that `read` gets has every write that was acknowledged before
+        this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock."""
+        number = self._begin(done)
+        guarded = _guarded(read)
+        if serializable:
+            self.host.enqueue(LocalQuery(guarded, _Reader(self, number)))
+        elif self.host.is_leader:
+            self.host.enqueue(Query(guarded, _Reader(self, number, guarded)))
+        else:
+            self.read_later(guarded, number)
+
+    def read_as_leader(self, read: Callable[[StateMachine], T], done: Done) -> None:
+        """Like `read`, but only if this member is the leader. Otherwise `done` gets LEADER_CHANGED."""
+        self.host.enqueue(Query(_guarded(read), _Reader(self, self._begin(done))))
+
+    def read_after(self, index: int, read: Callable[[StateMachine], T], done: Done) -> None:
+        """Read this member's own state once it has applied the entry at `index`. `done` is called before the state
+        changes again."""
+        self.host.enqueue(LocalQuery(_guarded(read), _Reader(self, self._begin(done)), index))
+
+    def flush(self) -> None:
+        """Pass the collected writes on to the replica or to the leader."""
+        if self._collected:
+            self._pass_on()
+        if self._open:
+            self._link.flush()
+
+    def run(self) -> None:
+        self.flush()
+        self.host.run_queued()
+
+    def tick(self) -> None:
+        """Fail the calls that have timed out. Propose the early writes once the cluster can serve them. Called several
+        times a second."""
+        now = time.monotonic()
+        is_served = self.host.serves_requests
+        while self._deadlines and self._deadlines[0][0] <= now:
+            self.finish(self._deadlines.popleft()[1], failures.TIMED_OUT if is_served else failures.NOT_CAPABLE)
+        if is_served and self._early:
+            while self._early:
+                write = self._early.popleft()
+                if self.is_open(write[1]):
+                    self._collected.append(write)
+            self.run()
+
+    def end_reads(self) -> None:
+        """Make all reads in progress fail, because authentication has been enabled."""
+        self.first_number = next(self._numbers)
+
+    def fail_all(self, failure: Failure) -> None:
+        """End all calls that have no outcome yet with this failure."""
+        for number in list(self._open):
+            self.finish(number, failure)
+
+    # ---- calls without an outcome ------------------------------------------------------------------------------------
+
+    def _begin(self, done: Done) -> int:
+        number = next(self._numbers)
+        self._open[number] = done
+        self._deadlines.append((time.monotonic() + self._timeout, number))
+        return number
+
+    def is_open(self, number: int) -> bool:
+        return number in self._open
+
+    def finish(self, number: int, outcome: object) -> None:
+        done = self._open.pop(number, None)
+        if done is not None:
+            try:
+                done(outcome)
+            except Exception:
+                # Under the replica's lock, the exception would stop the node, and then each node that the client tries
+                # next.
+                log.exception("a call of etcd's API has failed for a reason that is a bug")
+
+    def forward(self, write: _Write) -> None:
+        operation, number, auth_revision = write
+        self._link.write(operation, lambda outcome: self.finish(number, outcome), auth_revision)
+
+    def read_later(self, read: Callable[[StateMachine], Any], number: int) -> None:
+        """Read once this member has applied everything that the leader has applied by now."""
+
+        def go_on(index: int | Failure) -> None:
+            if isinstance(index, Failure):
+                self.finish(number, index)
+            else:
+                self.host.enqueue(LocalQuery(read, _Reader(self, number), index))
+                self.host.run_queued()
+
+        self._link.read_index(go_on)
+
+
+def _guarded(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], T | Failure]:
+    """Turn an exception into a Failure. An exception under the replica's lock would stop the node, and the client would
+    repeat its request at the next node, which would stop too."""
+
+    def attempt(machine: StateMachine) -> T | Failure:
+        try:
+            return read(machine)
+        except Exception:
+            log.exception("a read of etcd's API has failed for a reason that is a bug")
+            return failures.INTERNAL
+
+    return attempt
+
+
+class _Writers:
+    """Receives the outcome of an entry that holds these writes (a `replica.inputs.Caller`)."""
+
+    __slots__ = ("_backend", "_term", "_writes")
+
+    def __init__(self, backend: Backend, writes: list[_Write], term: int) -> None:
+        """`term` is the only term in which the writes may be proposed. If it is 0, any leader may propose them in any
+        term."""
+        self._backend = backend
+        self._writes = writes
+        self._term = term
+
+    def is_waiting(self) -> bool:
+        is_open = self._backend.is_open
+        return self._term in (0, self._backend.host.term) and any(is_open(write[1]) for write in self._writes)
+
+    def answer(self, outcome: Outcome) -> None:
+        backend = self._backend
+        if isinstance(outcome, Applied):
+            assert len(outcome.results) == len(self._writes), "each write has a result"
+            for position, write in enumerate(self._writes):
+                backend.finish(write[1], outcome.results[position])
+        elif isinstance(outcome, NotLeader) and not self._term:
+            for write in self._writes:
+                if backend.is_open(write[1]):
+                    backend.forward(write)
+            backend.run()
+        else:
+            is_refused = isinstance(outcome, NotLeader)
+            failure = failures.LEADER_CHANGED if is_refused else failures.TIMED_OUT_LEADER_LOST
+            for write in self._writes:
+                backend.finish(write[1], failure)
+
+
+class _Reader:
+    """Receives the outcome of a read (a `replica.inputs.Caller`)."""
+
+    __slots__ = ("_backend", "_number", "_read")
+
+    def __init__(self, backend: Backend, number: int, read: Callable[[StateMachine], Any] | None = None) -> None:
+        """`read` is given if the read may be repeated through a new leader."""
+        self._backend = backend
+        self._number = number
+        self._read = read
+
+    def is_waiting(self) -> bool:
+        return self._backend.is_open(self._number)
+
+    def answer(self, outcome: Outcome) -> None:
+        if self._number < self._backend.first_number:
+            self._backend.finish(self._number, failures.AUTH_ENABLED)
+        elif isinstance(outcome, Served):
+            self._backend.finish(self._number, outcome.value)
+        elif isinstance(outcome, NotLeader) and self._read is not None:
+            self._backend.read_later(self._read, self._number)
+            self._backend.run()
+        else:
+            self._backend.finish(self._number, failures.LEADER_CHANGED)

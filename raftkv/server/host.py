@@ -1,0 +1,194 @@
+"""The interface of the node that the services use, and a way to wait for its answers."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+
+from raftkv.peers.membership import Membership
+from raftkv.protocol.operations import Operation
+from raftkv.replica.comparison import HashRequest
+from raftkv.replica.inputs import Caller, Input, Outcome
+from raftkv.replica.replica import Status
+from raftkv.rpc.call import AnyCall
+from raftkv.server.access.callers import State
+from raftkv.state.store import Found
+from raftkv.storage.durations import Durations
+from raftkv.wire import raft_pb2 as wire
+
+Answer = TypeVar("Answer")
+RunInBackground = Callable[[Callable[[], None]], object]
+"""Runs a function in another thread."""
+
+
+class Counts(NamedTuple):
+    """The size of the state, and its revision."""
+
+    keys: int
+    revision: int
+    state_bytes: int
+    quota_bytes: int
+    """The limit on `state_bytes`; 0: none."""
+
+
+class PeerState(NamedTuple):
+    """What the leader knows of another member."""
+
+    id: int
+    is_reachable: bool
+    behind: int
+    """How many entries of the leader's log are not known to be on the member's disk."""
+
+
+class PeerLink(NamedTuple):
+    """The connection to another member."""
+
+    id: int
+    round_trips: Durations
+    """How long heartbeats took to be answered."""
+    failures: int
+
+
+class Measurements(NamedTuple):
+    """Figures that only the metrics show."""
+
+    sync_times: Durations
+    """How long it took to sync log entries to the disk."""
+    commit_times: Durations
+    """How long the leader took to commit entries, for a sample of them."""
+    peers: Sequence[PeerState]
+    """Empty if this member does not lead."""
+    links: Sequence[PeerLink]
+    saved_snapshots: int
+    failed_snapshots: int
+    snapshot_bytes: int
+    unsaved_bytes: int
+    """By how much the log has grown since the last snapshot."""
+    space: tuple[int, int] | None
+    """How many bytes are free in the file system of the data directory, and how many it has; None: not known."""
+    leases: int
+    sessions: int
+    alarms: Sequence[int]
+    """The kinds of the alarms that are raised."""
+    differing: Sequence[int] = ()
+    """The other members whose state differs from that of the majority."""
+    is_disputed: bool = False
+    """Whether the states of voters differ, and no majority agrees."""
+    agreed_index: int = 0
+    """The last index at which a majority had the state of this member."""
+    damaged_files: int = 0
+
+
+class Host(Protocol):
+    """The node. All methods are safe from any thread. `ReplicaLock` implements `submit`, `delegate`, `enqueue` and
+    `run_queued`."""
+
+    @property
+    def membership(self) -> Membership: ...
+
+    @property
+    def state(self) -> State:
+        """The users and leases in this member's state."""
+
+    @property
+    def wants_commits(self) -> bool:
+        """Whether the leader should tell this member each new commit index at once, because the member has watches or
+        has recently had calls of etcd's API."""
+
+    @property
+    def serves_requests(self) -> bool:
+        """Whether all members are known to have a version that can apply requests of etcd's API."""
+
+    @property
+    def applies_checked(self) -> bool:
+        """Whether all members can apply entries of the kind CHECKED, as far as the leader knows. Such an entry is a
+        batch of writes, with the revision of the users and roles under which they were allowed
+        (state/auth/checked_batch.py)."""
+
+    @property
+    def cluster_version(self) -> int:
+        """The version of the state machine that all members can apply; 0: not known yet."""
+
+    def submit(self, item: Input) -> None:
+        """Pass an input to the replica, and process it now, or let the thread that holds the replica's lock do it."""
+
+    def delegate(self, item: Input) -> None:
+        """Pass an input to the replica for another thread to process."""
+
+    def enqueue(self, item: Input) -> None:
+        """Add an input that is processed together with others. After the last one, the same thread has to call
+        `run_queued`."""
+
+    def run_queued(self) -> None: ...
+
+    def read_under_lease(self, keys: Sequence[bytes]) -> Found | None:
+        """Read under the leader's lease, without the replica's lock. None: this is not possible now, so submit a
+        `Query`."""
+
+    def status(self) -> Status: ...
+
+    def count(self) -> Counts: ...
+
+    def measure(self) -> Measurements: ...
+
+    def examine(self) -> wire.Examination: ...
+
+    def view(self, request: wire.ViewRequest) -> bytes:
+        """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
+
+    def compare_state(self, sender: int, request: HashRequest, caller: Caller) -> None:
+        """Pass on a peer's request for the hash of this member's state. `caller` is served a HashReply."""
+
+    def lacks_room_for(self, operation: Operation) -> bool:
+        """Whether this node leads, and the operation would fail now with NO_SPACE. Does not need the replica's lock."""
+
+    def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
+        """Log the refusal of a peer's request. `claimed_id` is the sender's id according to the request, `where` its
+        address."""
+
+
+class Slot(Generic[Answer]):
+    """Passes one answer to one waiting thread. A plain lock is the fastest way to do this."""
+
+    __slots__ = ("_answer", "_answered")
+
+    def __init__(self) -> None:
+        self._answered = threading.Lock()
+        self._answered.acquire()
+        self._answer: Answer | None = None
+
+    def answer(self, answer: Answer) -> None:
+        """Set the answer. Called once, from any thread. Never blocks."""
+        self._answer = answer
+        self._answered.release()
+
+    def wait(self, timeout: float) -> Answer | None:
+        """Wait for the answer. Returns None if there is none within `timeout` seconds."""
+        return self._answer if self._answered.acquire(timeout=max(timeout, 0.0)) else None
+
+
+class BlockingCaller(Slot[Outcome]):
+    """A caller (inputs.Caller) whose thread waits for the outcome."""
+
+    __slots__ = ()
+
+    def is_waiting(self) -> bool:
+        return True
+
+
+def remaining_time(call: AnyCall) -> float | None:
+    """Seconds until the call's deadline; None if it has none. A very late deadline counts as none, because some clients
+    send one to mean that."""
+    remaining = call.time_remaining()
+    return None if remaining is None or remaining > _FOREVER else remaining
+
+
+def time_to_wait(call: AnyCall, longest: float) -> float:
+    """Seconds that a thread may wait for the answer to a call."""
+    remaining = remaining_time(call)
+    return longest if remaining is None else min(remaining, longest)
+
+
+_FOREVER: Final = 10 * 365 * 86400.0
+"""Seconds. A later deadline counts as none."""

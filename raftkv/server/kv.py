@@ -1,0 +1,267 @@
+"""The service KV: reads and writes of keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeVar, cast
+
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.message import DecodeError
+from google.protobuf.unknown_fields import UnknownFieldSet
+
+from raftkv.protocol import checks
+from raftkv.protocol.errors import ERRORS, RequestError, RequestFailed
+from raftkv.protocol.operations import Operation, Result, Status
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.server.backend import Backend
+from raftkv.server.encoding import only_header, range_of_one_key
+from raftkv.server.failures import AUTH_ENABLED, TOO_LARGE, Failure, failure_of, too_large_message
+from raftkv.server.host import RunInBackground
+from raftkv.server.methods import Reply
+from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, read_range, takes_long
+from raftkv.state.etcd.requests import usual_put
+from raftkv.state.etcd.transactions import transact
+from raftkv.state.machine import StateMachine
+from raftkv.state.sorting import Sorter
+from raftkv.state.store import Store
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_MAX_REQUEST_BYTES: Final = 3 << 19
+"""1.5 MiB, as etcd allows."""
+_ENCODING_BYTES: Final = 110
+"""The most bytes that a log entry with a single operation has besides the operation's key and value. 60 of them are for
+the hash of a password: changes of user accounts are writes, too, and have it in the operation's field `expected`."""
+_MAX_MESSAGE_BYTES: Final = 2 << 20
+"""In etcd, the gRPC library refuses larger messages, with an error of its own."""
+_DEEPEST: Final = 49
+"""How many levels of transactions may be inside the outermost one. protobuf decodes at most 100 levels of nested
+messages, and every transaction, the outermost one too, needs two: for its operations, and for their requests."""
+
+
+class Response(Protocol):
+    @property
+    def header(self) -> rpc.ResponseHeader: ...
+
+
+R = TypeVar("R", bound=Response)
+T = TypeVar("T")
+
+
+class TransactionRequest:
+    """Decodes a TxnRequest. If it is nested too deep for protobuf, it is refused with the error for too many
+    operations. etcd has the same error for deep nesting, but allows more levels."""
+
+    DESCRIPTOR = rpc.TxnRequest.DESCRIPTOR
+
+    @staticmethod
+    def FromString(data: bytes) -> rpc.TxnRequest:  # noqa: N802 (protobuf's name)
+        try:
+            return rpc.TxnRequest.FromString(data)
+        except DecodeError:
+            if _is_nested_too_deep(data):
+                raise Refusal(StatusCode.INVALID_ARGUMENT, RequestError.TOO_MANY_OPERATIONS.text) from None
+            raise
+
+
+class PutRequest:
+    """Decodes a PutRequest. One that has only a short key and a short value is decoded to an Operation, in a third of
+    the time."""
+
+    DESCRIPTOR = rpc.PutRequest.DESCRIPTOR
+
+    @staticmethod
+    def FromString(data: bytes) -> rpc.PutRequest | Operation:  # noqa: N802 (protobuf's name)
+        return usual_put(data) or rpc.PutRequest.FromString(data)
+
+
+def _is_nested_too_deep(transaction: bytes) -> bool:
+    """Whether protobuf can't decode the transaction because it is nested too deep. May raise DecodeError if the
+    transaction is malformed."""
+    level = [transaction]
+    for _ in range(_DEEPEST + 1):
+        operations = [op for each in level for op in _parts(each, _BRANCHES)]
+        level = [nested for op in operations for nested in _parts(op, _NESTED)]
+    return bool(level)
+
+
+def _parts(message: bytes, numbers: tuple[int, ...]) -> list[bytes]:
+    """The encoded submessages of `message` in the fields with these numbers."""
+    fields: Any = UnknownFieldSet(Empty.FromString(message))
+    return [field.data for field in fields if field.field_number in numbers and isinstance(field.data, bytes)]
+
+
+_BRANCHES: Final = (rpc.TxnRequest.SUCCESS_FIELD_NUMBER, rpc.TxnRequest.FAILURE_FIELD_NUMBER)
+_NESTED: Final = (rpc.RequestOp.REQUEST_TXN_FIELD_NUMBER,)
+
+
+def _attempt(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], tuple[T, int] | Failure]:
+    """Wrap `read`: return its result and the revision, or a Failure if it raises RequestFailed."""
+
+    def attempt(machine: StateMachine) -> tuple[T, int] | Failure:
+        try:
+            return read(machine), machine.revision
+        except RequestFailed as failed:
+            return failure_of(failed.error)
+
+    return attempt
+
+
+class KV:
+    """The methods for RPCs call `reply` once, from any thread, or raise RequestFailed."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        sorter: Sorter,
+        run_in_background: RunInBackground,
+        max_operations: int,
+        max_batch_bytes: int = 2 * _MAX_REQUEST_BYTES,
+        is_for_server: bool = False,
+    ) -> None:
+        """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
+        `max_batch_bytes` is the size of the largest log entry. `is_for_server`: the requests come from this server,
+        which has checked the rights of its clients."""
+        self._backend = backend
+        self._apply = backend.write_as_server if is_for_server else backend.write
+        self._sorter = sorter
+        self._run_in_background = run_in_background
+        self._max_operations = max_operations
+        self._max_request_bytes = min(_MAX_REQUEST_BYTES, max_batch_bytes - _ENCODING_BYTES)
+        self.failed_writes = 0
+        """The number of writes for which the backend returned a Failure, for metrics. Errors of the state machine do
+        not count. The number may be slightly too low, since threads change it without a lock."""
+
+    def range(self, request: rpc.RangeRequest, reply: Reply) -> None:
+        checks.check_range(request)
+        self._read_ranges([request], lambda store: read_range(store, request), reply, request.serializable)
+
+    def encoded_range(self, request: rpc.RangeRequest, reply: Reply) -> None:
+        """Like `range`, but faster for the usual read of one key, whose response it encodes itself."""
+        key, is_serializable = request.key, request.serializable
+        # Two bytes precede a key of less than 128 bytes, and `serializable` has two. A request with a longer key, or
+        # with any other field, has more bytes.
+        if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
+            self.range(request, reply)
+            return
+        backend = self._backend
+
+        def read(machine: StateMachine) -> bytes:
+            return range_of_one_key(backend.encoded_header(machine.revision), key, machine.find(key))
+
+        backend.read(read, reply, is_serializable)
+
+    def put(self, request: rpc.PutRequest | Operation, reply: Reply) -> None:
+        if isinstance(request, Operation):
+            operation = request
+        else:
+            checks.check_put(request)
+            operation = put_operation(request)
+        self.write(operation, rpc.PutResponse, reply)
+
+    def delete_range(self, request: rpc.DeleteRangeRequest, reply: Reply) -> None:
+        checks.check_delete_range(request)
+        self.write(request_operation(RequestKind.DELETE_RANGE, request), rpc.DeleteRangeResponse, reply)
+
+    def txn(self, request: rpc.TxnRequest, reply: Reply) -> None:
+        checks.check_transaction(request, self._max_operations)
+        ranges = [op.request_range for op in (*request.success, *request.failure) if op.HasField("request_range")]
+        if len(ranges) == len(request.success) + len(request.failure):
+            is_serializable = all(each.serializable for each in ranges) and bool(ranges)
+            ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
+            # A transaction without writes can also read from a RangeCopy instead of the store.
+            self._read_ranges(ranges, lambda store: transact(cast(Any, store), request), reply, is_serializable)
+        else:
+            self.write(request_operation(RequestKind.TXN, request), rpc.TxnResponse, reply)
+
+    def compact(self, request: rpc.CompactionRequest, reply: Reply) -> None:
+        self.write(request_operation(RequestKind.COMPACT, request), rpc.CompactionResponse, reply)
+
+    def run(self) -> None:
+        """Process the requests that this thread has made with the methods above. For clients' calls, the server does
+        this itself (`Host.run_queued`)."""
+        self._backend.run()
+
+    # ---- what the other services use too -----------------------------------------------------------------------------
+
+    def write(self, operation: Operation, response: Callable[[], R], reply: Reply) -> None:
+        """Apply an operation and reply with its response. If it has none, reply with an empty one, `response()`."""
+        size = len(operation.key) + len(operation.value)
+        if size > self._max_request_bytes:
+            reply(TOO_LARGE if size <= _MAX_MESSAGE_BYTES else too_large_message(size, _MAX_MESSAGE_BYTES))
+            return
+
+        def answer(outcome: Result | Failure) -> None:
+            if isinstance(outcome, Failure):
+                self.failed_writes += 1
+                reply(outcome)
+            elif outcome.status is Status.FAILED:
+                reply(failure_of(ERRORS[outcome.value]))
+            elif outcome.response is None and response is rpc.PutResponse:
+                reply(only_header(self._backend.encoded_header(outcome.revision)))
+            else:
+                self._reply(outcome.response or response(), outcome.revision, reply)
+
+        self._apply(operation, answer)
+
+    def read(self, read: Callable[[StateMachine], R], reply: Reply, is_serializable: bool = False) -> None:
+        """Reply with the result of `read`, which may raise RequestFailed."""
+
+        def answer(outcome: tuple[R, int] | Failure) -> None:
+            if isinstance(outcome, Failure):
+                reply(outcome)
+            else:
+                self._reply(*outcome, reply)
+
+        self._backend.read(_attempt(read), answer, is_serializable)
+
+    def _read_ranges(
+        self,
+        ranges: list[rpc.RangeRequest],
+        read: Callable[[Store | RangeCopy], R],
+        reply: Reply,
+        is_serializable: bool,
+    ) -> None:
+        """Reply with the result of `read`, which may read only these ranges. If they are large, another thread reads
+        them, and the replica's lock is held only while they are copied."""
+        of_many = [each for each in ranges if each.range_end]
+
+        def attempt(machine: StateMachine) -> R | RangeCopy | None:
+            if of_many and self._sorter.is_needed_by(machine, *bounds_of_all(of_many)):
+                return None
+            return copy_ranges(machine, *ranges) if takes_long(machine, *ranges) else read(machine)
+
+        def answer(outcome: tuple[R | RangeCopy | None, int] | Failure) -> None:
+            if isinstance(outcome, Failure):
+                reply(outcome)
+                return
+            found, revision = outcome
+            if found is None:
+                first_number = self._backend.first_number
+
+                def begin_again() -> None:
+                    if self._backend.first_number == first_number:
+                        self._read_ranges(ranges, read, reply, is_serializable)
+                    else:
+                        reply(AUTH_ENABLED)
+
+                self._sorter.run_when_sorted(begin_again)
+            elif isinstance(found, RangeCopy):
+                self._run_in_background(lambda: self._read_copy(found, read, reply))
+            else:
+                self._reply(found, revision, reply)
+
+        self._backend.read(_attempt(attempt), answer, is_serializable)
+
+    def _read_copy(self, copy: RangeCopy, read: Callable[[RangeCopy], R], reply: Reply) -> None:
+        try:
+            response = read(copy)
+        except RequestFailed as failed:
+            reply(failure_of(failed.error))
+        else:
+            self._reply(response, copy.revision, reply)
+
+    def _reply(self, response: R, revision: int, reply: Reply) -> None:
+        response.header.MergeFromString(self._backend.encoded_header(revision))
+        reply(response)

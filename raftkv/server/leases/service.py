@@ -1,0 +1,189 @@
+"""Implements the gRPC service Lease of etcd's API."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
+
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.server import failures
+from raftkv.server.access.revision import CHECKED
+from raftkv.server.backend import Backend
+from raftkv.server.failures import Failure
+from raftkv.server.kv import KV
+from raftkv.server.leases.lessor import Lessor
+from raftkv.server.methods import Reply
+from raftkv.state.etcd.leases import Lease
+from raftkv.state.etcd.requests import checked_revocation
+from raftkv.state.machine import StateMachine
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_MAX_TTL_S: Final = 9_000_000_000
+_EXPIRED: Final = -1
+"""The remaining time of a lease that does not exist."""
+
+Done = Callable[[int | Failure], None]
+
+
+class Leader(Protocol):
+    """Asks the leader, since only it knows when leases expire (etcd/leader_link.py)."""
+
+    def keep_alive(self, lease: int, done: Done) -> None: ...
+    def time_to_live(self, lease: int, done: Done) -> None: ...
+
+
+class Leases:
+    """The methods with a `reply` answer one RPC, or one message of the stream LeaseKeepAlive."""
+
+    def __init__(self, backend: Backend, kv: KV, leader: Leader, lessor: Lessor, election_timeout: float) -> None:
+        self._backend = backend
+        self._kv = kv
+        self._leader = leader
+        self._lessor = lessor
+        self._min_ttl = math.ceil(1.5 * election_timeout)
+        self._random = random.SystemRandom()
+
+    def grant(self, request: rpc.LeaseGrantRequest, reply: Reply) -> None:
+        if request.TTL > _MAX_TTL_S:
+            raise RequestFailed(RequestError.LEASE_TTL_TOO_LARGE)
+        # Some clients use only the low bits of an id, so these must differ from lease to lease. In etcd they contain a
+        # time; here they are random. An id has at least 17 decimal digits, so that the interactive client can tell its
+        # decimal form from a hexadecimal id, which has at most 16 (cli/commands/options.py).
+        id = request.ID or self._random.randrange(10**16, 1 << 63)
+        granted = rpc.LeaseGrantRequest(ID=id, TTL=max(request.TTL, self._min_ttl))
+        self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted), rpc.LeaseGrantResponse, reply)
+
+    def revoke(self, request: rpc.LeaseRevokeRequest, reply: Reply) -> None:
+        if CHECKED.revision:
+            operation = checked_revocation(request, CHECKED.leases)
+        else:
+            operation = request_operation(RequestKind.LEASE_REVOKE, request)
+        self._kv.write(operation, rpc.LeaseRevokeResponse, reply)
+
+    def keep_alive(self, request: rpc.LeaseKeepAliveRequest, reply: Reply) -> None:
+        """The answer has the TTL 0 if the lease does not exist. An error would end the stream, which many leases
+        share."""
+
+        def answer(ttl: int | Failure) -> None:
+            if isinstance(ttl, Failure):
+                reply(ttl)
+            else:
+                header = self._backend.header(self._backend.host.revision)
+                reply(rpc.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl))
+
+        self.renew(request.ID, answer)
+
+    def leases(self, _: rpc.LeaseLeasesRequest, reply: Reply) -> None:
+        def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:
+            return rpc.LeaseLeasesResponse(leases=[rpc.LeaseStatus(ID=id) for id in machine.leases])
+
+        self._kv.read(read, reply)
+
+    def time_to_live(self, request: rpc.LeaseTimeToLiveRequest, reply: Reply) -> None:
+        def read(machine: StateMachine) -> rpc.LeaseTimeToLiveResponse:
+            lease = machine.leases.get(request.ID)
+            if lease is None:
+                return rpc.LeaseTimeToLiveResponse(ID=request.ID, TTL=_EXPIRED)
+            keys = sorted(lease.keys) if request.keys else ()
+            return rpc.LeaseTimeToLiveResponse(ID=request.ID, grantedTTL=lease.ttl, keys=keys)
+
+        def answer(response: object) -> None:
+            if isinstance(response, Failure):
+                reply(response)
+                return
+            assert isinstance(response, rpc.LeaseTimeToLiveResponse)
+            if response.TTL == _EXPIRED:
+                reply(response)
+            else:
+                self.remaining(request.ID, lambda seconds: reply(_with_ttl(response, seconds)))
+
+        self._kv.read(read, answer)
+
+    # ---- renewal and expiry ------------------------------------------------------------------------------------------
+
+    def renew(self, lease: int, done: Done) -> None:
+        """Renew a lease. `done` gets its TTL in seconds, or 0 if there is no such lease."""
+
+        def renew(found: Lease, term: int) -> None:
+            if self._lessor.keep_alive(found, term):
+                done(found.ttl)
+            else:
+                self._end([lease], term, lambda outcome: done(outcome if isinstance(outcome, Failure) else 0))
+
+        self._at_leader(lease, renew, self._leader.keep_alive, done, missing=0)
+
+    def end_expired(self, leases: Mapping[int, Lease], term: int) -> None:
+        """Revoke expired leases, if this member is still the leader of `term`.
+
+        A revocation names only the lease's id. A client may have revoked such a lease itself, and have granted a new
+        one with the same id, which must not end. So this waits until the entries that are in the log now are applied,
+        and then revokes only the leases that still exist. For clients that revoke a lease after that, see `_end`."""
+
+        def find(machine: StateMachine) -> list[int]:
+            present = machine.leases
+            return [id for id, lease in leases.items() if id in present and present[id].grant is lease.grant]
+
+        def end(found: list[int] | Failure) -> None:
+            if not isinstance(found, Failure):
+                self._end(found, term)
+
+        self._backend.read_after(self._backend.host.status().last_log_index, find, end)
+        self._backend.run()
+
+    def _end(self, leases: list[int], term: int, done: Callable[[object], None] = lambda _: None) -> None:
+        """Propose to revoke the leases in `term`. `done` gets the outcome of each revocation. These revocations must
+        not end a new lease with the same id. The caller holds the replica's lock, and has just found the leases in the
+        state, so no client's revocation of them has been answered yet. If a client waits for that answer before it
+        grants the id again, its grant enters the log after these revocations, and the new lease stays."""
+        for lease in leases:
+            revocation = request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease))
+            self._backend.write_in_term(revocation, term, done)
+        self._backend.run()
+
+    def remaining(self, lease: int, done: Done) -> None:
+        """`done` gets the remaining time of a lease in whole seconds, or -1 if there is no such lease."""
+
+        def tell(found: Lease, term: int) -> None:
+            done(self._lessor.remaining(found, term))
+
+        self._at_leader(lease, tell, self._leader.time_to_live, done, missing=_EXPIRED)
+
+    def _at_leader(
+        self,
+        lease: int,
+        use: Callable[[Lease, int], None],
+        ask_leader: Callable[[int, Done], None],
+        done: Done,
+        missing: int,
+    ) -> None:
+        """If this member leads, call `use` with the lease and the current term. Otherwise ask the leader with
+        `ask_leader`."""
+
+        def answer(found: Lease | Failure | None) -> None:
+            if found is failures.LEADER_CHANGED:
+                ask_leader(lease, done)
+            elif isinstance(found, Failure):
+                done(found)
+            elif found:
+                use(found, self._backend.host.term)
+            else:
+                done(missing)
+
+        if not lease:
+            done(missing)  # no lease has the id 0, which protobuf omits: the leader would refuse the request as empty
+        elif self._backend.host.is_leader:
+            self._backend.read_as_leader(lambda machine: machine.leases.get(lease), answer)
+        else:
+            ask_leader(lease, done)
+
+
+def _with_ttl(response: rpc.LeaseTimeToLiveResponse, seconds: int | Failure) -> rpc.LeaseTimeToLiveResponse | Failure:
+    if isinstance(seconds, Failure):
+        return seconds
+    if seconds == _EXPIRED:
+        return rpc.LeaseTimeToLiveResponse(header=response.header, ID=response.ID, TTL=_EXPIRED)
+    response.TTL = seconds
+    return response

@@ -1,0 +1,117 @@
+"""Checks clients' requests against the configured limits before the node processes them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.compiling import dataclass
+from raftkv.protocol.checks import check_request
+from raftkv.protocol.errors import RequestFailed
+from raftkv.protocol.operations import (
+    Code,
+    Malformed,
+    Operation,
+    SizeLimits,
+    count_operations,
+    decode_batch,
+    find_refused,
+)
+from raftkv.protocol.requests import decode_request
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+
+ONLY_MEMBERS: Final = "only members may ask for this, with the certificate of a member; nothing has been done"
+_REQUEST: Final = int(Code.REQUEST)
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceLimits(SizeLimits):
+    """The limits for clients' requests. Sizes are in bytes, times in seconds. The methods raise Refusal."""
+
+    max_batch_bytes: int
+    max_batch_operations: int
+    max_waiting_bytes: int
+    """The most bytes of requests that may wait for the replica."""
+    max_unsent_bytes: int
+    """The most bytes of answers that may wait to be sent."""
+    call_timeout: float
+    """The timeout of a client's call that has no deadline."""
+    share_per_address: float = 1.0
+    """The part of `max_waiting_bytes` and `max_unsent_bytes` that one address may use."""
+    bcrypt_cost: int = 10
+
+    def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
+        """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises
+        Refusal if the whole batch must not be proposed. `is_forwarded`: another member has forwarded the batch, and has
+        already checked the requests of etcd's API in it by the limits of that API. So they are not checked here."""
+        self.check_batch_size(data)
+        try:
+            codes, refused = find_refused(data, self, is_forwarded)
+        except Malformed as error:
+            raise invalid(str(error)) from None
+        if not codes:
+            raise invalid("the batch has no operations")
+        if _REQUEST in codes and not is_forwarded:
+            refused = dict(sorted({**_find_invalid(data), **refused}.items()))
+        return refused
+
+    def check_batch_size(self, data: bytes) -> None:
+        """Raise Refusal if a batch has too many bytes or operations. Takes the same time for every batch."""
+        if len(data) > self.max_batch_bytes:
+            raise invalid(f"the batch has {len(data)} bytes; at most {self.max_batch_bytes} are allowed")
+        count = count_operations(data)
+        if count > self.max_batch_operations:
+            raise invalid(f"the batch has {count} operations; at most {self.max_batch_operations} are allowed")
+
+    def check_key(self, key: bytes, is_written: bool = False) -> None:
+        if not key:
+            raise invalid("a key must not be empty")
+        longest = self.max_key_bytes if is_written else self.max_batch_bytes
+        if len(key) > longest:
+            raise invalid(f"the key has {len(key)} bytes; at most {longest} are allowed")
+
+    def check_keys(self, keys: Sequence[bytes]) -> dict[int, str]:
+        """Find the keys that can't be read. Returns position -> reason, in order. Raises Refusal if there are too
+        many keys."""
+        self.check_key_count(len(keys))
+        refused: dict[int, str] = {}
+        for position, key in enumerate(keys):
+            if not 0 < len(key) <= self.max_batch_bytes:
+                try:
+                    self.check_key(key)
+                except Refusal as refusal:
+                    refused[position] = refusal.details
+        return refused
+
+    def check_key_count(self, count: int) -> None:
+        """Raise Refusal if there are so many keys that reading them would hold the replica's lock for too long."""
+        if count > self.max_batch_operations:
+            raise invalid(f"the request has {count} keys; at most {self.max_batch_operations} are allowed")
+
+    def check_operation(self, operation: Operation) -> None:
+        self.check_key(operation.key, is_written=operation.code is not Code.DELETE)
+        for value in (operation.value, operation.expected):
+            if len(value) > self.max_value_bytes:
+                raise invalid(f"the value has {len(value)} bytes; at most {self.max_value_bytes} are allowed")
+
+
+def _find_invalid(data: bytes) -> dict[int, str]:
+    """Find the requests of etcd's API in a batch that break a rule. Returns position -> reason.
+
+    The state machine relies on this check: if a transaction failed at its second operation, the first one would not be
+    undone."""
+    refused: dict[int, str] = {}
+    for position, operation in enumerate(decode_batch(data).operations):
+        if operation.code is Code.REQUEST:
+            try:
+                check_request(decode_request(operation))
+            except RequestFailed as failed:
+                refused[position] = failed.error.text.removeprefix("etcdserver: ")
+            except Malformed:
+                pass  # the state machine can't decode it either, and changes nothing
+    return refused
+
+
+def invalid(details: str) -> Refusal:
+    return Refusal(StatusCode.INVALID_ARGUMENT, details)

@@ -1,0 +1,79 @@
+"""Parses the requests that the RPC ServeClient accepts as text, such as `SET key value`, and formats their answers.
+
+The text has no quoting. It consists of a command and its arguments, with one space before each argument. The value of
+`SET` is the unchanged rest of the text, with all its spaces.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from raftkv.protocol.operations import NO_SPACE_TEXT, Code, Malformed, Operation, Result, Status
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.server.limits import invalid
+from raftkv.state.text_commands import is_text_write, is_word, parse_text
+
+RESERVED_WORD: Final = "LEADER"
+"""`GET LEADER` reads no key, but asks who leads. The field `get` of a request can read the key of that name."""
+
+
+class Get(NamedTuple):
+    key: str
+
+
+class Keys(NamedTuple):
+    prefix: str
+
+
+def parse_request(text: str) -> Operation | Get | Keys:
+    """Parse a request. Raises Refusal."""
+    if is_text_write(text):
+        try:
+            return parse_text(text)
+        except Malformed as error:
+            raise invalid(str(error)) from None
+    command, _, rest = text.partition(" ")
+    match command.upper():
+        case "GET":
+            if not is_word(rest):
+                raise invalid("expected GET key")
+            return Get(rest)
+        case "KEYS":
+            return Keys(rest)
+        case _:
+            raise invalid(f"unknown command {command[:20]!r}: expected SET, GET, DEL, SETNX, CAS or KEYS")
+
+
+def show_result(operation: Operation, result: Result) -> str:
+    """Format the result of a write. Raises Refusal if there was no space for it."""
+    if result.status is Status.NO_SPACE:
+        raise no_space()
+    if operation.code is Code.SET:
+        return ""
+    return "1" if result.status is Status.DONE else "0"
+
+
+def show_value(key: str, value: bytes | None) -> str:
+    """Format the value of a key. Raises Refusal if there is no such key, or if its value is not UTF-8."""
+    if value is None:
+        raise Refusal(StatusCode.NOT_FOUND, f"there is no key {key!r}")
+    return _decode(value, "the value", "get")
+
+
+def show_keys(keys: Sequence[bytes]) -> str:
+    """One line for each key. Raises Refusal if a key is not UTF-8."""
+    return "\n".join(_decode(key, "a key", "keys") for key in keys)
+
+
+def no_space() -> Refusal:
+    return Refusal(StatusCode.RESOURCE_EXHAUSTED, f"{NO_SPACE_TEXT}; nothing has been done")
+
+
+def _decode(data: bytes, what: str, field: str) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        details = f"{what} is not UTF-8 text: ask with the field `{field}`"
+        raise Refusal(StatusCode.FAILED_PRECONDITION, details) from None

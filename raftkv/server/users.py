@@ -1,0 +1,229 @@
+"""The service Auth, which changes and shows users and roles, and exchanges passwords for tokens.
+
+Changes go through the log. Passwords are hashed before that, so the log contains only their hashes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, cast
+
+from google.protobuf.message import Message
+
+from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.server.access.passwords import Passwords, decode_hash
+from raftkv.server.access.revision import CHECKED, checked_under
+from raftkv.server.access.tokens import Tokens
+from raftkv.server.backend import Backend
+from raftkv.server.failures import (
+    AUTH_NOT_ENABLED,
+    NO_PASSWORD,
+    NOT_CAPABLE,
+    PASSWORD_MISSING,
+    WRONG_PASSWORD,
+    Failure,
+    failure_of,
+)
+from raftkv.server.kv import KV
+from raftkv.server.methods import Method, Reply
+from raftkv.state.auth.auth import NO_AUTH, Auth
+from raftkv.state.auth.rights import KeyRange
+from raftkv.state.etcd.auth_changes import change
+from raftkv.state.machine import StateMachine
+from raftkv.wire.etcd import auth_pb2
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_TOKEN_KEY_BYTES: Final = 32
+_CHANGES: Final = {
+    "AuthDisable": RequestKind.AUTH_DISABLE,
+    "UserDelete": RequestKind.USER_DELETE,
+    "UserGrantRole": RequestKind.USER_GRANT_ROLE,
+    "UserRevokeRole": RequestKind.USER_REVOKE_ROLE,
+    "RoleAdd": RequestKind.ROLE_ADD,
+    "RoleDelete": RequestKind.ROLE_DELETE,
+    "RoleGrantPermission": RequestKind.ROLE_GRANT_PERMISSION,
+    "RoleRevokePermission": RequestKind.ROLE_REVOKE_PERMISSION,
+}
+"""The RPCs whose requests enter the log as they are."""
+
+
+class Users:
+    """Each method answers one RPC."""
+
+    def __init__(
+        self, kv: KV, backend: Backend, tokens: Tokens, passwords: Passwords, auth: Callable[[], Auth]
+    ) -> None:
+        """`auth` returns the users and roles as of this member's applied index."""
+        self._kv = kv
+        self._backend = backend
+        self._tokens = tokens
+        self._passwords = passwords
+        self._auth = auth
+
+    def methods(self) -> dict[str, tuple[type[Message], Method]]:
+        """Name of the RPC -> (type of the request, method)."""
+        methods: dict[str, Method] = {
+            "Authenticate": self.authenticate,
+            "AuthStatus": self.status,
+            "AuthEnable": self.enable,
+            "UserAdd": self.add_user,
+            "UserChangePassword": self.change_password,
+            "UserGet": self.show_user,
+            "UserList": self.list_users,
+            "RoleGet": self.show_role,
+            "RoleList": self.list_roles,
+        }
+        types: dict[str, tuple[type[Message], type[Message]]] = {
+            each.name: (getattr(rpc, each.input_type.name), getattr(rpc, each.output_type.name))
+            for each in rpc.DESCRIPTOR.services_by_name["Auth"].methods
+        }
+        for name, kind in _CHANGES.items():
+            methods[name] = partial(self._write, kind, types[name][1])
+        return {name: (types[name][0], method) for name, method in methods.items()}
+
+    # ---- passwords and tokens ----------------------------------------------------------------------------------------
+
+    def authenticate(self, request: rpc.AuthenticateRequest, reply: Reply) -> None:
+        def take(auth: Auth | Failure) -> None:
+            if isinstance(auth, Failure):
+                reply(auth)
+            elif not auth.enabled:
+                reply(AUTH_NOT_ENABLED)
+            elif (user := auth.users.get(request.name)) is not None and not user.password:
+                reply(NO_PASSWORD)
+            else:
+                password = None if user is None else user.password
+                self._passwords.check(request.password, password, lambda is_correct: answer(auth, is_correct))
+
+        def answer(auth: Auth, is_correct: bool | Failure) -> None:
+            if isinstance(is_correct, Failure):
+                reply(is_correct)
+            elif not is_correct:
+                reply(WRONG_PASSWORD)
+            else:
+                header = self._backend.header(self._backend.host.revision)
+                reply(rpc.AuthenticateResponse(header=header, token=self._tokens.make(request.name, auth)))
+
+        self._backend.read(lambda machine: machine.auth, take)  # linearizable: another member may have added the user
+
+    def add_user(self, request: rpc.AuthUserAddRequest, reply: Reply) -> None:
+        kind, named = RequestKind.USER_ADD, rpc.AuthUserAddRequest(name=request.name, options=request.options)
+        if request.options.no_password:
+            self._write(kind, rpc.AuthUserAddResponse, named, reply)
+            return
+        write = self._writer(kind, rpc.AuthUserAddResponse, named, reply)
+        if request.hashedPassword and not request.password:  # of both, the password counts here, as in etcd
+            write(decode_hash(request.hashedPassword))
+        else:
+            self._passwords.hash(request.password, write)
+
+    def change_password(self, request: rpc.AuthUserChangePasswordRequest, reply: Reply) -> None:
+        named = rpc.AuthUserChangePasswordRequest(name=request.name)
+        write = self._writer(RequestKind.USER_CHANGE_PASSWORD, rpc.AuthUserChangePasswordResponse, named, reply)
+        if request.hashedPassword:  # of both, the hash counts here, as in etcd
+            write(decode_hash(request.hashedPassword))
+        elif request.password:
+            self._passwords.hash(request.password, write)
+        else:
+            reply(PASSWORD_MISSING)
+
+    def enable(self, request: rpc.AuthEnableRequest, reply: Reply) -> None:
+        self._write(RequestKind.AUTH_ENABLE, rpc.AuthEnableResponse, request, reply, os.urandom(_TOKEN_KEY_BYTES))
+
+    # ---- reads -------------------------------------------------------------------------------------------------------
+
+    def status(self, _: rpc.AuthStatusRequest, reply: Reply) -> None:
+        def read(machine: StateMachine) -> rpc.AuthStatusResponse:
+            return rpc.AuthStatusResponse(enabled=machine.auth.enabled, authRevision=machine.auth.revision)
+
+        self._kv.read(read, reply)
+
+    def show_user(self, request: rpc.AuthUserGetRequest, reply: Reply) -> None:
+        def read(machine: StateMachine) -> rpc.AuthUserGetResponse:
+            if request.name not in machine.auth.users:
+                raise RequestFailed(RequestError.USER_NOT_FOUND)
+            return rpc.AuthUserGetResponse(roles=sorted(machine.auth.users[request.name].roles))
+
+        self._kv.read(read, reply)
+
+    def list_users(self, _: rpc.AuthUserListRequest, reply: Reply) -> None:
+        self._kv.read(lambda machine: rpc.AuthUserListResponse(users=sorted(machine.auth.users)), reply)
+
+    def show_role(self, request: rpc.AuthRoleGetRequest, reply: Reply) -> None:
+        def read(machine: StateMachine) -> rpc.AuthRoleGetResponse:
+            if request.role not in machine.auth.roles:
+                raise RequestFailed(RequestError.ROLE_NOT_FOUND)
+            granted = machine.auth.roles[request.role].permissions
+            return rpc.AuthRoleGetResponse(perm=[_permission(*each) for each in sorted(granted.items())])
+
+        self._kv.read(read, reply)
+
+    def list_roles(self, _: rpc.AuthRoleListRequest, reply: Reply) -> None:
+        self._kv.read(lambda machine: rpc.AuthRoleListResponse(roles=sorted(machine.auth.roles)), reply)
+
+    # ---- changes -----------------------------------------------------------------------------------------------------
+
+    def _writer(
+        self, kind: RequestKind, response: Callable[..., Any], request: Message, reply: Reply
+    ) -> Callable[[bytes | Failure], None]:
+        """Return a function that writes the request with the hash of a password. Any thread may call it later."""
+        checked_at = self._revision()
+
+        def write(hashed: bytes | Failure) -> None:
+            if isinstance(hashed, Failure):
+                reply(hashed)
+                return
+            with checked_under(checked_at):
+                self._write(kind, response, request, reply, hashed)
+            self._kv.run()
+
+        return write
+
+    def _write(
+        self, kind: RequestKind, response: Callable[..., Any], request: Message, reply: Reply, secret: bytes = b""
+    ) -> None:
+        def answer(outcome: object) -> None:
+            # While one member runs an earlier version, which does not know these requests, the result is MALFORMED on
+            # all members. Tell the client the real reason.
+            reply(NOT_CAPABLE if outcome == failure_of(RequestError.MALFORMED) else outcome)
+
+        revision = self._revision()
+
+        def write() -> None:
+            with checked_under(revision):
+                self._kv.write(request_operation(kind, request, secret), response, answer)
+
+        def write_if_needed(auth: Auth | Failure) -> None:
+            try:
+                if isinstance(auth, Failure):
+                    reply(auth)
+                elif change(auth, request, secret) == auth:
+                    reply(response(header=self._backend.header(self._backend.host.revision)))
+                else:
+                    write()
+                    self._kv.run()
+            except RequestFailed as failed:
+                reply(failure_of(failed.error))
+
+        if self._auth() == NO_AUTH:
+            # Earlier versions can read the log until it has an entry about users. So do not add the first one if it
+            # changes nothing.
+            self._backend.read(lambda machine: machine.auth, write_if_needed)
+        else:
+            write()
+
+    def _revision(self) -> int:
+        """The revision of `Auth` (users and roles) under which this thread's request was allowed.
+
+        While authentication is off, every request is allowed. But if authentication is enabled before the request is
+        applied, the request must fail. So it gets the lowest revision (that of NO_AUTH), which the state machine
+        refuses while authentication is enabled. The current revision would not do: enabling authentication does not
+        change it."""
+        return CHECKED.revision or NO_AUTH.revision
+
+
+def _permission(key_range: KeyRange, permission: int) -> auth_pb2.Permission:
+    return auth_pb2.Permission(permType=cast(Any, permission), key=key_range[0], range_end=key_range[1])

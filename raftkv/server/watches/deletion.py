@@ -1,0 +1,63 @@
+"""Waits until a key is deleted, or a key in a range changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftkv.server.watches.hub import WatchHub
+from raftkv.server.watches.watchers import Watcher
+
+
+class NextChange:
+    """Receives the events of a watcher, and removes the watcher after the first change. Only the hub's thread calls the
+    methods, but `cancel` is safe from any thread."""
+
+    is_full = False
+
+    def __init__(
+        self, hub: WatchHub, key: bytes, end: bytes, revision: int, done: Callable[[], None], no_puts: bool
+    ) -> None:
+        self._hub = hub
+        self._done = done
+        self._is_over = False
+        self._is_removed = False
+        # Watch from the revision after `revision` on. The state machine's revisions are one lower than those of etcd's
+        # API, so there the next one is `revision` itself.
+        self._watcher = Watcher(self, 0, key, end, next_revision=revision, no_puts=no_puts)
+        hub.run_soon(lambda: hub.add(self._watcher))
+
+    def cancel(self) -> None:
+        """Stop waiting. Safe from any thread."""
+        self._hub.run_soon(self._cancel)
+
+    def _cancel(self) -> None:
+        if not self._is_over:
+            self._is_over = True
+            self._remove()
+
+    def _remove(self) -> None:
+        if not self._is_removed:
+            self._hub.remove(self._watcher)
+
+    def send(self, response: bytes) -> None:
+        if not self._is_over:
+            self._is_over = True
+            self._hub.run_soon(self._remove)
+            self._done()
+
+    def compacted(self, watcher: Watcher, revision: int) -> None:
+        self._is_removed = True  # by the hub, perhaps before the removal that `send` has asked for
+        if not self._is_over:
+            self._is_over = True
+            self._done()
+
+
+def await_deletion(hub: WatchHub, key: bytes, revision: int, done: Callable[[], None]) -> NextChange:
+    """Call `done` when the key is deleted after this revision of etcd's API. If the history was compacted, `done` may
+    also be called without a deletion. So the caller has to check the key."""
+    return NextChange(hub, key, b"", revision, done, no_puts=True)
+
+
+def await_change(hub: WatchHub, key: bytes, end: bytes, revision: int, done: Callable[[], None]) -> NextChange:
+    """Like `await_deletion`, but for any change of a key in a range."""
+    return NextChange(hub, key, end, revision, done, no_puts=False)

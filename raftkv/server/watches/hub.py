@@ -1,0 +1,319 @@
+"""Sends the changes of keys to their watchers.
+
+One thread, the hub's, owns all watchers. In each round, it sends each watcher the new changes of its keys. It gets
+copies of them from the thread that applies entries. To read the history, it has to wait for the replica's lock, which
+is also held while the disk syncs. So it does that only if copies may be missing, or
+for watchers that are behind.
+
+A watcher is *live* if it has received all changes up to `WatchHub.revision`. It is *behind* if it begins at an old
+revision, or its client reads slowly. Then it gets the changes from the history, some revisions at a time, until it is
+live. If the history was compacted meanwhile, the watch ends with an error. For a slow client, the hub stores only the
+position in the history, no changes.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import accumulate, takewhile
+from typing import Final, NamedTuple
+
+from raftkv.server.watches.responses import Encoder
+from raftkv.server.watches.watchers import Watcher, WatcherIndex
+from raftkv.state.history import Change
+from raftkv.state.machine import StateMachine
+from raftkv.state.record import mod_revision_of
+
+log = logging.getLogger("raftkv")
+
+_MAX_CHANGES: Final = 2000
+"""The most changes in one read of the history, unless a single revision has more."""
+_MAX_BYTES: Final = 1 << 20
+"""The most bytes in one read of the history. A read exceeds this only to complete a revision. A watcher that is behind
+may get this much before the hub checks whether its client reads."""
+_MAX_TAKEN: Final = 16
+"""The most copies that may wait for the hub's thread. Beyond that, `follow` discards them, and the thread reads the
+history."""
+_PROGRESS_S: Final = 600.0
+_PAUSE_S: Final = 0.05
+"""The pause after a failed read, and before the next check whether all members run a version that keeps a history."""
+
+
+class Changes(NamedTuple):
+    """A piece of the history."""
+
+    changes: list[Change]
+    """The changes. All changes of a revision are included, or none."""
+    revision: int
+    """`changes` is complete up to this revision."""
+    compacted: int
+    """The oldest revision whose changes can still be read."""
+    current: int
+    """The latest revision. It is higher than `revision` if a limit has cut `changes` short."""
+    is_recorded: bool
+    """Whether there is a history. It begins once all members can keep one."""
+
+
+def read_changes(machine: StateMachine, first: int, limit: int = _MAX_CHANGES) -> Changes:
+    """Read changes from revision `first` on, up to the limits."""
+    history = machine.history
+    begin = history.position_of(first)
+    sizes = accumulate(map(len, history.records[begin : begin + limit]))
+    end = begin + sum(1 for _ in takewhile(lambda size: size <= _MAX_BYTES, sizes))
+    end = max(end, min(begin + 1, len(history)))  # a single change may be larger
+    if end < len(history):
+        last = mod_revision_of(history.records[end - 1])
+        end = history.position_of(last + 1)  # a revision is sent as a whole
+        reached = last
+    else:
+        reached = machine.revision
+    return Changes(
+        list(history.changes(begin, end)), reached, history.compacted, machine.revision, machine.serves_requests
+    )
+
+
+class WatchHub:
+    def __init__(self, read: Callable[[Callable[[StateMachine], Changes]], Changes | None], encoder: Encoder) -> None:
+        """`read` calls a function with this member's state, under the replica's lock. It returns None if the node is
+        stopping, or if the replica has not answered in time."""
+        self.revision = -1
+        """Live watchers have received all changes up to this revision."""
+        self._read = read
+        self._encoder = encoder
+        self._live = WatcherIndex()
+        self._behind: dict[Watcher, None] = {}
+        self._tasks: deque[Callable[[], None]] = deque()
+        self._taken: deque[tuple[int, Changes]] = deque()
+        """The copies that `follow` has made: (revision before the changes, changes)."""
+        self._has_to_read = False
+        """Whether there may be changes that `follow` has not copied."""
+        self._wake = threading.Event()
+        self._stopping = False
+        self._next_progress = 0.0
+        self._is_recorded = False
+        self._thread = threading.Thread(target=self._run, name="watches", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def stop(self) -> None:
+        self._stopping = True
+        self._wake.set()
+
+    @property
+    def count(self) -> int:
+        """The number of watchers."""
+        return len(self._live) + len(self._behind)
+
+    @property
+    def is_needed(self) -> bool:
+        return bool(self._live or self._behind)
+
+    def follow(self, machine: StateMachine, since: int) -> None:
+        """Copy the changes after revision `since` for the watchers. The caller holds the replica's lock. Takes no time
+        if there are no watchers."""
+        if not self._live:
+            self._taken.clear()
+            self.notify()
+            return
+        while since < machine.revision:  # copy all, since the history may drop them before the hub's thread reads it
+            if len(self._taken) >= _MAX_TAKEN:
+                self._taken.clear()  # the hub's thread will notice that some are missing
+            found = read_changes(machine, since + 1)
+            self._taken.append((since, found))
+            since = found.revision
+        self._wake.set()
+
+    def notify(self) -> None:
+        """Wake the hub's thread, because the state has changed or a client can get events again. Safe from any thread.
+        Takes no time if there are no watchers."""
+        if self._live or self._behind:
+            self._read_soon()
+
+    def run_soon(self, task: Callable[[], None]) -> None:
+        """Let the hub's thread run a task once it has processed all changes up to now. Safe from any thread."""
+        self._tasks.append(task)
+        self._wake.set()
+
+    # ---- only within tasks of `run_soon` -----------------------------------------------------------------------------
+
+    def add(self, watcher: Watcher) -> None:
+        if watcher.next_revision > self.revision:
+            self._live.add(watcher)
+        else:
+            self._behind[watcher] = None
+
+    def remove(self, watcher: Watcher) -> None:
+        if watcher in self._behind:
+            del self._behind[watcher]
+        else:
+            self._live.remove(watcher)
+
+    def is_current(self, watcher: Watcher) -> bool:
+        """Whether to tell the client that it has all changes up to `revision`. False also if the watch begins at a
+        later revision: after a reconnection, the client would resume right after `revision`, which is too early."""
+        return watcher not in self._behind and watcher.next_revision <= self.revision + 1
+
+    # ---- the hub's thread --------------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        while not self._stopping:
+            self._wake.wait(None if not self._live else _PROGRESS_S / 10)
+            self.run_round()
+
+    def _read_soon(self) -> None:
+        self._has_to_read = True
+        self._wake.set()
+
+    @property
+    def has_work(self) -> bool:
+        return self._wake.is_set()
+
+    def run_round(self) -> None:
+        """Send the next changes to all watchers, and run the waiting tasks."""
+        self._wake.clear()
+        count = len(self._tasks)
+        has_to_read = count > 0
+        if self._has_to_read:  # if it is False, do not write it: another thread may just have set it
+            self._has_to_read, has_to_read = False, True
+        if not self._send_changes(has_to_read) or not self._is_recorded:
+            time.sleep(_PAUSE_S)
+            self._read_soon()
+            return
+        for _ in range(count):
+            self._run_task(self._tasks.popleft())
+        if count:
+            self._read_soon()  # a task may have added the first watcher: before that, `follow` copied nothing
+        self._catch_up()
+        self._tell_progress()
+
+    @staticmethod
+    def _run_task(task: Callable[[], None]) -> None:
+        try:
+            task()
+        except Exception:  # one client's request must not end all watches
+            log.exception("a watch request has failed because of a bug in raftkv")
+
+    def _send_changes(self, has_to_read: bool) -> bool:
+        """Send the new changes to the live watchers: all until now if `has_to_read`, otherwise those that `follow` has
+        copied. Returns False if a read has failed."""
+        may_take = True
+        while has_to_read or self._taken:
+            found = self._take() if may_take else None
+            # With `has_to_read`, take copies only once, and then read the history: while clients write, there might
+            # always be new copies.
+            may_take = not has_to_read
+            if found is None:
+                found = self._read(lambda machine: read_changes(machine, self.revision + 1))
+                if found is None:
+                    return False
+                # If the changes after `revision` are missing in what was read, the history may have dropped them since
+                # the first `_take`. Then `follow` had copied them before.
+                copied = self._take() if found.compacted > self.revision + 1 else None
+                has_to_read = copied is not None
+                found = copied or found
+            self._is_recorded = found.is_recorded
+            if not self._live or self.revision < 0:
+                self.revision = found.current
+            elif found.compacted > self.revision + 1:
+                self._fall_behind(found.current)
+                self.revision = found.current
+            else:
+                self._deliver(found, self._live)
+                self.revision = found.revision
+                has_to_read = has_to_read or found.revision < found.current
+            if not has_to_read:
+                return True
+        return True
+
+    def _take(self) -> Changes | None:
+        """Return what `follow` has copied; None if that is not everything since `revision`."""
+        changes: list[Change] = []
+        revision, found = self.revision, None
+        while self._taken:
+            with suppress(IndexError):  # `follow` may clear it meanwhile
+                since, found = self._taken.popleft()
+                if since > revision or found.compacted > since + 1:
+                    revision = -1
+                elif found.revision > revision:
+                    changes += found.changes
+                    revision = found.revision
+        if found is None or revision < 0:
+            return None
+        # The copies are complete even if the history was compacted since, so the watchers are not behind.
+        return found._replace(changes=changes, revision=revision, compacted=self.revision)
+
+    def _fall_behind(self, current: int) -> None:
+        """The history no longer has all changes since the last round. So treat live watchers as behind. A watcher of a
+        future revision stays live if that revision has not been reached."""
+        for watcher in list(self._live):
+            watcher.next_revision = max(watcher.next_revision, self.revision + 1)
+            if watcher.next_revision <= current:
+                self._live.remove(watcher)
+                self._behind[watcher] = None
+
+    def _deliver(self, found: Changes, watchers: WatcherIndex) -> set[Watcher]:
+        """Send changes to the watchers that have not received them. Returns those whose clients do not read: they
+        get these changes later, from the history."""
+        events: dict[Watcher, list[Change]] = {}
+        for change in found.changes:
+            revision = mod_revision_of(change.record)
+            for watcher in watchers.find(change.key):
+                if revision >= watcher.next_revision:
+                    events.setdefault(watcher, []).append(change)
+        waiting: set[Watcher] = set()
+        for watcher, changes in events.items():
+            if watcher.sink.is_full:
+                waiting.add(watcher)
+                watcher.next_revision = mod_revision_of(changes[0].record)
+                if watchers is self._live:
+                    self._live.remove(watcher)
+                    self._behind[watcher] = None
+            else:
+                self._encoder.send(watcher, changes)
+                watcher.next_revision = found.revision + 1
+                watcher.notified_at = time.monotonic()
+        self._encoder.forget()
+        return waiting
+
+    def _catch_up(self) -> None:
+        """Read a part of the history once, and send it to all watchers that are behind and whose clients read."""
+        ready = [watcher for watcher in self._behind if not watcher.sink.is_full]
+        if not ready:
+            return
+        first = min(watcher.next_revision for watcher in ready)
+        found = self._read(lambda machine: read_changes(machine, first))
+        if found is None:
+            self._read_soon()
+            return
+        index = WatcherIndex()
+        for watcher in ready:
+            if watcher.next_revision < found.compacted:
+                del self._behind[watcher]
+                watcher.sink.compacted(watcher, found.compacted)
+            elif watcher.next_revision <= found.revision:
+                index.add(watcher)
+        waiting = self._deliver(found, index)
+        for watcher in index:
+            if watcher not in waiting:  # `sink.is_full` can't tell, since the client may have read meanwhile
+                watcher.next_revision = max(watcher.next_revision, found.revision + 1)
+            if watcher.next_revision > self.revision:
+                del self._behind[watcher]
+                self._live.add(watcher)
+        self._read_soon()
+
+    def _tell_progress(self) -> None:
+        """Send a progress notification to the watchers that want it and have received no event for long."""
+        now = time.monotonic()
+        if now < self._next_progress:
+            return
+        self._next_progress = now + _PROGRESS_S / 10
+        for watcher in self._live:
+            if watcher.notifies and now - watcher.notified_at >= _PROGRESS_S and not watcher.sink.is_full:
+                if self.is_current(watcher):
+                    self._encoder.send_progress(watcher, self.revision)
+                watcher.notified_at = now

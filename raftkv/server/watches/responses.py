@@ -1,0 +1,119 @@
+"""Encodes the responses of watches.
+
+Thousands of watchers may get the same change. So each event is encoded only once. A response is the concatenation of
+encoded parts: its header, the id of the watch, and events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
+from typing import Final
+
+from raftkv.server.encoding import field_head
+from raftkv.server.watches.watchers import Watcher
+from raftkv.state.etcd.ranges import key_value
+from raftkv.state.history import Change
+from raftkv.state.record import mod_revision_of, version_of
+from raftkv.wire.etcd.kv_pb2 import Event, KeyValue
+from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchResponse
+
+_MAX_RESPONSE_BYTES: Final = 3 << 20
+"""Most gRPC clients accept at most 4 MiB by default. Only a response with a single revision may exceed these 3 MiB."""
+_FRAGMENT_BYTES: Final = 2 << 20
+_EVENTS_FIELD: Final = 0x5A
+
+
+class Encoder:
+    """Only the thread of the `WatchHub` may use it."""
+
+    def __init__(self, header: Callable[[int], ResponseHeader]) -> None:
+        """`header` returns the header for a revision of the state machine."""
+        self._header = header
+        self._events: dict[tuple[int, bool], bytes] = {}
+        """(`id` of the change's record, whether the event has the previous record) -> encoded event."""
+
+    def forget(self) -> None:
+        """Clear the cache. Call this before the encoded changes are released: new objects may get the same `id`."""
+        self._events.clear()
+
+    def send(self, watcher: Watcher, changes: list[Change]) -> None:
+        """Send those of the changes that the watcher wants. A revision is never divided between two responses, except
+        into fragments if the watcher has asked for them."""
+        some: list[bytes] = []
+        size, last = 0, 0
+        for revision, group in groupby(changes, lambda change: mod_revision_of(change.record)):
+            same = list(group)
+            if watcher.with_previous and len(same) > 1:
+                same = _seen_as_one(same)
+            events = [self._encode(change, watcher.with_previous) for change in same if _is_wanted(watcher, change)]
+            grown = sum(map(len, events))
+            if some and size + grown > _MAX_RESPONSE_BYTES:
+                self._respond(watcher, some, last)
+                some, size = [], 0
+            some += events
+            size, last = size + grown, revision
+        if some:
+            self._respond(watcher, some, last)
+
+    def send_progress(self, watcher: Watcher, revision: int) -> None:
+        watcher.sink.send(WatchResponse(header=self._header(revision), watch_id=watcher.id).SerializeToString())
+
+    def _respond(self, watcher: Watcher, events: list[bytes], revision: int) -> None:
+        start = WatchResponse(header=self._header(revision), watch_id=watcher.id)
+        if watcher.in_fragments:
+            *pieces, events = _fragments(events)
+            start.fragment = True
+            for piece in pieces:
+                watcher.sink.send(start.SerializeToString() + b"".join(piece))
+            start.fragment = False
+        watcher.sink.send(start.SerializeToString() + b"".join(events))
+
+    def _encode(self, change: Change, with_previous: bool) -> bytes:
+        """The event as a field of WatchResponse."""
+        key = id(change.record), with_previous
+        encoded = self._events.get(key)
+        if encoded is None:
+            event = _event(change, with_previous).SerializeToString()
+            encoded = self._events[key] = field_head(_EVENTS_FIELD, len(event)) + event
+        return encoded
+
+
+def _seen_as_one(changes: list[Change]) -> list[Change]:
+    """Set `previous` of each change to the record that the key had before this revision, because a transaction may
+    change a key more than once."""
+    before: dict[bytes, bytes | None] = {}
+    return [change._replace(previous=before.setdefault(change.key, change.previous)) for change in changes]
+
+
+def _is_deletion(change: Change) -> bool:
+    return not version_of(change.record)
+
+
+def _is_wanted(watcher: Watcher, change: Change) -> bool:
+    if not (watcher.no_puts or watcher.no_deletions):
+        return True
+    return not (watcher.no_deletions if _is_deletion(change) else watcher.no_puts)
+
+
+def _event(change: Change, with_previous: bool) -> Event:
+    if _is_deletion(change):
+        event = Event(type=Event.DELETE, kv=KeyValue(key=change.key, mod_revision=mod_revision_of(change.record) + 1))
+    else:
+        event = Event(kv=key_value(change.key, change.record))
+    # A put with version 1 creates the key: no previous value, even if the same transaction has just deleted the key.
+    if with_previous and change.previous is not None and version_of(change.record) != 1:
+        event.prev_kv.CopyFrom(key_value(change.key, change.previous))
+    return event
+
+
+def _fragments(events: Iterable[bytes]) -> Iterator[list[bytes]]:
+    some: list[bytes] = []
+    size = 0
+    for event in events:
+        if some and size + len(event) > _FRAGMENT_BYTES:
+            yield some
+            some, size = [], 0
+        some.append(event)
+        size += len(event)
+    yield some

@@ -1,1 +1,0 @@
-"""The RPCs that a node answers."""
