@@ -22,7 +22,7 @@ LAYERS = {
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
     "api": ("http", "standard", "native", "etcd"),
-    "cli": ("commands", "top", "process"),
+    "cli": ("top", "commands", "process"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("watches", "leases", "access"),

@@ -17,9 +17,9 @@ from typing import Final, TextIO
 
 from raftkv.cli import words
 from raftkv.cli.arguments import Parser, WrongUsage, access_in, add_access, program_name, seconds, version
+from raftkv.cli.command_table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
 from raftkv.cli.commands.options import option_in, split_program
 from raftkv.cli.commands.programs import Terminated
-from raftkv.cli.commands.table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
 from raftkv.cli.commands.users import ask_password
 from raftkv.cli.shell import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.commands.table import COMMANDS, Request
+from raftkv.cli.command_table import COMMANDS, Request
 from raftkv.cli.commands.users import has_password
 from raftkv.cli.replies import Value
 from raftkv.cli.words import needs_quotes, to_text

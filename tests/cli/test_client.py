@@ -15,7 +15,7 @@ import pytest
 
 from raftkv.cli import shell
 from raftkv.cli.client import main
-from raftkv.cli.commands.table import COMMANDS
+from raftkv.cli.command_table import COMMANDS
 from tests.support.fake_cluster import FakeCluster, answer, hang_undone, lose_request
 from tests.support.fake_users import FakeUsers
 from tests.support.processes import free_addresses, wait_until

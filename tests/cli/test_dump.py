@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.commands.table import COMMANDS, Request, parse
+from raftkv.cli.command_table import COMMANDS, Request, parse
 from raftkv.cli.dump import describe, main
 from raftkv.protocol import operations
 from raftkv.protocol.operations import Batch, Code, Operation

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.commands.table import COMMANDS, parse
+from raftkv.cli.command_table import COMMANDS, parse
 from raftkv.cli.prompt import MAX_KEYS, CompletionWords
 from raftkv.client.client import ClusterMember, NodeStatus
 from raftkv.client.keys.entries import Entry
