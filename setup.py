@@ -7,12 +7,8 @@ wheel has the source as well. With RAFTKV_OPTIMIZE=0, for tests, compiling takes
 from __future__ import annotations
 
 import os
-import shutil
-import sys
 from itertools import chain
-from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
 
 from setuptools import Extension, setup
 
@@ -70,34 +66,16 @@ GROUPS = {
 
 
 def compiled_modules(directory: str) -> list[Extension]:
-    """Generate 40 MB of C in `directory`, and return the extensions that setuptools builds from it. mypyc reads a copy
-    of the source in which the constructors of dataclasses are written out, so that it compiles them too."""
-    from constructors import with_constructors  # scripts/constructors.py
+    """Generate 40 MB of C in `directory`, and return the extensions that setuptools builds from it."""
     from mypyc.build import mypycify  # only a build that compiles has it
 
-    root, copy = os.getcwd(), Path(directory, "source")
-    shutil.copytree("raftkv", copy / "raftkv", ignore=shutil.ignore_patterns("__pycache__"))
-    modules, dataclasses = [*chain(*GROUPS.values())], dict[str, Any]()
-    for module in modules:
-        source = (copy / module).read_text("utf-8")
-        (copy / module).write_text(with_constructors(source, dataclasses), "utf-8")
-    os.chdir(copy)  # so that mypyc finds the modules by relative paths, which tracebacks then show
-    try:
-        extensions = mypycify(
-            [f"--config-file={root}/scripts/compile.ini", *modules],
-            separate=[(modules, library) for library, modules in GROUPS.items()],
-            opt_level=os.environ.get("RAFTKV_OPTIMIZE", "2"),
-            debug_level="0",
-            target_dir=directory,
-        )
-    finally:
-        os.chdir(root)
-    flags = ["-include", f"{root}/scripts/cold.h"]
-    if sys.platform == "linux":
-        flags.append("-fno-plt")  # saves a jump in each of the many calls of the interpreter's functions
-    for extension in extensions:
-        extension.extra_compile_args = [*extension.extra_compile_args, *flags]  # all extensions share the first list
-    return extensions
+    return mypycify(
+        ["--config-file=scripts/compile.ini", f"--cache-dir={directory}/cache", *chain(*GROUPS.values())],
+        separate=[(modules, library) for library, modules in GROUPS.items()],
+        opt_level=os.environ.get("RAFTKV_OPTIMIZE", "2"),
+        debug_level="0",
+        target_dir=directory,
+    )
 
 
 with TemporaryDirectory(prefix="raftkv-build-") as directory:

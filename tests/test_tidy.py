@@ -78,8 +78,7 @@ def impurities(tree: ast.Module) -> list[str]:
             found += [
                 f"imports {name}"
                 for name in modules
-                if name.partition(".")[0] not in PURE_MODULES
-                and not f"{name}.".startswith(("raftkv.raft.", "raftkv.compiling."))
+                if name.partition(".")[0] not in PURE_MODULES and not f"{name}.".startswith("raftkv.raft.")
             ]
             if modules == ["random"] and isinstance(node, ast.ImportFrom) and names != ["Random"]:
                 found.append(f"imports {names} from random")

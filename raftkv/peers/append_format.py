@@ -8,9 +8,9 @@ Before each field stands its tag: the field's number in raft.proto times 8, plus
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any, Final
 
-from raftkv.compiling import dataclass
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 

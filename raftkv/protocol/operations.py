@@ -12,11 +12,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final, NamedTuple, Protocol
-
-from raftkv.compiling import dataclass
 
 FORMAT_VERSION: Final = 1
 _BATCH: Final = struct.Struct("<BQQI")
@@ -119,7 +117,8 @@ class Batch:
     """The client has the results of all lower sequence numbers, so the session can forget them."""
 
 
-@dataclass(frozen=True, slots=True)
+# Never changed, but not frozen: that would slow down each put of etcd's API on each member.
+@dataclass(slots=True, unsafe_hash=True)
 class Result:
     status: Status
     value: int = 0

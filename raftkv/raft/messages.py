@@ -3,9 +3,8 @@
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY
+from dataclasses import KW_ONLY, dataclass
 
-from raftkv.compiling import dataclass
 from raftkv.raft.types import Entry, Leadership, LogPosition, SnapshotMeta
 
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Protocol
 
-from raftkv.compiling import dataclass
 from raftkv.protocol.operations import Result
 from raftkv.raft.configuration import Change
 from raftkv.raft.messages import InstallSnapshot, Message

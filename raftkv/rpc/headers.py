@@ -9,12 +9,12 @@ request is cached.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain
 from typing import Final
 from urllib.parse import quote, unquote
 
-from raftkv.compiling import dataclass
 from raftkv.rpc import StatusCode
 from raftkv.rpc.hpack import ENTRY_BYTES, Decoder, Field
 from raftkv.rpc.messages import ENCODINGS, MAX_HEADER_BYTES

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from raftkv.compiling import dataclass
 from raftkv.protocol.checks import check_request
 from raftkv.protocol.errors import RequestFailed
 from raftkv.protocol.operations import (

@@ -10,9 +10,9 @@ limits.
 from __future__ import annotations
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
-from raftkv.compiling import dataclass
 from raftkv.protocol.operations import Malformed
 
 

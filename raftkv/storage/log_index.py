@@ -9,9 +9,9 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from itertools import accumulate
 
-from raftkv.compiling import dataclass
 from raftkv.raft.log import Compacted
 from raftkv.raft.types import ORIGIN, LogPosition
 

@@ -14,12 +14,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
 from google_crc32c import value as checksum_of
 
-from raftkv.compiling import dataclass
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.storage.interface import Damaged, OtherVersion, StorageError
 
