@@ -91,9 +91,12 @@ class Store:
         """The store keeps a reference to `client`. Otherwise the client would be garbage-collected, and closed, if the
         program keeps only a lock."""
         self.client = client
-        self.timeout = cluster.timeout
-        """How long each call may take, in seconds."""
         self.reset(cluster, pipeline)
+
+    @property
+    def timeout(self) -> float:
+        """How long each call may take, in seconds."""
+        return self.cluster.timeout
 
     def reset(self, cluster: Cluster, pipeline: Pipeline) -> None:
         """Begin with these parts of the client, and without calls. After a fork, the client has new ones."""

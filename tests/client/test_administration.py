@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-import time
 from collections.abc import Iterable
 from typing import Any, NoReturn
 
@@ -17,6 +16,7 @@ from raftkv.client.client import Client, ClusterMember, NotApplied, OutcomeUnkno
 from raftkv.client.pipeline import pipeline as pipeline_module
 from raftkv.client.users import AsyncUsers, Users
 from raftkv.wire.raft_pb2 import ClientReply
+from tests.client.timeouts import timeout_of, times_out
 from tests.support.fake_cluster import Context, FakeCluster, FakeMember
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses
@@ -202,14 +202,9 @@ def test_closed_client_refuses_calls_about_members(cluster: FakeCluster, way: ty
 def test_without_a_leader_no_change_is_made(cluster: FakeCluster, way: type[Client]) -> None:
     cluster.elect(0)
     with way(cluster.addresses, timeout=1.0) as client:
-        start = time.monotonic()
-        with pytest.raises(NotApplied, match=r"none leads \(gave up after 1 s\); nothing has been done"):
-            client.add_member(4, "h:1")
-        with pytest.raises(NotApplied, match=r"none leads \(gave up after 1 s\); nothing has been done"):
-            client.remove_member(3)
-        with pytest.raises(NotApplied, match=r"none leads \(gave up after 1 s\); nothing was read"):
-            client.members()
-        assert time.monotonic() - start < 8
+        times_out(lambda: client.add_member(4, "h:1"), r"none leads \(gave up after 1 s\); nothing has been done")
+        times_out(lambda: client.remove_member(3), r"none leads \(gave up after 1 s\); nothing has been done")
+        times_out(lambda: client.members(), r"none leads \(gave up after 1 s\); nothing was read")
     assert not cluster.changes
 
 
@@ -339,9 +334,9 @@ def test_transfer_is_not_repeated_after_a_lost_answer(cluster: FakeCluster, clie
 
 def test_transfer_without_an_answer_is_unknown(cluster: FakeCluster) -> None:
     cluster.transfer_script = [(grpc.StatusCode.UNAVAILABLE, "lost")] * 1000
-    with Client(cluster.addresses, timeout=0.4) as client, pytest.raises(OutcomeUnknown) as unknown:
-        client.transfer_leadership(3)
-    assert unknown.value.code == "DEADLINE_EXCEEDED"
+    with Client(cluster.addresses, timeout=0.4) as client:
+        error = times_out(lambda: client.transfer_leadership(3), "another member may lead", OutcomeUnknown)
+    assert error.code == "DEADLINE_EXCEEDED"
 
 
 def test_transfer_that_was_sent_before_the_client_was_closed_is_unknown(
@@ -369,7 +364,8 @@ def test_transfer_refused_after_a_lost_answer_is_unknown(cluster: FakeCluster, c
 def test_transfer_is_not_sent_to_a_leader_that_does_not_answer(cluster: FakeCluster) -> None:
     """Its outcome would be unknown."""
     with Client(cluster.addresses, timeout=0.5) as client:
-        client.set("key", "value")
+        with timeout_of(client):
+            client.set("key", "value")
         cluster.members[1].pause()
         with pytest.raises(NotApplied, match="nothing has been done"):
             client.transfer_leadership()
@@ -409,7 +405,7 @@ def test_close_ends_a_transfer(cluster: FakeCluster) -> None:
 
     threading.Thread(target=ask).start()
     client.close()
-    assert failed.wait(5)
+    assert failed.wait(30)
 
 
 def test_asyncio_client_transfers_leadership(cluster: FakeCluster) -> None:

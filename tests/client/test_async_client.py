@@ -16,6 +16,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
 from raftkv.protocol.operations import Code
+from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.processes import wait_until
 from tests.support.state_driver import SETTINGS, Driver
@@ -337,10 +338,11 @@ def test_error_of_one_task_leaves_the_others_alone(cluster: FakeCluster) -> None
 def test_call_of_a_task_ends_after_the_clients_timeout(cluster: FakeCluster) -> None:
     async def main() -> None:
         async with AsyncClient(cluster.addresses, timeout=0.5) as client:
-            await client.set("key", "0")
+            with timeout_of(client):
+                await client.set("key", "0")
             cluster.next_calls(hang_undone, hang_undone)
             write, read = await asyncio.wait_for(
-                asyncio.gather(client.set("key", "1"), client.get("key"), return_exceptions=True), 3.0
+                asyncio.gather(client.set("key", "1"), client.get("key"), return_exceptions=True), LONG
             )
             assert isinstance(write, OutcomeUnknown)
             assert isinstance(read, NotApplied)

@@ -7,6 +7,7 @@ import errno
 import os
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -22,6 +23,7 @@ from raftkv.state.snapshot_format import encode
 from raftkv.storage.disk import OsDisk, disk_errors
 from raftkv.storage.snapshot_file import SnapshotFile
 from raftkv.wire.raft_pb2 import BackupReply
+from tests.client.timeouts import times_out
 from tests.support.fake_cluster import Context, FakeCluster, FakeMember
 from tests.support.processes import wait_until
 
@@ -154,7 +156,10 @@ def test_short_timeout_does_not_end_a_backup_while_the_leader_saves_its_state(cl
 
     cluster.next_backup = save_slowly
     with Client(cluster.addresses, timeout=0.5) as client:
-        assert client.backup(path).size == len(data)
+        while not cluster.leader.backups:
+            with suppress(NotApplied):  # the search for the leader has only the short timeout
+                client.backup(path)
+    assert path.stat().st_size == len(data)
 
 
 def test_backup_fails_if_nothing_comes_for_the_timeout(
@@ -169,9 +174,9 @@ def test_backup_fails_if_nothing_comes_for_the_timeout(
     cluster.next_backup = fall_silent
     monkeypatch.setattr(backup_file, "_MIN_SILENCE_S", 0.1)
     with Client(cluster.addresses, timeout=0.5) as client:
-        error = failure(client, path)
+        error = times_out(lambda: client.backup(path), "nothing has come for 0.5 s; no backup was made")
     assert error.code == "DEADLINE_EXCEEDED"
-    assert "nothing has come for 0.5 s" in str(error)
+    assert not any(path.parent.iterdir())
 
 
 def test_close_ends_a_backup(cluster: FakeCluster, client: Client, path: Path) -> None:
@@ -196,10 +201,9 @@ def test_close_ends_a_backup(cluster: FakeCluster, client: Client, path: Path) -
 
 def test_backup_without_a_leader_fails(cluster: FakeCluster, path: Path) -> None:
     cluster.elect(0)
-    with Client(cluster.addresses, timeout=0.3) as client, pytest.raises(NotApplied) as caught:
-        client.backup(path)
-    assert caught.value.code == "UNAVAILABLE"
-    assert str(caught.value).endswith("none leads (gave up after 0.3 s); no backup was made")
+    with Client(cluster.addresses, timeout=0.3) as client:
+        error = times_out(lambda: client.backup(path), r"none leads \(gave up after 0.3 s\); no backup was made$")
+    assert error.code == "UNAVAILABLE"
     assert not any(path.parent.iterdir())
 
 

@@ -85,7 +85,7 @@ def test_client_works_after_exceptions_at_random_lines(cluster: FakeCluster, see
 @pytest.mark.parametrize("package", [raftkv.client, raftkv.rpc])
 def test_client_can_be_called_while_it_is_inside_a_call(cluster: FakeCluster, package: object) -> None:
     """As a signal handler or a finalizer makes it, at each line; also while the thread holds the lock of the stream."""
-    with Client(cluster.addresses, timeout=5) as client:
+    with Client(cluster.addresses, timeout=30) as client:
         client.set("outer", "")
         for line in range(1, LONGEST_CALL, 1 if LONG else 7):
             with at_line(line, lambda line=line: client.set("inner", str(line)), package):  # type: ignore[misc, arg-type]
@@ -98,7 +98,7 @@ def test_client_can_be_called_while_wait_looks_at_its_futures(
     cluster: FakeCluster, look: Callable[[list[Future[None]]], Iterable[Future[None]]]
 ) -> None:
     """`wait` and `as_completed` lock their futures, and none may become done unnoticed while the call is answered."""
-    with Client(cluster.addresses, timeout=5) as client:
+    with Client(cluster.addresses, timeout=30) as client:
         for line in range(1, 100, 1 if LONG else 3):
             futures = [client.set_async("outer", "") for _ in range(4)]
             with at_line(line, lambda: client.set_async("inner", "").result(), concurrent.futures):
@@ -130,7 +130,7 @@ def test_client_works_after_signals_at_any_moment(cluster: FakeCluster) -> None:
 def test_asyncio_client_works_after_exceptions_at_random_lines(cluster: FakeCluster) -> None:
     """They end the loop's run, and the program may run it again."""
     rng, loop, interrupted = random.Random(1), asyncio.new_event_loop(), 0
-    client = AsyncClient(cluster.addresses, timeout=5)
+    client = AsyncClient(cluster.addresses, timeout=30)
     while interrupted < (1000 if LONG else 100):
         task = loop.create_task(client.set("key", str(interrupted)))
         task.add_done_callback(lambda task: task.cancelled() or task.exception())  # which nobody else asks for

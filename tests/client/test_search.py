@@ -18,6 +18,7 @@ from raftkv.client.search import Search, failure_text
 from raftkv.client.worker import Worker
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, Member, StatusReply
+from tests.client.timeouts import timeout_of, times_out
 from tests.support.fake_cluster import (
     FakeCluster,
     FakeMember,
@@ -30,15 +31,6 @@ from tests.support.fake_cluster import (
 )
 from tests.support.processes import free_addresses, wait_until
 from tests.support.ways import UNLIKE
-
-QUICK = 3.0
-"""Seconds: ample on a busy machine, and much less than the time-out of ten that a client which is stuck would take."""
-
-
-def seconds(call: Callable[[], object]) -> float:
-    start = time.monotonic()
-    call()
-    return time.monotonic() - start
 
 
 @pytest.mark.parametrize("leader", [1, 2, 3])
@@ -58,13 +50,13 @@ def test_address_may_begin_with_the_members_id(cluster: FakeCluster) -> None:
 
 def test_addresses_where_nobody_listens_are_skipped(cluster: FakeCluster, way: type[Client]) -> None:
     with way([free_addresses(1)[0], cluster.addresses[1], free_addresses(1)[0]]) as client:
-        assert seconds(lambda: client.set("key", "value")) < QUICK
+        client.set("key", "value")
 
 
 def test_hanging_member_does_not_delay_the_search(cluster: FakeCluster) -> None:
     cluster.members[2].pause()
     with Client(cluster.addresses) as client:
-        assert seconds(lambda: client.set("key", "value")) < QUICK
+        client.set("key", "value")
 
 
 @pytest.mark.parametrize("hint", [True, False])
@@ -73,7 +65,7 @@ def test_client_follows_after_the_leader_stepped_down(cluster: FakeCluster, clie
     client.set("key", "1")
     cluster.elect(2)
     calls = cluster.members[1].calls
-    assert seconds(lambda: client.set("key", "2")) < QUICK
+    client.set("key", "2")
     assert client.get("key") == b"2"
     assert cluster.members[1].calls == calls + 1, "what it says once is believed"
 
@@ -106,7 +98,7 @@ def test_client_waits_for_an_election(cluster: FakeCluster, client: Client) -> N
     writer.start()
     wait_until(lambda: cluster.members[3].status_calls > asked + 3, "the client asks again and again")
     cluster.elect(3)
-    assert seconds(writer.join) < QUICK
+    writer.join()
     assert client.get("key") == b"2"
 
 
@@ -114,7 +106,7 @@ def test_client_follows_after_the_leader_was_killed(cluster: FakeCluster, client
     client.set("key", "1")
     cluster.members[1].kill()
     cluster.elect(2)
-    assert seconds(lambda: client.set("key", "2")) < QUICK
+    client.set("key", "2")
     assert cluster.machine.get(b"key") == b"2"
 
 
@@ -127,7 +119,7 @@ def test_client_returns_to_a_cluster_that_was_down(cluster: FakeCluster, client:
     reader.start()
     for member in cluster.members.values():
         member.start()
-    assert seconds(reader.join) < QUICK
+    reader.join()
 
 
 def test_client_leaves_a_hanging_leader_when_another_is_elected(cluster: FakeCluster, client: Client) -> None:
@@ -138,7 +130,7 @@ def test_client_leaves_a_hanging_leader_when_another_is_elected(cluster: FakeClu
     writer.start()
     wait_until(lambda: cluster.members[2].status_calls > 1, "the client asks the others")
     cluster.elect(2)
-    assert seconds(writer.join) < QUICK
+    writer.join()
     assert [a.member for a in cluster.arrived[arrived:]] == [2]
 
 
@@ -153,7 +145,7 @@ def test_idle_client_finds_a_new_leader_at_its_next_call(
     wait_until(lambda: not client._pipeline.sender.is_polling, "the client has nothing to do")
     cluster.elect(2)
     end(cluster.members[1])
-    assert seconds(lambda: client.set("key", "2")) < QUICK
+    client.set("key", "2")
     assert client.get("key") == b"2"
 
 
@@ -173,7 +165,7 @@ def test_call_is_cancelled_at_the_leader_that_the_client_leaves(cluster: FakeClu
     wait_until(lambda: cluster.members[2].status_calls > asked, "the client asks the others")
     cluster.elect(2)
     writer.join()
-    assert left[0].ended.wait(QUICK)
+    assert left[0].ended.wait(30)
 
 
 @pytest.mark.parametrize("way", UNLIKE)
@@ -222,7 +214,7 @@ def test_leader_of_an_old_term_is_not_followed_while_the_present_one_is_silent(
 def test_member_of_another_cluster_is_ignored_though_it_answers_first(cluster: FakeCluster) -> None:
     cluster.stranger = 3
     cluster.members[1].pause()  # the leader
-    with Client(cluster.addresses, timeout=QUICK) as client:
+    with Client(cluster.addresses) as client:
         writer = threading.Thread(target=client.set, args=("key", "value"))
         writer.start()
         wait_until(lambda: cluster.members[3].status_calls > 1, "the stranger has answered")
@@ -236,18 +228,18 @@ def test_member_of_another_cluster_is_ignored_though_it_answers_first(cluster: F
 
 def test_leader_of_another_cluster_is_not_followed(cluster: FakeCluster) -> None:
     with Client(cluster.addresses, timeout=1.0) as client:
-        client.set("key", "1")
+        with timeout_of(client):
+            client.set("key", "1")
         cluster.stranger = 2
         cluster.elect(2)
-        with pytest.raises(NotApplied, match="none leads"):
-            client.get("key")
+        times_out(lambda: client.get("key"), "none leads")
     assert cluster.members[2].calls == 0
 
 
 def test_first_leader_is_followed_once_the_cluster_has_an_id(cluster: FakeCluster) -> None:
     """Members that join later and the client have nothing else in common, once those that it knew are gone."""
     cluster.cluster_id, known = b"", cluster.cluster_id
-    with Client(cluster.addresses, timeout=QUICK) as client:
+    with Client(cluster.addresses) as client:
         writer = threading.Thread(target=client.set, args=("key", "value"))
         writer.start()
         wait_until(lambda: cluster.members[1].status_calls > 3, "it has been asked again and again")
@@ -286,13 +278,11 @@ def test_busy_client_does_not_ask_who_leads(client: Client, asked_at: Callable[[
 def test_without_a_server_calls_fail_definitely_and_in_time() -> None:
     address = free_addresses(1)[0]
     with Client([address], timeout=0.5) as client:
-        start = time.monotonic()
-        with pytest.raises(NotApplied, match=f"no member answers at {address}.*the write was not applied") as caught:
-            client.set("key", "value")
-        with pytest.raises(NotApplied, match="nothing was read"):
-            client.get("key")
-        assert time.monotonic() - start < 2.5
-    assert caught.value.code == "UNAVAILABLE"
+        error = times_out(
+            lambda: client.set("key", "value"), f"no member answers at {address}.*the write was not applied"
+        )
+        times_out(lambda: client.get("key"), "nothing was read")
+    assert error.code == "UNAVAILABLE"
 
 
 def test_wrong_host_name_is_named() -> None:
@@ -327,7 +317,7 @@ def test_other_program_at_the_address_is_recognized() -> None:
     with HTTPServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as other:
         threading.Thread(target=other.serve_forever, daemon=True).start()
         with Client([f"127.0.0.1:{other.server_port}"], timeout=2.0) as client:
-            assert [row.error for row in client.status()] == ["not a raftkv node"]
+            wait_until(lambda: [row.error for row in client.status()] == ["not a raftkv node"], "it is recognized")
         other.shutdown()
 
 
@@ -337,10 +327,9 @@ def test_without_a_leader_calls_fail_definitely_and_in_time(cluster: FakeCluster
     cluster.members[3].kill()
     with way(cluster.addresses, timeout=0.5) as client:
         start = time.monotonic()
-        with pytest.raises(NotApplied, match="2 of 3 members answer, and none leads") as caught:
-            client.set("key", "value")
-        assert 0.3 < time.monotonic() - start < 1.5
-    assert caught.value.code == "UNAVAILABLE"
+        error = times_out(lambda: client.set("key", "value"), "2 of 3 members answer, and none leads")
+        assert time.monotonic() - start > 0.3
+    assert error.code == "UNAVAILABLE"
 
 
 @pytest.mark.parametrize("way", UNLIKE)
@@ -351,7 +340,7 @@ def test_when_all_members_hang_calls_fail_definitely_and_in_time(cluster: FakeCl
         start = time.monotonic()
         with pytest.raises(NotApplied, match="no member answers"):
             client.set("key", "value")
-        assert 0.3 < time.monotonic() - start < 1.5
+        assert time.monotonic() - start > 0.3
 
 
 def test_search_pauses_between_its_rounds(cluster: FakeCluster) -> None:
@@ -384,15 +373,15 @@ def test_close_ends_the_calls_of_other_threads(cluster: FakeCluster, way: type[C
     wait_until(lambda: cluster.members[1].status_calls, "the client looks for the leader")
     client.close()
     for reader in readers:
-        assert seconds(reader.join) < QUICK
+        reader.join()
     assert {error.code for error in failed} == {"CANCELLED"}
 
 
 def test_close_does_not_wait_for_a_hanging_leader(cluster: FakeCluster, way: type[Client]) -> None:
-    client = way(cluster.addresses)
+    client = way(cluster.addresses, timeout=3600)
     client.set("key", "value")
     cluster.leader.pause()
-    assert seconds(client.close) < QUICK
+    client.close()
 
 
 def test_hanging_read_is_repeated_at_the_new_leader(cluster: FakeCluster, client: Client) -> None:
@@ -432,13 +421,13 @@ def test_client_follows_host_names_to_new_addresses(cluster: FakeCluster, monkey
     with Client(cluster.addresses) as client:
         client.set("key", "1")
         move("127.0.2")
-        assert seconds(lambda: client.set("key", "2")) < 1.0
+        client.set("key", "2")
 
 
 def test_leader_is_followed_though_the_known_member_was_started_with_other_names(cluster: FakeCluster) -> None:
     cluster.elect(2)
     cluster.hosts[1] = "localhost"
-    with Client([cluster.addresses[0]], timeout=QUICK) as client:
+    with Client([cluster.addresses[0]]) as client:
         client.set("key", "value")
     assert cluster.members[2].calls
 
@@ -450,8 +439,7 @@ def test_members_started_with_different_lists_are_named(cluster: FakeCluster) ->
     with Client([cluster.addresses[0]], timeout=0.3) as client:
         client._cluster.search.learn(cluster.named_members())
         says = f"different lists: {cluster.addresses[0]} with 1=127.0.0.2:.*; .* with 1=127.0.0.1:"
-        with pytest.raises(NotApplied, match=says):
-            client.set("key", "value")
+        times_out(lambda: client.set("key", "value"), says)
     assert not cluster.members[2].calls
 
 

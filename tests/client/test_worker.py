@@ -14,6 +14,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
 from raftkv.client.pipeline.calls import BlockingCall
+from tests.client.timeouts import timeout_of
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
 from tests.support.compiled import plain_only
 from tests.support.fake_cluster import FakeCluster
@@ -173,7 +174,8 @@ def test_client_connects_again_after_the_system_gave_no_threads(cluster: FakeClu
         failure = mock.patch("threading.Thread.start", side_effect=RuntimeError("can't start new thread"))
         with failure, pytest.raises(NotApplied):
             client.set("key", "1")
-        client.set("key", "2")
+        with timeout_of(client):
+            client.set("key", "2")
 
 
 @plain_only

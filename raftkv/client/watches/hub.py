@@ -129,9 +129,12 @@ class WatchHub:
         self._has_met_stranger = False
         """A member of another cluster has answered since this was last set to False."""
         self.worker = store.cluster.worker
-        self.timeout = store.timeout
         client_ended = WeakMethod(self._client_ended)  # else `at_end` would keep a client alive that is never closed
         store.cluster.worker.at_end.append(lambda: (end := client_ended()) and end())
+
+    @property
+    def timeout(self) -> float:
+        return self._store.timeout
 
     async def read(self, request: rpc.RangeRequest, is_patient: bool = False) -> rpc.RangeResponse:
         """Read keys. `is_patient`: repeat the read until there is a leader. Raises NotApplied."""

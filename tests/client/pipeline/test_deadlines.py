@@ -12,9 +12,10 @@ import pytest
 
 import raftkv.client.search
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
+from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang, hang_undone
 from tests.support.processes import wait_until
-from tests.support.ways import PIPELINED, Tasks
+from tests.support.ways import PIPELINED
 
 ENDLESS = 20.0
 """Seconds that a search for the leader may take here, or a look around."""
@@ -51,7 +52,8 @@ def test_write_may_have_been_applied_if_its_own_thread_has_sent_it_and_the_clien
 ) -> None:
     unblocked = threading.Event()
     with Client(cluster.addresses, timeout=0.5) as client:
-        client.set("key", "1")
+        with timeout_of(client):
+            client.set("key", "1")
         client._cluster.worker.post(unblocked.wait)
         cluster.next_calls(hang)
         try:
@@ -59,7 +61,7 @@ def test_write_may_have_been_applied_if_its_own_thread_has_sent_it_and_the_clien
                 client.set("key", "2")
         finally:
             unblocked.set()
-    assert cluster.machine.get(b"key") == b"2"
+    wait_until(lambda: cluster.machine.get(b"key") == b"2", "it is applied")
 
 
 @pytest.mark.parametrize("timeout", [0.05, 0.2, 1.0])
@@ -75,7 +77,8 @@ def test_calls_do_not_wait_for_the_search_for_a_leader(cluster: FakeCluster, way
 def test_call_in_flight_does_not_wait_for_the_other_members(cluster: FakeCluster, way: type[Client]) -> None:
     """An answer that takes long makes the client ask whether somebody else leads by now; here all hang."""
     with way(cluster.addresses, timeout=1.0) as client:
-        client.set("key", "")
+        with timeout_of(client):
+            client.set("key", "")
         cluster.next_calls(hang_undone)
 
         def begin() -> Future[None]:
@@ -94,11 +97,10 @@ def test_read_times_out_after_the_whole_cluster_was_lost(cluster: FakeCluster, w
     with way(cluster.addresses, timeout=2 * ENDLESS) as client:
         client.set("key", "")
         cluster.next_calls(hang_undone, hang_undone)
-        set_timeout(client, 2.0)
         start = time.monotonic()
-        short = client.get_async("key")
-        wait_until(lambda: len(cluster._script) == 1, "it has been sent")
-        set_timeout(client, 2 * ENDLESS)
+        with timeout_of(client, 2.0):
+            short = client.get_async("key")
+            wait_until(lambda: len(cluster._script) == 1, "it has been sent")
         long = client.get_async("key")
         wait_until(lambda: not cluster._script, "the other one has been sent")
         cluster.elect(0)
@@ -108,11 +110,6 @@ def test_read_times_out_after_the_whole_cluster_was_lost(cluster: FakeCluster, w
         assert time.monotonic() - start < 2.0 + SOON
         assert not long.done()
         client.close()
-
-
-def set_timeout(client: Client, seconds: float) -> None:
-    """Of the calls that come."""
-    (client.client if isinstance(client, Tasks) else client)._timeout = seconds
 
 
 def test_calls_with_short_timeouts_find_a_slow_leader_in_the_end(cluster: FakeCluster) -> None:

@@ -20,6 +20,7 @@ from raftkv.protocol.operations import ASK_AGAIN, Code, Result, Status, decode_b
 from raftkv.rpc.call import Refusal
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 from tests.client.pipeline.together import LONG, in_one_message, read_together, submit
+from tests.client.timeouts import timeout_of
 from tests.support import long_tests
 from tests.support.fake_cluster import (
     FakeCluster,
@@ -378,7 +379,8 @@ def test_client_finds_the_leader_after_calls_timed_out(cluster: FakeCluster) -> 
             with pytest.raises(NotApplied):
                 client.set("key", "")
         cluster.elect(2)
-        client.set("key", "")
+        with timeout_of(client):
+            client.set("key", "")
 
 
 def test_call_submitted_while_a_thread_holds_the_lock_is_sent_afterwards(cluster: FakeCluster, client: Client) -> None:
@@ -400,14 +402,16 @@ def test_call_times_out_though_a_callback_holds_up_the_client() -> None:
     """Nothing is sent while calls are being delivered; the thread that looks after deadlines may be asleep by then."""
     go_on = threading.Event()
     with FakeCluster() as cluster, Client(cluster.addresses, timeout=1.0) as client:
-        client.set("a", "1")
+        with timeout_of(client):
+            client.set("a", "1")
         begun = threading.Event()
 
         def callback(_: Future[None]) -> None:
             begun.set()
             go_on.wait(LONG)
 
-        client.set_async("b", "1").add_done_callback(callback)
+        with timeout_of(client), in_one_message(client):  # so that it is not done before it has its callback
+            client.set_async("b", "1").add_done_callback(callback)
         assert begun.wait(LONG)
         wait_until(lambda: not client._pipeline.sender.is_polling, "the client has nothing to do")
         try:

@@ -41,8 +41,9 @@ def test_key_with_a_time_to_live_keeps_it_until_the_next_put(client):
 
 
 def test_key_expires(client):
-    client.put("short", "1", ttl=1)
-    with client.watch("short", revision=client.entry("short").revision + 1) as changes:
+    with client.watch("short") as changes:
+        client.put("short", "1", ttl=2)
+        assert changes.next(timeout=20).kind == "put"
         assert changes.next(timeout=20).kind == "delete"
 
 

@@ -2,6 +2,7 @@
 
 import time
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -9,6 +10,7 @@ from raftkv import Client, NotApplied, OutcomeUnknown
 from raftkv.client.errors import WrongValue
 from raftkv.protocol.errors import ERRORS, RequestError
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.client.timeouts import timeout_of, times_out
 from tests.support.fake_cluster import FakeCluster, doubtful, lose_reply, lose_request
 from tests.support.state_driver import SETTINGS, Driver
 
@@ -158,26 +160,34 @@ def test_cluster_with_members_of_an_earlier_version_refuses_transactions():
             ("transact", rpc.TxnRequest(success=[put(b"a", b"1")])),
             ("range", rpc.RangeRequest(key=b"a")),
         ):
-            with pytest.raises(NotApplied, match="of an earlier version, which knows no transactions") as refused:
-                caller(client)(name, request)
-            assert refused.value.code == "FAILED_PRECONDITION"
-        client.set("a", "2")
+            error = times_out(
+                partial(caller(client), name, request), "of an earlier version, which knows no transactions"
+            )
+            assert error.code == "FAILED_PRECONDITION"
+        with timeout_of(client):
+            client.set("a", "2")
 
 
 def test_put_with_a_time_to_live_takes_no_longer_than_its_timeout(cluster, monkeypatch):
     """It revokes the lease of a key that it could not write, though not for a second timeout."""
 
     async def grant(ttl):
-        cluster.elect(0)
         return rpc.LeaseGrantResponse(ID=5, TTL=ttl)
 
-    with Client(cluster.addresses, timeout=2) as client:
-        client.put("key", "1")
+    async def revoke(lease, deadline=None):
+        time_left.append(deadline - time.monotonic())
+
+    time_left = []
+    with Client(cluster.addresses, timeout=0.5) as client:
+        with timeout_of(client):
+            client.put("key", "1")
+        cluster.elect(0)
+        times_out(lambda: client.get("key"), "none leads")  # else the write could be sent, and its outcome unknown
         monkeypatch.setattr(client._portal.store, "grant", grant)
-        began = time.monotonic()
+        monkeypatch.setattr(client._portal.store, "revoke", revoke)
         with pytest.raises(NotApplied):
             client.put("key", "2", ttl=5)
-        assert time.monotonic() - began < 3.5
+    assert max(time_left) <= 0
 
 
 # ---- calls with less time than others --------------------------------------------------------------------------------

@@ -6,9 +6,10 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied
+from raftkv import AsyncClient, Client, Error, NotApplied
 from raftkv.client.keys import updates
 from raftkv.client.keys.updates import Update
+from tests.client.timeouts import timeout_of, times_out
 from tests.support.interrupts import Interrupted, interrupt
 from tests.support.long_tests import slow_test
 
@@ -88,7 +89,8 @@ def test_exception_in_a_change_ends_its_turn_at_once(addresses, monkeypatch):
 def test_update_that_never_had_its_turn_was_not_applied(addresses, monkeypatch):
     monkeypatch.setattr(updates, "_LONGEST_TURN_S", 3600)
     with Client(addresses, timeout=0.5) as client:
-        begin_and_forget(client, "waits")
+        with timeout_of(client):
+            begin_and_forget(client, "waits")
         with pytest.raises(NotApplied, match="earlier updates of the key took all the time; the write was not applied"):
             client.update("waits", lambda value: "1")
 
@@ -96,9 +98,9 @@ def test_update_that_never_had_its_turn_was_not_applied(addresses, monkeypatch):
 def test_update_that_always_meets_another_write_was_not_applied(client, addresses):
     """The function itself takes the part of the other clients."""
     with Client(addresses, timeout=0.5) as late:
-        with pytest.raises(NotApplied, match="another write changed the key before each attempt to update it"):
-            late.update("always", lambda value: client.set("always", "other") or "own")
-        assert late.get("always") == b"other"
+        says = "another write changed the key before each attempt to update it"
+        times_out(lambda: late.update("always", lambda value: client.set("always", "other") or "own"), says, Error)
+    assert client.get("always") == b"other"
 
 
 def test_update_in_a_futures_callback_is_refused_though_others_wait(client):

@@ -75,7 +75,7 @@ def test_observer_in_a_thread_waits_for_the_next_leader(client):
 
 def test_leader_is_notified_when_it_loses_its_lease(client):
     told = threading.Event()
-    election = client.election("lost", ttl=1, on_lost=told.set)
+    election = client.election("lost", ttl=60, on_lost=told.set)
     election.campaign("a")
     for place in client.keys("lost/"):
         client.delete(place)
@@ -107,7 +107,7 @@ def test_thread_that_has_lost_its_leadership_can_campaign_again(client):
         election.campaign("a")
         client.transaction(then=Delete(prefix="same/"))
         assert election.lost.wait(10)
-        assert election.campaign("b", timeout=5)
+        assert election.campaign("b", timeout=20)
 
 
 def test_task_can_campaign_after_a_loss_when_the_task_that_led_has_resigned(addresses):
@@ -120,6 +120,6 @@ def test_task_can_campaign_after_a_loss_when_the_task_that_led_has_resigned(addr
                 await election.campaign("b")
             with pytest.raises(NotHeld):
                 await election.resign()
-            assert await election.campaign("b", timeout=5)
+            assert await election.campaign("b", timeout=20)
 
     asyncio.run(asyncio.wait_for(main(), 20))

@@ -45,7 +45,7 @@ def test_end_of_the_block_deletes_the_keys(client, put):
 
 
 def test_lease_outlives_its_time(client, put):
-    with client.lease(ttl=1) as lease:
+    with client.lease(ttl=3) as lease:
         put(b"kept", lease)
         first = lease._lease._until
         wait_until(lambda: lease._lease._until > first + lease.ttl, "its whole time has passed", 20)
@@ -54,7 +54,7 @@ def test_lease_outlives_its_time(client, put):
 
 def test_new_id_has_too_many_digits_for_a_hexadecimal_one(client, monkeypatch):
     monkeypatch.setattr(random.SystemRandom, "randrange", lambda self, low, high: low)
-    with client.lease(ttl=2) as lease:
+    with client.lease(ttl=60) as lease:
         assert lease_id(str(lease.id)) == lease.id
 
 
@@ -139,7 +139,8 @@ def test_lease_is_renewed_three_times_in_its_time(clock, store):
         lease = await AsyncLease(Keeper(store), 10).grant()
         for _ in range(30):
             clock.now += 1.0
-            await asyncio.sleep(0.002)
+            while lease.remaining < 6:  # a renewal is due
+                await asyncio.sleep(0)
         assert lease.is_alive
         await lease.revoke()
 

@@ -78,7 +78,7 @@ def hold(start, addresses):
 
 
 def test_resumed_holder_knows_that_it_has_lost_the_lock(client, hold):
-    holder = hold("paused", 1)
+    holder = hold("paused", 3)
     assert holder.ask() == "True False"
     holder.process.send_signal(signal.SIGSTOP)
     with client.lock("paused"):  # once the lease has ended

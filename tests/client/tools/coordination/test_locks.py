@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from math import nan
 
@@ -125,11 +126,12 @@ def wait_for(line):
 def test_waiter_stays_behind_the_holder_when_the_one_between_them_leaves(client, other, line, wait_for):
     holder, last = client.lock("between"), client.lock("between")
     holder.acquire()
-    leaving = threading.Thread(target=lambda: other.lock("between").acquire(timeout=0.5))
-    leaving.start()
-    wait_until(lambda: len(line("between")) == 2, "the one between them waits")
-    waiting = wait_for(last, "between", 3)
-    leaving.join()
+    with ThreadPoolExecutor() as pool:
+        leaving = pool.submit(other.lock("between").acquire)
+        with other:
+            wait_until(lambda: len(line("between")) == 2, "the one between them waits")
+            waiting = wait_for(last, "between", 3)
+    assert leaving.exception().code == "CANCELLED"
     wait_until(lambda: len(line("between")) == 2, "it has left")
     assert not last.locked()
     assert waiting.is_alive()

@@ -53,7 +53,7 @@ def test_lock_that_another_task_has_only_asked_for_does_not_count_as_held():
 
 def test_holder_keeps_its_lock_when_the_leader_dies(nodes):
     with nodes.client() as client, nodes.client() as other:
-        lock = client.lock("kept", ttl=5)
+        lock = client.lock("kept", ttl=30)
         lock.acquire()
         waiting = threading.Thread(target=other.lock("kept").acquire)
         waiting.start()

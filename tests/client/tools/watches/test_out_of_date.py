@@ -8,6 +8,7 @@ import pytest
 
 from raftkv import NotApplied
 from raftkv.client.watches import hub
+from tests.client.timeouts import timeout_of, times_out
 from tests.client.tools.watches.compaction import compact
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, wait_until
@@ -43,18 +44,19 @@ def test_watch_of_a_future_revision_begins_there_and_stalls_no_mirror(client, no
 
 def test_refresh_ends_at_the_timeout_if_no_member_reports_progress(nodes, monkeypatch):
     monkeypatch.setattr(hub, "_PROGRESS", hub.rpc.WatchRequest())
-    with nodes.client(timeout=2) as client, client.mirror("unchanged/") as mirror:
+    with nodes.client() as client, client.mirror("unchanged/") as mirror:
         client.set("other", "")
-        with pytest.raises(NotApplied, match="no member has sent the latest changes"):
-            mirror.refresh()
+        with timeout_of(client, 0.5):
+            times_out(mirror.refresh, "no member has sent the latest changes")
 
 
 def test_restore_from_a_backup_ends_watches_and_mirrors(lone, tmp_path):
     [node] = lone.nodes
     with lone.client(timeout=3) as client:
-        client.backup(tmp_path / "backup")
-        client.set("k", "rolled back")
-        mirror, watch = client.mirror("k"), client.watch("k")
+        with timeout_of(client):
+            client.backup(tmp_path / "backup")
+            client.set("k", "rolled back")
+            mirror, watch = client.mirror("k"), client.watch("k")
         node.kill()
         shutil.rmtree(node.data_dir)
         words = ["restore", tmp_path / "backup", "1", node.address, "--data-dir", node.data_dir]
