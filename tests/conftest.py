@@ -39,7 +39,13 @@ if IS_COMPILED:
 _LONGEST = (
     *("tests/test_packaging.py", "tests/browser/", "tests/scripts/", "tests/nemesis/", "tests/testing/"),
     *("tests/client/pipeline/test_answers.py", "tests/network/", "tests/simulation/test_simulation.py"),
-    *("tests/mutants/", "tests/processes/", "tests/etcd/", "tests/cli/", "tests/client/tools/"),
+    *(
+        "tests/mutants/",
+        "tests/processes/",
+        "tests/etcd/",
+        "tests/cli/",
+        *(f"tests/client/{name}/" for name in ("coordination", "watches", "keys", "programs")),
+    ),
 )
 """These run first, so that all workers end at about the same time."""
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant, Patch
 
 _QUEUES = "client/coordination/queues.py"
-_TEST_QUEUES = ("tests/client/tools/coordination/test_queues.py",)
-_TEST_DATA = ("tests/client/tools/test_everyday_data.py",)
+_TEST_QUEUES = ("tests/client/coordination/test_queues.py",)
+_TEST_DATA = ("tests/client/keys/test_everyday_data.py",)
 _TEST_FORKS = (
-    "tests/client/tools/test_processes.py::test_child_has_the_client_and_its_mirror_but_not_what_the_parent_holds",
+    "tests/client/programs/test_processes.py::test_child_has_the_client_and_its_mirror_but_not_what_the_parent_holds",
 )
 
 EVERYDAY_DATA = [

@@ -11,8 +11,8 @@ _CHANGE = "client/watches/change.py"
 _ELECTIONS = "client/coordination/elections.py"
 _METHODS = "client/coordination/methods.py"
 _HOLDING = "client/coordination/holding.py"
-_TEST_LEASES = ("tests/client/tools/coordination/test_leases.py",)
-_TEST_LOCKS = ("tests/client/tools/coordination/test_locks.py",)
+_TEST_LEASES = ("tests/client/coordination/test_leases.py",)
+_TEST_LOCKS = ("tests/client/coordination/test_locks.py",)
 
 LOCKS = [
     Mutant(
@@ -45,7 +45,7 @@ LOCKS = [
     Mutant(
         "a lock counts as held after its lease has expired, until a timer runs",
         (Patch(_LEASES, "AsyncLease.is_alive", "self._is_kept and now() < self._until", "self._is_kept"),),
-        ("tests/client/tools/coordination/test_lock_holders.py", *_TEST_LOCKS),
+        ("tests/client/coordination/test_lock_holders.py", *_TEST_LOCKS),
     ),
     Mutant(
         "a waiter takes the lock when the one before it gives up",
@@ -75,7 +75,7 @@ LOCKS = [
     Mutant(
         "a lock is reported as taken although the cluster has not answered",
         (Patch(_HOLDING, "AsyncHolding._within", "attempt.done() or self._is_taken.is_set()", "True"),),
-        ("tests/client/tools/coordination/test_locks_and_failures.py",),
+        ("tests/client/coordination/test_locks_and_failures.py",),
     ),
     Mutant(
         "a former holder's write is applied",
@@ -133,12 +133,12 @@ LOCKS = [
     Mutant(
         "an observer is not told of what a leader proclaims",
         (Patch(_ELECTIONS, "observe", "revision, end)", "revision, end, only_deletions=True)"),),
-        ("tests/client/tools/coordination/test_elections.py::test_observer_sees_each_leader",),
+        ("tests/client/coordination/test_elections.py::test_observer_sees_each_leader",),
     ),
     Mutant(
         "a semaphore admits one more than it has permits",
         (Patch(_METHODS, "_is_below", "len(holders) < permits", "len(holders) <= permits"),),
-        ("tests/client/tools/coordination/test_semaphores.py",),
+        ("tests/client/coordination/test_semaphores.py",),
     ),
     Mutant(
         "a writer gets the lock while readers hold it",
@@ -153,7 +153,7 @@ LOCKS = [
     Mutant(
         "a forked process believes that it holds its parent's locks",
         (Patch(_CLOCK, "_jump", "_ahead += _LONG_S", "_ahead += 0"),),
-        ("tests/client/tools/coordination/test_lock_holders.py::test_forked_process_does_not_hold_the_lock",),
+        ("tests/client/coordination/test_lock_holders.py::test_forked_process_does_not_hold_the_lock",),
     ),
     Mutant(
         "a lock goes on with a lease that the cluster has ended",

@@ -6,8 +6,8 @@ from tests.mutants.mutant import Mutant, Patch
 
 _REQUESTS, _STORE = "state/etcd/requests.py", "client/store.py"
 _LOST, _PORTAL, _UPDATES = "client/keys/lost_response.py", "client/portal.py", "client/keys/updates.py"
-_STORES, _PORTALS = ("tests/client/tools/test_store.py",), ("tests/client/tools/test_portal.py",)
-_KEYS = ("tests/client/tools/test_keys.py",)
+_STORES, _PORTALS = ("tests/client/keys/test_store.py",), ("tests/client/test_portal.py",)
+_KEYS = ("tests/client/keys/test_keys.py",)
 
 
 def _mutant(name: str, *patch: str, tests: tuple[str, ...] = _STORES) -> Mutant:

@@ -6,8 +6,8 @@ from tests.mutants.mutant import Mutant, Patch
 
 _HUB = "client/watches/hub.py"
 _MIRROR = "client/watches/mirror.py"
-_HUBS = ("tests/client/tools/watches/test_hub.py",)
-_MIRRORS = ("tests/client/tools/watches/test_mirror.py",)
+_HUBS = ("tests/client/watches/test_hub.py",)
+_MIRRORS = ("tests/client/watches/test_mirror.py",)
 
 WATCHING = [
     Mutant(

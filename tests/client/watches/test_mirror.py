@@ -12,7 +12,7 @@ from raftkv import AsyncClient, NotApplied, OutcomeUnknown
 from raftkv.client.clock import now
 from raftkv.client.watches.hub import hub_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.client.tools.watches.compaction import compact
+from tests.client.watches.compaction import compact
 from tests.support.long_tests import LONG
 from tests.support.processes import wait_until
 

@@ -10,7 +10,7 @@ from raftkv import AsyncClient, Client, Compacted, Put, WrongType
 from raftkv.client.watches import feed, hub
 from raftkv.client.watches.change import next_change
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.client.tools.watches.compaction import compact
+from tests.client.watches.compaction import compact
 from tests.support.processes import wait_until
 
 

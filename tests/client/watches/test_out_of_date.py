@@ -9,7 +9,7 @@ import pytest
 from raftkv import NotApplied
 from raftkv.client.watches import hub
 from tests.client.timeouts import timeout_of, times_out
-from tests.client.tools.watches.compaction import compact
+from tests.client.watches.compaction import compact
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, wait_until
 
