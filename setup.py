@@ -35,12 +35,8 @@ GROUPS = {
     ],
     "raftkv._state": [
         *("raftkv/state/copy_on_write_dict.py", "raftkv/state/history.py", "raftkv/state/key_index.py"),
-        *(
-            "raftkv/state/machine.py",
-            "raftkv/protocol/operations.py",
-            "raftkv/state/record.py",
-            "raftkv/state/store.py",
-        ),
+        *("raftkv/state/machine.py", "raftkv/state/record.py", "raftkv/state/store.py"),
+        *("raftkv/protocol/operations.py", "raftkv/protocol/protobuf.py"),
         *("raftkv/protocol/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
         *("raftkv/protocol/requests.py", "raftkv/state/etcd/writes.py"),
         *("raftkv/state/increments.py", "raftkv/state/term_settings.py"),
@@ -53,7 +49,7 @@ GROUPS = {
     "raftkv._services": [
         *("raftkv/server/limits.py", "raftkv/server/methods.py"),
         *("raftkv/api/etcd/admission.py", "raftkv/server/backend.py"),
-        *("raftkv/server/encoding.py", "raftkv/server/kv.py", "raftkv/api/etcd/methods.py"),
+        *("raftkv/server/kv.py", "raftkv/api/etcd/methods.py"),
     ],
     "raftkv._node": [
         *("raftkv/node/clock.py", "raftkv/node/node.py", "raftkv/node/replica_lock.py"),
@@ -72,7 +68,7 @@ def compiled_modules(directory: str) -> list[Extension]:
     return mypycify(
         ["--config-file=scripts/compile.ini", f"--cache-dir={directory}/cache", *chain(*GROUPS.values())],
         separate=[(modules, library) for library, modules in GROUPS.items()],
-        opt_level=os.environ.get("RAFTKV_OPTIMIZE", "2"),
+        opt_level=os.environ.get("RAFTKV_OPTIMIZE", "2"),  # 3 gains nothing, nor does one library for all modules
         debug_level="0",
         target_dir=directory,
     )

@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable, Mapping
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from raftkv.compiling import IS_COMPILED
 from raftkv.node.paths import parse_path
 from raftkv.node.units import parse_seconds
 from raftkv.version import __version__
@@ -36,9 +36,7 @@ def program_name() -> str:
 
 def version() -> str:
     """This program's version. It ends in "(compiled)" if the package has compiled modules (setup.py)."""
-    found = find_spec("raftkv.raft.core")
-    is_plain = found is None or (found.origin or "").endswith(".py")
-    return __version__ if is_plain else f"{__version__} (compiled)"
+    return f"{__version__} (compiled)" if IS_COMPILED else __version__
 
 
 def member_id(text: str) -> int:

@@ -1,9 +1,6 @@
-"""Encodes and decodes AppendEntries and its reply as protobuf does (raft.proto), but without protobuf's library.
+"""Encodes and decodes AppendEntries and its reply, which each write needs at the leader and at a follower.
 
-Each write needs both messages, at the leader and at a follower. The library looks up each field by its name, which
-takes several times as long. Only the usual forms are decoded here, and the library decodes all others (conversion.py).
-
-Before each field stands its tag: the field's number in raft.proto times 8, plus 2 for a string, bytes or a message.
+The compiled form uses protocol/protobuf.py. In plain Python, protobuf's library is faster.
 """
 
 from __future__ import annotations
@@ -11,8 +8,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from google.protobuf.message import DecodeError
+
+from raftkv.compiling import IS_COMPILED
+from raftkv.protocol import protobuf
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply
 from raftkv.raft.types import Entry, EntryKind, LogPosition
+from raftkv.wire import raft_pb2 as wire
 
 OPERATIONS: Final = {
     EntryKind.NO_OP: "NO-OP",
@@ -25,10 +27,11 @@ OPERATIONS: Final = {
 """Kind of an entry -> the value of `LogEntry.operation`. In a TEXT entry, this field has the command, which is never
 one of these names."""
 _TEXT: Final = EntryKind.TEXT  # constants, because reading a member of an Enum calls a function
-_BATCH: Final = EntryKind.BATCH
 _CHECKED: Final = EntryKind.CHECKED
 _INCREMENTS: Final = EntryKind.INCREMENTS
-_BATCH_KINDS: Final = {OPERATIONS[kind].encode(): kind for kind in (EntryKind.CHECKED, EntryKind.INCREMENTS)}
+_KINDS: Final = {operation: kind for kind, operation in OPERATIONS.items()}
+_ENCODED_KINDS: Final = {operation.encode(): kind for operation, kind in _KINDS.items()}
+_ENCODED_OPERATIONS: Final = {kind: operation for operation, kind in _ENCODED_KINDS.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,211 +62,151 @@ def encode_request(request: AppendEntries, identities: Identities, is_strict: bo
     """`is_strict`: followers of an earlier version have to refuse the request. This always holds for entries of the
     kinds CHECKED and INCREMENTS, which they would take for invalid text commands."""
     has_increments = False
-    fields: list[int] = []
-    parts: list[bytes] = []
-    _add(fields, 0x08, request.term)
-    _add(fields, 0x10, request.sender)
-    _add(fields, 0x18, request.prev.index)
-    _add(fields, 0x20, request.prev.term)
+    entries: list[protobuf.LogEntry] = []
     for entry in request.entries:
-        payload, begin, end = entry.payload, list[int](), list[int]()
-        _add(begin, 0x08, entry.term)
-        if entry.kind is not _BATCH:
-            is_strict = is_strict or entry.kind is _CHECKED
-            has_increments = has_increments or entry.kind is _INCREMENTS
-            operation = OPERATIONS[entry.kind].encode() if entry.kind is not _TEXT else payload
-            _add(begin, 0x12, len(operation))
-            begin.extend(operation)
-            if entry.kind is _TEXT:
-                payload = b""
-        _add(begin, 0x1A, len(payload))
-        _add(end, 0x20, entry.time_ms)
-        fields.append(0x2A)
-        _add_number(fields, len(begin) + len(payload) + len(end))
-        fields.extend(begin)
-        parts.append(bytes(fields))
-        parts.append(payload)
-        fields = end
-    _add(fields, 0x30, request.leader_commit)
-    _add(fields, 0x38, request.lease_duration_ms)
-    _add(fields, 0x40, request.round)
-    parts.append(bytes(fields))
-    parts.append(identities.with_increments if has_increments else identities.strict if is_strict else identities.usual)
-    return b"".join(parts)
+        is_strict = is_strict or entry.kind is _CHECKED
+        has_increments = has_increments or entry.kind is _INCREMENTS
+        if entry.kind is _TEXT:
+            entries.append((entry.term, entry.payload, b"", entry.time_ms))
+        else:
+            entries.append((entry.term, _ENCODED_OPERATIONS[entry.kind], entry.payload, entry.time_ms))
+    identity = identities.with_increments if has_increments else identities.strict if is_strict else identities.usual
+    if IS_COMPILED:
+        prev, commit, lease_ms = request.prev, request.leader_commit, request.lease_duration_ms
+        numbers = [0, request.term, request.sender, prev.index, prev.term, 0, commit, lease_ms, request.round]
+        return protobuf.encode_append_request(numbers, entries, identity)
+    message = wire.AppendEntriesRequest(
+        term=request.term,
+        leader_id=request.sender,
+        prev_log_index=request.prev.index,
+        prev_log_term=request.prev.term,
+        leader_commit=request.leader_commit,
+        lease_duration=request.lease_duration_ms,
+        round=request.round,
+    )
+    for term, operation, payload, time_ms in entries:
+        message.entries.add(term=term, operation=operation.decode(), payload=payload, time_ms=time_ms)
+    return message.SerializeToString() + identity
 
 
 def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> AppendEntries | None:
-    """Decode a request of this leader whose entries are all batches, of any kind. Returns None for all others, and
-    for malformed data. The caller still has to call `check_append_entries`."""
+    """Decode a request of this leader. Returns None for all others, for malformed data, and perhaps for an unusual
+    form. The caller still has to call `check_append_entries`."""
     end = len(data) - len(leader.identity)
     if end < 0 or data[end:] != leader.identity:
         return None
-    sender = term = prev_index = prev_term = leader_commit = lease_duration_ms = round = position = 0
+    if not IS_COMPILED:
+        try:
+            message = wire.AppendEntriesRequest.FromString(data[:end])
+        except DecodeError:
+            return None
+        if message.leader_id != leader.id or message.HasField("identity"):
+            return None
+        return append_request_from_wire(message, me, call, leader.disk, leader.joined)
+    decoded = protobuf.decode_append_request(data, end)
+    if decoded is None:
+        return None
+    _, term, sender, prev_index, prev_term, _, commit, lease_ms, round = decoded[0]
+    if sender != leader.id:
+        return None
     entries: list[Entry] = []
-    try:
-        while position < end:
-            tag = data[position]
-            number, position = _number(data, position + 1)
-            if tag == 0x2A:
-                entry = _decode_entry(data, position, position + number, prev_index + 1 + len(entries))
-                if entry is None:
-                    return None
-                entries.append(entry)
-                position += number
-            elif tag == 0x08:
-                term = number
-            elif tag == 0x10:
-                sender = number
-            elif tag == 0x18 and not entries:  # the entries' indexes depend on it
-                prev_index = number
-            elif tag == 0x20:
-                prev_term = number
-            elif tag == 0x30:
-                leader_commit = number
-            elif tag == 0x38:
-                lease_duration_ms = number
-            elif tag == 0x40:
-                round = number
-            else:
-                return None
-    except IndexError:
-        return None
-    if position != end or sender != leader.id:
-        return None
-    prev = LogPosition(prev_term, prev_index)
+    for entry_term, operation, payload, time_ms in decoded[1]:
+        kind = _ENCODED_KINDS.get(operation)
+        if kind is None:
+            return None
+        entries.append(Entry(prev_index + 1 + len(entries), entry_term, kind, payload, time_ms))
+    prev, disk, joined = LogPosition(prev_term, prev_index), leader.disk, leader.joined
     return AppendEntries(
-        sender,
-        me,
-        term,
-        prev,
-        tuple(entries),
-        leader_commit,
-        lease_duration_ms,
-        round,
-        call=call,
-        disk=leader.disk,
-        joined=leader.joined,
+        sender, me, term, prev, tuple(entries), commit, lease_ms, round, call=call, disk=disk, joined=joined
     )
 
 
-def _decode_entry(data: bytes, position: int, end: int, index: int) -> Entry | None:
-    term = time_ms = 0
-    kind, payload = _BATCH, b""
-    while position < end:
-        tag = data[position]
-        number, position = _number(data, position + 1)
-        if tag == 0x08:
-            term = number
-        elif tag == 0x12 and data[position : position + number] in _BATCH_KINDS:
-            kind = _BATCH_KINDS[data[position : position + number]]
-            position += number
-        elif tag == 0x1A:
-            payload = data[position : position + number]
-            position += number
-        elif tag == 0x20:
-            time_ms = number
-        else:
-            return None
-    return Entry(index, term, kind, payload, time_ms) if position == end else None
+def append_request_from_wire(
+    request: wire.AppendEntriesRequest, me: int, call: int, disk: bytes, joined: int
+) -> AppendEntries:
+    """`disk` and `joined` are from the sender's identity. The caller still has to call `check_append_entries`."""
+    prev = LogPosition(request.prev_log_term, request.prev_log_index)
+    return AppendEntries(
+        sender=request.leader_id,
+        recipient=me,
+        term=request.term,
+        prev=prev,
+        entries=tuple([entry_from_wire(entry, index) for index, entry in enumerate(request.entries, prev.index + 1)]),
+        leader_commit=request.leader_commit,
+        lease_duration_ms=request.lease_duration,
+        round=request.round,
+        call=call,
+        disk=disk,
+        joined=joined,
+    )
+
+
+def entry_from_wire(entry: wire.LogEntry, index: int) -> Entry:
+    kind = _KINDS.get(entry.operation)
+    if kind is None:
+        return Entry(index, entry.term, EntryKind.TEXT, entry.operation.encode(), entry.time_ms)
+    return Entry(index, entry.term, kind, entry.payload, entry.time_ms)
 
 
 def encode_reply(
     reply: AppendEntriesReply, incarnation: bytes, joined: int, state_version: int, wants_commits: bool
 ) -> bytes:
-    begin: list[int] = []
-    end: list[int] = []
-    _add(begin, 0x08, reply.term)
-    _add(begin, 0x10, int(reply.success))
-    _add(begin, 0x18, reply.conflicting_term)
-    _add(begin, 0x20, reply.conflicting_index)
-    _add(begin, 0x28, reply.match_index)
-    _add(begin, 0x30, reply.rejected_index)
-    _add(begin, 0x38, reply.round)
-    _add(begin, 0x42, len(incarnation))
-    _add(end, 0x48, joined)
-    _add(end, 0x50, state_version)
-    _add(end, 0x58, int(wants_commits))
-    return b"".join((bytes(begin), incarnation, bytes(end)))
+    if IS_COMPILED:
+        numbers = [0, reply.term, int(reply.success), reply.conflicting_term, reply.conflicting_index]
+        numbers += [reply.match_index, reply.rejected_index, reply.round, 0, joined, state_version, int(wants_commits)]
+        return protobuf.encode_append_reply(numbers, incarnation)
+    return wire.AppendEntriesReply(
+        term=reply.term,
+        success=reply.success,
+        conflicting_term=reply.conflicting_term,
+        conflicting_index=reply.conflicting_index,
+        match_index=reply.match_index,
+        rejected_index=reply.rejected_index,
+        round=reply.round,
+        incarnation=incarnation,
+        joined=joined,
+        state_version=state_version,
+        wants_commits=wants_commits,
+    ).SerializeToString()
 
 
-def decode_reply(data: bytes, sender: int, me: int) -> tuple[AppendEntriesReply, int] | None:
-    """Return the reply and its `state_version`; None if it has unknown fields or is malformed."""
-    term = conflicting_term = conflicting_index = match_index = rejected_index = round = joined = state_version = 0
-    success = wants_commits = False
-    disk, position = b"", 0
-    try:
-        while position < len(data):
-            tag = data[position]
-            number, position = _number(data, position + 1)
-            if tag == 0x08:
-                term = number
-            elif tag == 0x10:
-                success = number != 0
-            elif tag == 0x18:
-                conflicting_term = number
-            elif tag == 0x20:
-                conflicting_index = number
-            elif tag == 0x28:
-                match_index = number
-            elif tag == 0x30:
-                rejected_index = number
-            elif tag == 0x38:
-                round = number
-            elif tag == 0x42:
-                disk = data[position : position + number]
-                position += number
-            elif tag == 0x48:
-                joined = number
-            elif tag == 0x50:
-                state_version = number & 0xFFFFFFFF  # a uint32
-            elif tag == 0x58:
-                wants_commits = number != 0
-            else:
-                return None
-    except IndexError:
-        return None
-    if position != len(data):
-        return None
+def decode_append_reply(data: bytes, sender: int, me: int) -> tuple[AppendEntriesReply, int]:
+    """Return the reply and its `state_version`. The caller still has to check the term (`require_possible`). Raises
+    DecodeError."""
+    decoded = protobuf.decode_append_reply(data) if IS_COMPILED else None
+    if decoded is None:
+        message = wire.AppendEntriesReply.FromString(data)
+        return append_reply_from_wire(message, sender, me), message.state_version
+    _, term, success, other_term, other_index, matched, rejected, round, _, joined, version, wants = decoded[0]
     reply = AppendEntriesReply(
         sender,
         me,
         term,
-        success,
+        success != 0,
         round,
-        match_index,
-        rejected_index,
-        conflicting_term,
-        conflicting_index,
-        wants_commits,
-        disk=disk,
+        matched,
+        rejected,
+        other_term,
+        other_index,
+        wants != 0,
+        disk=decoded[1],
         joined=joined,
     )
-    return reply, state_version
+    return reply, version
 
 
-def _add(fields: list[int], tag: int, number: int) -> None:
-    """Add a field. Protobuf leaves out the default, 0."""
-    if number:
-        fields.append(tag)
-        _add_number(fields, number)
-
-
-def _add_number(fields: list[int], number: int) -> None:
-    while number > 0x7F:
-        fields.append(number & 0x7F | 0x80)
-        number >>= 7
-    fields.append(number)
-
-
-def _number(data: bytes, position: int) -> tuple[int, int]:
-    """Return the number at this position, and the position after it. Raises IndexError."""
-    byte = data[position]
-    number, shift = byte & 0x7F, 0
-    while byte > 0x7F:
-        shift += 7
-        if shift > 56:
-            raise IndexError("left to protobuf's library: a number that may not fit into 63 bits")
-        position += 1
-        byte = data[position]
-        number |= (byte & 0x7F) << shift
-    return number, position + 1
+def append_reply_from_wire(reply: wire.AppendEntriesReply, sender: int, me: int) -> AppendEntriesReply:
+    return AppendEntriesReply(
+        sender=sender,
+        recipient=me,
+        term=reply.term,
+        success=reply.success,
+        round=reply.round,
+        match_index=reply.match_index,
+        rejected_index=reply.rejected_index,
+        conflicting_term=reply.conflicting_term,
+        conflicting_index=reply.conflicting_index,
+        disk=reply.incarnation,
+        joined=reply.joined,
+        wants_commits=reply.wants_commits,
+    )

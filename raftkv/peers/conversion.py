@@ -10,7 +10,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.peers.append_format import OPERATIONS, Identities, decode_reply, encode_reply, encode_request
+from raftkv.peers.append_format import (
+    Identities,
+    append_reply_from_wire,
+    append_request_from_wire,
+    encode_reply,
+    encode_request,
+)
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -19,7 +25,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
-from raftkv.raft.types import Entry, EntryKind, Leadership, LogPosition
+from raftkv.raft.types import Leadership, LogPosition
 from raftkv.wire import raft_pb2 as wire
 
 REQUESTS_VERSION, AUTH_VERSION, INCREMENTS_VERSION = 3, 4, 5
@@ -33,8 +39,6 @@ when all members have reported it, so that members can be upgraded one by one.
     5   the operation INCREMENT, and the entries of the kind INCREMENTS
 """
 
-_KINDS: Final = {operation: kind for kind, operation in OPERATIONS.items()}
-
 Request = AppendEntries | RequestVote | TimeoutNow
 Reply = AppendEntriesReply | RequestVoteReply | TimeoutNowReply
 WireRequest = wire.AppendEntriesRequest | wire.RequestVoteRequest | wire.TimeoutNowRequest
@@ -43,13 +47,6 @@ WireReply = wire.AppendEntriesReply | wire.RequestVoteReply | wire.TimeoutNowRep
 
 class Malformed(ValueError):
     """A message that no correct member sends."""
-
-
-def entry_from_wire(entry: wire.LogEntry, index: int) -> Entry:
-    kind = _KINDS.get(entry.operation)
-    if kind is None:
-        return Entry(index, entry.term, EntryKind.TEXT, entry.operation.encode(), entry.time_ms)
-    return Entry(index, entry.term, kind, entry.payload, entry.time_ms)
 
 
 CHECKED_PROTOCOL: Final = 3
@@ -115,21 +112,8 @@ def request_from_wire(request: WireRequest, me: int, call: int) -> Request:
 
 def append_entries_from_wire(request: wire.AppendEntriesRequest, me: int, call: int) -> AppendEntries:
     """Raises Malformed."""
-    prev, identity = LogPosition(request.prev_log_term, request.prev_log_index), request.identity
-    message = AppendEntries(
-        sender=request.leader_id,
-        recipient=me,
-        term=request.term,
-        prev=prev,
-        entries=tuple([entry_from_wire(entry, index) for index, entry in enumerate(request.entries, prev.index + 1)]),
-        leader_commit=request.leader_commit,
-        lease_duration_ms=request.lease_duration,
-        round=request.round,
-        call=call,
-        disk=identity.incarnation,
-        joined=identity.joined,
-    )
-    return check_append_entries(message)
+    identity = request.identity
+    return check_append_entries(append_request_from_wire(request, me, call, identity.incarnation, identity.joined))
 
 
 def check_append_entries(message: AppendEntries) -> AppendEntries:
@@ -208,38 +192,11 @@ def reply_to_wire(reply: Reply, incarnation: bytes = b"", joined: int = 0, wants
     )
 
 
-def decode_append_reply(data: bytes, sender: int, me: int) -> tuple[AppendEntriesReply, int]:
-    """Return the reply and its `state_version`. The caller still has to check the term (`require_possible`). Raises
-    DecodeError."""
-    decoded = decode_reply(data, sender, me)
-    if decoded is not None:
-        return decoded
-    reply = wire.AppendEntriesReply.FromString(data)
-    return _append_reply_from_wire(reply, sender, me), reply.state_version
-
-
-def _append_reply_from_wire(reply: wire.AppendEntriesReply, sender: int, me: int) -> AppendEntriesReply:
-    return AppendEntriesReply(
-        sender=sender,
-        recipient=me,
-        term=reply.term,
-        success=reply.success,
-        round=reply.round,
-        match_index=reply.match_index,
-        rejected_index=reply.rejected_index,
-        conflicting_term=reply.conflicting_term,
-        conflicting_index=reply.conflicting_index,
-        disk=reply.incarnation,
-        joined=reply.joined,
-        wants_commits=reply.wants_commits,
-    )
-
-
 def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
     """Raises Malformed."""
     require_possible(reply.term)
     if isinstance(reply, wire.AppendEntriesReply):
-        return _append_reply_from_wire(reply, sender, me)
+        return append_reply_from_wire(reply, sender, me)
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)
     if reply.remaining_lease > MAX_REMAINING_LEASE_MS:

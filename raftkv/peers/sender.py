@@ -16,13 +16,12 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.peers.append_format import encode_request
+from raftkv.peers.append_format import decode_append_reply, encode_request
 from raftkv.peers.conversion import (
     Malformed,
     Reply,
     Request,
     WireReply,
-    decode_append_reply,
     encoded_identities,
     reply_from_wire,
     request_to_wire,

@@ -18,12 +18,12 @@ from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.protocol.operations import Operation, encode_operations
+from raftkv.protocol.protobuf import field_head
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Applied, Input, LocalQuery, NotLeader, Outcome, Query, Served, Write
 from raftkv.replica.replica import Status
 from raftkv.server import failures
 from raftkv.server.access.revision import CHECKED
-from raftkv.server.encoding import field_head
 from raftkv.server.failures import Failure
 from raftkv.state.auth.checked_batch import checked_batch
 from raftkv.state.machine import StateMachine

@@ -12,15 +12,15 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from raftkv.protocol import checks
 from raftkv.protocol.errors import ERRORS, RequestError, RequestFailed
 from raftkv.protocol.operations import Operation, Result, Status
+from raftkv.protocol.protobuf import only_header
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.server.backend import Backend
-from raftkv.server.encoding import only_header, range_of_one_key
 from raftkv.server.failures import AUTH_ENABLED, TOO_LARGE, Failure, failure_of, too_large_message
 from raftkv.server.host import RunInBackground
 from raftkv.server.methods import Reply
-from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, read_range, takes_long
+from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, range_of_one_key, read_range, takes_long
 from raftkv.state.etcd.requests import usual_put
 from raftkv.state.etcd.transactions import transact
 from raftkv.state.machine import StateMachine

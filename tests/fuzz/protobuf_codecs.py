@@ -6,19 +6,15 @@ encoded again as the library encodes it.
 
 import struct
 
-from raftkv.peers import append_format
+from raftkv.protocol import protobuf
 from raftkv.protocol.requests import put_operation
-from raftkv.raft.types import EntryKind
-from raftkv.server import encoding
-from raftkv.state.etcd.ranges import key_value
+from raftkv.state.etcd.ranges import key_value, range_of_one_key
 from raftkv.state.etcd.requests import usual_put
 from raftkv.state.record import encode_record
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.fuzz.parts import join, split
 
-_IDENTITY = wire.AppendEntriesRequest(identity=wire.Identity(sender=2, recipient=1)).SerializeToString()
-_LEADER = append_format.KnownLeader(2, _IDENTITY, b"disk", 0, membership=None)
 _NUMBERS = struct.Struct("<QQQQq")
 
 
@@ -36,7 +32,7 @@ def examples() -> list[bytes]:
 
 
 def check(data: bytes) -> None:
-    _check_request(data + _IDENTITY)
+    _check_request(data)
     _check_reply(data)
     if (operation := usual_put(data)) is not None:
         assert operation == put_operation(rpc.PutRequest.FromString(data))
@@ -45,31 +41,18 @@ def check(data: bytes) -> None:
 
 
 def _check_request(data: bytes) -> None:
-    request = append_format.decode_request(data, 1, 0, _LEADER)
-    if request is None:
-        return
-    expected = wire.AppendEntriesRequest.FromString(data)
-    assert (request.term, request.sender, request.round) == (expected.term, expected.leader_id, expected.round)
-    assert (request.prev.index, request.prev.term) == (expected.prev_log_index, expected.prev_log_term)
-    assert (request.leader_commit, request.lease_duration_ms) == (expected.leader_commit, expected.lease_duration)
-    kinds = {"": EntryKind.BATCH, "CHECKED": EntryKind.CHECKED}
-    assert [(entry.index, entry.term, entry.kind, entry.payload, entry.time_ms) for entry in request.entries] == [
-        (index, entry.term, kinds[entry.operation], entry.payload, entry.time_ms)
-        for index, entry in enumerate(expected.entries, expected.prev_log_index + 1)
-    ]
-    encoded = append_format.encode_request(request, append_format.Identities(*[_IDENTITY] * 3))
-    assert encoded == expected.SerializeToString()
+    decoded = protobuf.decode_append_request(data, len(data))
+    if decoded is not None and all(entry[1].isascii() for entry in decoded[1]):  # its caller knows only such names
+        expected = wire.AppendEntriesRequest.FromString(data)
+        assert protobuf.encode_append_request(*decoded, b"") == expected.SerializeToString()
 
 
 def _check_reply(data: bytes) -> None:
-    decoded = append_format.decode_reply(data, 2, 1)
-    if decoded is None:
-        return
-    reply, version = decoded
-    expected = wire.AppendEntriesReply.FromString(data)
-    assert version == expected.state_version
-    encoded = append_format.encode_reply(reply, reply.disk, reply.joined, version, reply.wants_commits)
-    assert encoded == expected.SerializeToString()
+    if (decoded := protobuf.decode_append_reply(data)) is not None:
+        numbers, incarnation = decoded
+        numbers[2], numbers[11] = bool(numbers[2]), bool(numbers[11])
+        expected = wire.AppendEntriesReply.FromString(data)
+        assert protobuf.encode_append_reply(numbers, incarnation) == expected.SerializeToString()
 
 
 def _check_range(numbers: bytes, key: bytes, value: bytes) -> None:
@@ -78,5 +61,5 @@ def _check_range(numbers: bytes, key: bytes, value: bytes) -> None:
     header = rpc.ResponseHeader(revision=revision + 1)
     record = encode_record(value, created, modified, version + 1, lease)
     expected = rpc.RangeResponse(header=header, kvs=[key_value(key, record)], count=1)
-    assert encoding.range_of_one_key(header.SerializeToString(), key, record) == expected.SerializeToString()
-    assert encoding.only_header(header.SerializeToString()) == rpc.PutResponse(header=header).SerializeToString()
+    assert range_of_one_key(header.SerializeToString(), key, record) == expected.SerializeToString()
+    assert protobuf.only_header(header.SerializeToString()) == rpc.PutResponse(header=header).SerializeToString()

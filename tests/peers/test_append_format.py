@@ -1,16 +1,21 @@
-"""AppendEntries and its reply have the same bytes as from protobuf's library, and are decoded as it would."""
+"""AppendEntries and its reply have the same bytes as from protobuf's library, and are decoded as it would, whether
+hand-written code or the library does the work."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftkv.compiling import IS_COMPILED
+from raftkv.peers import append_format
 from raftkv.peers.append_format import (
     Identities,
     KnownLeader,
-    decode_reply,
+    decode_append_reply,
     decode_request,
     encode_reply,
     encode_request,
@@ -28,6 +33,13 @@ LEADER = KnownLeader(2, FIELD, b"d" * 16, 70, membership=None)
 a_count = st.one_of(st.integers(0, 300), st.integers(0, 2**62))
 u64 = st.one_of(a_count, st.integers(0, 2**64 - 1))
 batches = st.builds(Entry, st.just(0), a_count, st.sampled_from([*OPERATIONS]), st.binary(max_size=300), a_count)
+
+
+@pytest.fixture(scope="module", autouse=True, params=["by hand"] if IS_COMPILED else ["by hand", "by the library"])
+def codec(request):
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr(append_format, "IS_COMPILED", request.param == "by hand")
+        yield
 
 
 def requests(entries: st.SearchStrategy[Entry] = batches) -> st.SearchStrategy[AppendEntries]:
@@ -77,10 +89,11 @@ def test_request_that_is_cut_or_changed_is_never_misread(request: AppendEntries,
     decoded = decode_request(bytes(encoded), 1, 5, LEADER)
     if decoded is not None:
         expected = wire.AppendEntriesRequest.FromString(bytes(encoded))
-        assert wire.AppendEntriesRequest.FromString(by_library(decoded)) == expected
+        assert expected.identity == IDENTITY
+        assert decoded == append_format.append_request_from_wire(expected, 1, 5, b"d" * 16, 70)
 
 
-def test_entry_of_another_kind_names_it_and_its_request_is_left_to_the_library() -> None:
+def test_entry_of_another_kind_names_it() -> None:
     entry = Entry(1, 1, EntryKind.TEXT, "SET kä 1".encode(), 9)
     kinds = {EntryKind.TEXT: "SET kä 1", EntryKind.NO_OP: "NO-OP", EntryKind.SETTINGS: "SETTINGS"}
     for kind, operation in kinds.items():
@@ -89,7 +102,7 @@ def test_entry_of_another_kind_names_it_and_its_request_is_left_to_the_library()
         (sent,) = wire.AppendEntriesRequest.FromString(data).entries
         payload = b"" if kind is EntryKind.TEXT else entry.payload
         assert (sent.term, sent.operation, sent.payload, sent.time_ms) == (1, operation, payload, 9)
-        assert decode_request(data, 1, 5, LEADER) is None
+        assert decode_request(data, 1, 5, LEADER) in (None, replace(request, call=5, disk=b"d" * 16, joined=70))
 
 
 def test_followers_of_an_earlier_version_refuse_only_what_they_would_misunderstand() -> None:
@@ -100,11 +113,13 @@ def test_followers_of_an_earlier_version_refuse_only_what_they_would_misundersta
     assert encode_request(checked, IDENTITIES).endswith(b"strict")
 
 
-def test_requests_of_another_sender_are_left_to_the_library() -> None:
+def test_requests_of_another_sender_are_not_taken_for_those_of_the_known_leader() -> None:
     request = AppendEntries(3, 1, 1, LogPosition(0, 0), (), 0, 0, 0)
     assert decode_request(encode_request(request, IDENTITIES), 1, 5, LEADER) is None, "node 3 has node 2's identity"
     other = wire.AppendEntriesRequest(identity=wire.Identity(sender=3)).SerializeToString()
     assert decode_request(encode_request(request, Identities(other, other, other)), 1, 5, LEADER) is None
+    both = Identities(*[other + FIELD] * 3)
+    assert decode_request(encode_request(replace(request, sender=2), both), 1, 5, LEADER) is None
 
 
 replies = st.builds(
@@ -132,16 +147,18 @@ def test_reply_has_the_bytes_of_the_library_and_is_decoded_to_itself(reply: Appe
         wants_commits=reply.wants_commits,
     )
     assert data == by_library.SerializeToString()
-    assert decode_reply(data, 2, 1) == (reply, version)
+    assert decode_append_reply(data, 2, 1) == (reply, version)
 
 
 def test_state_version_has_32_bits_as_in_the_library() -> None:
     data = bytes.fromhex("508480808010")
-    assert decode_reply(data, 2, 1)[1] == wire.AppendEntriesReply.FromString(data).state_version == 4
+    assert decode_append_reply(data, 2, 1)[1] == wire.AppendEntriesReply.FromString(data).state_version == 4
 
 
 def test_unusual_reply_is_left_to_the_library() -> None:
     usual = wire.AppendEntriesReply(term=1, match_index=300, incarnation=b"d" * 16).SerializeToString()
-    assert decode_reply(usual, 2, 1) is not None
-    for data in (usual[:-1], usual + b"\x58", usual + b"\x68\x01", usual + b"\x08" + b"\xff" * 9 + b"\x01"):
-        assert decode_reply(data, 2, 1) is None
+    assert decode_append_reply(usual + b"\x68\x01", 2, 1) == decode_append_reply(usual, 2, 1)
+    assert decode_append_reply(usual + b"\x08" + b"\xff" * 9 + b"\x01", 2, 1)[0].term == 2**64 - 1
+    for data in (usual[:-1], usual + b"\x58"):
+        with pytest.raises(DecodeError):
+            decode_append_reply(data, 2, 1)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft import core
+from raftkv.compiling import IS_COMPILED as IS_COMPILED
 
 _REASON = "replaces a part of a compiled module"
 
@@ -24,7 +24,6 @@ def _is_compiled(thing: object) -> bool:
     return name.startswith("raftkv.") and file.endswith((".so", ".pyd"))
 
 
-IS_COMPILED = _is_compiled(core)
 plain_only = pytest.mark.skipif(IS_COMPILED, reason=_REASON)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from typing import Final
 
-from raftkv.server.encoding import field_head
+from raftkv.protocol.protobuf import field_head
 from raftkv.server.watches.watchers import Watcher
 from raftkv.state.etcd.ranges import key_value
 from raftkv.state.history import Change

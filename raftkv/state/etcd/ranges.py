@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any, Final
 
 from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.protobuf import encode_range, only_header
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.creation_order import CreationOrder
 from raftkv.state.history import History
@@ -48,6 +49,14 @@ def key_value(key: bytes, record: bytes) -> KeyValue:
         value=value_of(record),
         lease=lease_of(record),
     )
+
+
+def range_of_one_key(header: bytes, key: bytes, record: bytes | None) -> bytes:
+    """Encode the RangeResponse with an encoded header and the key's `key_value`. None: there is no such key."""
+    if record is None:
+        return only_header(header)
+    created, modified, version = unpack_head(record)
+    return encode_range(header, key, value_of(record), created + 1, modified + 1, version & ~LEASED, lease_of(record))
 
 
 @dataclass(frozen=True, slots=True)

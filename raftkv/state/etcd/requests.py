@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.protocol.operations import CHANGED, Code, Fields, Operation, Result, Status
+from raftkv.protocol.protobuf import decode_put
 from raftkv.protocol.requests import LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.state.etcd.auth_changes import change
 from raftkv.state.etcd.leases import Lease
@@ -22,22 +23,13 @@ from raftkv.state.etcd.writes import check_lease, check_puts, delete_keys, put_k
 from raftkv.state.store import Alarm, Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_KEY_FIELD: Final = rpc.PutRequest.KEY_FIELD_NUMBER << 3 | 2
-_VALUE_FIELD: Final = rpc.PutRequest.VALUE_FIELD_NUMBER << 3 | 2
-"""The tags of these fields in an encoded PutRequest."""
 _MALFORMED: Final = Result(Status.FAILED, RequestError.MALFORMED.number)
 
 
 def usual_put(data: bytes) -> Operation | None:
-    """Decode an encoded PutRequest that has a key and a value of less than 128 bytes each, and nothing else. None: it
-    has another form."""
-    size = len(data)
-    if size < 5 or data[0] != _KEY_FIELD or not 0 < data[1] < 0x80:
-        return None
-    end = 2 + data[1]
-    if end + 2 > size or data[end] != _VALUE_FIELD or end + 2 + data[end + 1] != size or data[end + 1] >= 0x80:
-        return None
-    return Operation(Code.PUT, data[2:end], data[end + 2 :])
+    """Decode a PutRequest that has only a short key and a short value. None: it has another form."""
+    decoded = decode_put(data)
+    return None if decoded is None else Operation(Code.PUT, decoded[0], decoded[1])
 
 
 def checked_revocation(request: rpc.LeaseRevokeRequest, leases: Mapping[int, Lease]) -> Operation:

@@ -1,0 +1,186 @@
+"""Encodes and decodes the most frequent messages as protobuf's library does. All hand-written protobuf is here.
+
+The library looks up each field by its name. The functions for etcd's API take a third to two thirds of its time even in
+plain Python. Those for AppendEntries are faster only if they are compiled (12% more puts with one in flight), so plain
+Python does not use them. A decoder returns None for anything unusual or malformed, and leaves it to the library.
+
+Before each field stands its tag: the field's number in the .proto file times 8, plus 2 for text, bytes or a message.
+"""
+
+from __future__ import annotations
+
+LogEntry = tuple[int, bytes, bytes, int]
+"""term, operation, payload and time_ms."""
+
+# ---- etcd's API (wire/etcd/rpc.proto). `header` is a ResponseHeader that is already encoded. ------------------------
+
+
+def field_head(tag: int, number: int) -> bytes:
+    """Encode the tag, then `number`, which must not be negative. For an integer field, it is the value. For bytes or a
+    message, it is the length, and the caller appends the contents."""
+    encoded = [tag]
+    _add_number(encoded, number)
+    return bytes(encoded)
+
+
+def only_header(header: bytes) -> bytes:
+    """Encode a response whose other fields have their defaults, such as that of a put without `prev_kv`."""
+    return field_head(0x0A, len(header)) + header
+
+
+def encode_range(
+    header: bytes, key: bytes, value: bytes, created: int, modified: int, version: int, lease: int
+) -> bytes:
+    """Encode a RangeResponse with one key."""
+    parts = [field_head(0x0A, len(key)), key, field_head(0x10, created), field_head(0x18, modified)]
+    parts.append(field_head(0x20, version))
+    if value:
+        parts += field_head(0x2A, len(value)), value
+    if lease:
+        parts.append(field_head(0x30, lease % (1 << 64)))  # protobuf encodes a negative id as its two's complement
+    found = b"".join(parts)
+    return b"".join((only_header(header), field_head(0x12, len(found)), found, b"\x20\x01"))  # count = 1
+
+
+def decode_put(data: bytes) -> tuple[bytes, bytes] | None:
+    """Decode a PutRequest that has a key and a value of less than 128 bytes each, and nothing else."""
+    size = len(data)
+    if size < 5 or data[0] != 0x0A or not 0 < data[1] < 0x80:
+        return None
+    end = 2 + data[1]
+    if end + 2 > size or data[end] != 0x12 or end + 2 + data[end + 1] != size or data[end + 1] >= 0x80:
+        return None
+    return data[2:end], data[end + 2 :]
+
+
+# ---- AppendEntries (raft.proto). `numbers` has the integer fields, each at the index of its number. ------------------
+
+
+def encode_append_request(numbers: list[int], entries: list[LogEntry], identity: bytes) -> bytes:
+    """`identity` is the last field, already encoded."""
+    fields: list[int] = []
+    parts: list[bytes] = []
+    _add_all(fields, numbers, 1, 5)
+    for term, operation, payload, time_ms in entries:
+        begin, end = list[int](), list[int]()
+        _add(begin, 0x08, term)
+        if operation:
+            _add(begin, 0x12, len(operation))
+            begin.extend(operation)
+        _add(begin, 0x1A, len(payload))
+        _add(end, 0x20, time_ms)
+        fields.append(0x2A)
+        _add_number(fields, len(begin) + len(payload) + len(end))
+        fields.extend(begin)
+        parts.append(bytes(fields))
+        parts.append(payload)
+        fields = end
+    _add_all(fields, numbers, 6, 9)
+    parts.append(bytes(fields))
+    parts.append(identity)
+    return b"".join(parts)
+
+
+def decode_append_request(data: bytes, end: int) -> tuple[list[int], list[LogEntry]] | None:
+    """Decode the fields before `end`, where the identity begins."""
+    numbers, position = [0] * 9, 0
+    entries: list[LogEntry] = []
+    try:
+        while position < end:
+            tag = data[position]
+            number, position = _number(data, position + 1)
+            if tag == 0x2A:
+                entries.append(_decode_entry(data, position, position + number))
+                position += number
+            elif tag & 7 == 0 and 0x08 <= tag <= 0x40 and tag != 0x28:
+                numbers[tag >> 3] = number
+            else:
+                return None
+    except IndexError:
+        return None
+    return (numbers, entries) if position == end else None
+
+
+def _decode_entry(data: bytes, position: int, end: int) -> LogEntry:
+    """Raises IndexError."""
+    term = time_ms = 0
+    operation = payload = b""
+    while position < end:
+        tag = data[position]
+        number, position = _number(data, position + 1)
+        if tag == 0x08:
+            term = number
+        elif tag == 0x12 and not operation:  # the library would refuse an earlier one that is not UTF-8
+            operation = data[position : position + number]
+            position += number
+        elif tag == 0x1A:
+            payload = data[position : position + number]
+            position += number
+        elif tag == 0x20:
+            time_ms = number
+        else:
+            raise IndexError("an unusual field")
+    if position != end:
+        raise IndexError("a field goes beyond its entry")
+    return term, operation, payload, time_ms
+
+
+def encode_append_reply(numbers: list[int], incarnation: bytes) -> bytes:
+    begin, end = list[int](), list[int]()
+    _add_all(begin, numbers, 1, 8)
+    _add(begin, 0x42, len(incarnation))
+    _add_all(end, numbers, 9, 12)
+    return b"".join((bytes(begin), incarnation, bytes(end)))
+
+
+def decode_append_reply(data: bytes) -> tuple[list[int], bytes] | None:
+    """Return the numbers and the incarnation."""
+    numbers, incarnation, position = [0] * 12, b"", 0
+    try:
+        while position < len(data):
+            tag = data[position]
+            number, position = _number(data, position + 1)
+            if tag == 0x42:
+                incarnation = data[position : position + number]
+                position += number
+            elif tag & 7 == 0 and 0x08 <= tag <= 0x58 and tag != 0x40:
+                numbers[tag >> 3] = number
+            else:
+                return None
+    except IndexError:
+        return None
+    numbers[10] &= 0xFFFFFFFF  # state_version is a uint32
+    return (numbers, incarnation) if position == len(data) else None
+
+
+def _add_all(fields: list[int], numbers: list[int], first: int, end: int) -> None:
+    for field in range(first, end):
+        _add(fields, field << 3, numbers[field])
+
+
+def _add(fields: list[int], tag: int, number: int) -> None:
+    """Add a field. Protobuf leaves out the default, 0."""
+    if number:
+        fields.append(tag)
+        _add_number(fields, number)
+
+
+def _add_number(fields: list[int], number: int) -> None:
+    while number > 0x7F:
+        fields.append(number & 0x7F | 0x80)
+        number >>= 7
+    fields.append(number)
+
+
+def _number(data: bytes, position: int) -> tuple[int, int]:
+    """Return the number at this position, and the position after it. Raises IndexError."""
+    byte = data[position]
+    number, shift = byte & 0x7F, 0
+    while byte > 0x7F:
+        shift += 7
+        if shift > 56:
+            raise IndexError("the number may not fit into 63 bits")
+        position += 1
+        byte = data[position]
+        number |= (byte & 0x7F) << shift
+    return number, position + 1
