@@ -206,9 +206,9 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
     async def _wait_for_calls(self) -> None:
         self._renew()
         if self._outcomes.loop is asyncio.get_running_loop():
-            # `line` has calls that are not submitted yet. Copy it before `calls_in_flight`: in the other order, a call
-            # that is submitted in between would be missed.
-            held = [*(self._pipeline.line or ())]
+            # `deferred` has calls that are not submitted yet. Copy it before `calls_in_flight`: in the other order, a
+            # call that is submitted in between would be missed.
+            held = [*(self._pipeline.deferred or ())]
             calls = held + await in_thread(self._pipeline.calls_in_flight)
             if futures := [call.future for call in calls if isinstance(call, _AsyncCall)]:
                 await asyncio.wait(futures, timeout=self._timeout)
@@ -224,11 +224,11 @@ class AsyncClient(AsyncKeyMethods, AsyncCoordinationMethods, AsyncWatchMethods):
             if outcomes.loop is not None:
                 raise call.error(*self._cluster.worker.refusal() or _OTHER_LOOP)
             outcomes.loop = loop
-        line = self._pipeline.line
-        if line is None or code < 0:
+        deferred = self._pipeline.deferred
+        if deferred is None or code < 0:
             self._pipeline.submit(call)
         else:
-            line.append(call)
+            deferred.append(call)
         if now > self._sends_until:
             loop.call_soon(self._send, call)
             self._sends_until = now + _ROUND_S

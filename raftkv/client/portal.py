@@ -25,7 +25,7 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.inheritance import Inheritable, keep
 from raftkv.client.pipeline.pipeline import Pipeline
-from raftkv.client.store import NOT_DONE, Store
+from raftkv.client.store import NOT_DONE, RemoteStore
 from raftkv.client.threads import new_queue, start, why_own_thread
 from raftkv.client.worker import Worker
 from raftkv.protocol.operations import Code
@@ -175,7 +175,7 @@ class _Loop:
 class Portal:
     """Lets threads run coroutines in the event loop, and wait for their results. Safe from any thread."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: RemoteStore) -> None:
         self.store = store
         self._loop = _Loop(store.cluster.worker)
         self.resumers: dict[int, Callable[[], object]] = {}
@@ -300,7 +300,7 @@ class Toolbox(Inheritable):
     def _portal(self) -> Portal:
         self._renew()
         portal: Portal | None = self.__dict__.get("_tools")
-        return portal or self.__dict__.setdefault("_tools", Portal(Store(self._cluster, self._pipeline, self)))
+        return portal or self.__dict__.setdefault("_tools", Portal(RemoteStore(self._cluster, self._pipeline, self)))
 
     def _reset_tools(self, cluster: Cluster) -> None:
         """Let the existing tools use the client's new parts."""

@@ -43,7 +43,7 @@ long for the report. Also, a call may end this long after its deadline, so that 
 _PATIENCE_S: Final = 1.0
 """How long to wait for the answer to a lease's renewal or to a status request, before another attempt begins. Also, how
 long a `set` or `delete` of an `AsyncClient` waits behind earlier calls of etcd's API while not all members can apply
-those (`Store.is_served`)."""
+those (`RemoteStore.is_served`)."""
 NOT_DONE: Final = "nothing was done"
 
 
@@ -84,7 +84,7 @@ class _StoreCall(Call):
         return kind(f"{text}; {self.meaning}", code)
 
 
-class Store:
+class RemoteStore:
     """Takes and returns messages of etcd's API (raftkv/wire/etcd/rpc.proto)."""
 
     def __init__(self, cluster: Cluster, pipeline: Pipeline, client: Inheritable) -> None:
@@ -108,9 +108,9 @@ class Store:
         """A future for each call in progress. It is done when the call ends."""
         self.is_served = False
         """Whether all members can apply requests of etcd's API. Once true, it stays true."""
-        self._line: deque[Any] = deque()
-        """Calls that wait, in their order, until `is_served` is true. Meanwhile it is also `Pipeline.line`, to which an
-        `AsyncClient` adds its other writes, so that none overtakes these calls."""
+        self._deferred: deque[Any] = deque()
+        """Calls that wait, in their order, until `is_served` is true. Meanwhile it is also `Pipeline.deferred`, to
+        which an `AsyncClient` adds its other writes, so that none overtakes these calls."""
         self._is_outdated = False
         """A member is of an earlier version. Its upgrade may take long, so other writes no longer wait."""
         self.turns: dict[bytes, asyncio.Future[None]] = {}
@@ -283,9 +283,9 @@ class Store:
             if self.is_served:
                 self._submit(call)
             else:
-                self._line.append(call)
+                self._deferred.append(call)
                 if not self._is_outdated:
-                    self._pipeline.line = self._line
+                    self._pipeline.deferred = self._deferred
                 await self._wait_until_served(call.deadline, call.meaning)
             return await call.future
         except Error:
@@ -294,9 +294,9 @@ class Store:
             self._pipeline.give_up(call)
             raise
         finally:
-            if self._line:
+            if self._deferred:
                 call.future.cancel()
-                self._submit_line()
+                self._submit_deferred()
             self.calls.discard(ended)
             ended.cancel()
 
@@ -311,48 +311,48 @@ class Store:
             self._pipeline.watch_deadline(call)
         self._pipeline.sender.send(call)
 
-    def _submit_line(self) -> None:
+    def _submit_deferred(self) -> None:
         """Submit the calls that need not wait any longer, all at once: no later call can come between them."""
-        line, latest = self._line, 0.0
-        while line and (self.is_served or line[0].future.done() or not isinstance(line[0], _StoreCall)):
-            call = line.popleft()
+        deferred, latest = self._deferred, 0.0
+        while deferred and (self.is_served or deferred[0].future.done() or not isinstance(deferred[0], _StoreCall)):
+            call = deferred.popleft()
             if not call.future.done():
-                # Meanwhile, the other writes of an `AsyncClient` waited in this line too. So compare the deadline of a
-                # write only with those before it in the line, and not with `timeout` from now: then few writes need
+                # Meanwhile, the other writes of an `AsyncClient` waited here too. So compare the deadline of a
+                # write only with those before it, and not with `timeout` from now: then few writes need
                 # `watch_deadline`.
                 latest = max(latest, call.deadline)
-                self._submit(call, latest if call.code > 0 and self._pipeline.line is not None else 0.0)
-        if not line:
-            self._pipeline.line = None
+                self._submit(call, latest if call.code > 0 and self._pipeline.deferred is not None else 0.0)
+        if not deferred:
+            self._pipeline.deferred = None
 
     async def _wait_until_served(self, deadline: float, meaning: str) -> None:
         """Wait until all members can apply the requests of etcd's API. In a new cluster that takes a moment.
 
-        If another call finds out first that they can, it submits the whole line, including this call. Then this call
-        may have been applied, so it must not fail here.
+        If another call finds out first that they can, it submits all deferred calls, including this call. Then this
+        call may have been applied, so it must not fail here.
         """
         backoff, refused_at = Backoff(), 0.0
-        while self._line:
+        while self._deferred:
             leader = await self.leader(deadline)
-            if not self._line:
+            if not self._deferred:
                 return
             if leader is None:
                 self.cluster.check(meaning)
                 raise self.cluster.no_leader(meaning)
             status = await self.answer_to(partial(self.cluster.ask_status, leader), deadline)
-            if not self._line:
+            if not self._deferred:
                 return
             if status is not None and status.serves_requests:
                 self.is_served = True
-                self._submit_line()
+                self._submit_deferred()
                 return
             if status is not None and not self._is_outdated:
                 refused_at = refused_at or time.monotonic()
                 if time.monotonic() >= refused_at + _PATIENCE_S:
                     self._is_outdated = True
-                    self._line = deque(sorted(self._line, key=lambda call: isinstance(call, _StoreCall)))
-                    self._submit_line()
-                    self._pipeline.line = None
+                    self._deferred = deque(sorted(self._deferred, key=lambda call: isinstance(call, _StoreCall)))
+                    self._submit_deferred()
+                    self._pipeline.deferred = None
             pause = backoff.next_seconds()
             if time.monotonic() + pause + SHORTEST_ATTEMPT_S > deadline:
                 if status is None:
@@ -439,15 +439,15 @@ class Store:
 
 
 class AsyncToolbox(Inheritable):
-    """Creates the `Store` that the methods of `AsyncClient` use."""
+    """Creates the `RemoteStore` that the methods of `AsyncClient` use."""
 
     _pipeline: Pipeline
 
     @property
-    def _store(self) -> Store:
+    def _store(self) -> RemoteStore:
         self._renew()
-        store: Store | None = self.__dict__.get("_tools")
-        return store or self.__dict__.setdefault("_tools", Store(self._cluster, self._pipeline, self))
+        store: RemoteStore | None = self.__dict__.get("_tools")
+        return store or self.__dict__.setdefault("_tools", RemoteStore(self._cluster, self._pipeline, self))
 
     def _reset_tools(self, cluster: Cluster) -> None:
         """Let the existing tools use the client's new parts."""

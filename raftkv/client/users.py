@@ -18,7 +18,7 @@ from raftkv.client.errors import NotApplied, WrongType, WrongValue
 from raftkv.client.keys.transactions import Text
 from raftkv.client.pipeline.answers import plain
 from raftkv.client.portal import Portal
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 from raftkv.protocol.errors import RequestError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission as PermissionMessage
@@ -45,7 +45,7 @@ class Permission:
 class AsyncUsers:
     """The users and roles of a cluster. After `enable`, only a user with the role `root` may change them."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: RemoteStore) -> None:
         self._store = store
 
     async def enable(self) -> None:

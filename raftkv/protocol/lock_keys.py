@@ -1,8 +1,8 @@
 """Names the keys with which clients wait for a lock or an election, as etcd's Go package `concurrency` does.
 
-Three places must use the same keys: the client library (line.py), the node's services Lock and Election
+Three places must use the same keys: the client library (wait_queue.py), the node's services Lock and Election
 (server/locks.py), and the permission check for these services (server/access/permissions.py). The functions are
-not in line.py because it imports asyncio, which a node does not need.
+not in wait_queue.py because it imports asyncio, which a node does not need.
 """
 
 

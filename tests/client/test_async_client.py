@@ -191,7 +191,7 @@ def test_writes_do_not_wait_for_a_cancelled_one(cluster: FakeCluster) -> None:
             await asyncio.sleep(0)
             put.cancel()
             await asyncio.wait([put])
-            assert client._pipeline.line is None
+            assert client._pipeline.deferred is None
             cluster.elect(1)
             await later
 

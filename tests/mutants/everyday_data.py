@@ -29,7 +29,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "two workers hold the same job",
-        (Patch(_QUEUES, "_Claim._take", ", Absent(self.key).compare()", ""),),
+        (Patch(_QUEUES, "_JobTicket._take", ", Absent(self.key).compare()", ""),),
         _TEST_QUEUES,
     ),
     Mutant(
@@ -43,7 +43,7 @@ EVERYDAY_DATA = [
             Patch(
                 "client/coordination/holding.py",
                 "AsyncHolding.holder",
-                "self._keeper.is_inherited(self._epoch)",
+                "self._renewer.is_inherited(self._epoch)",
                 "False",
             ),
         ),

@@ -6,7 +6,7 @@ from tests.mutants.mutant import Mutant, Patch
 
 _LEASES = "client/coordination/leases.py"
 _CLOCK = "client/clock.py"
-_LINE = "client/coordination/line.py"
+_WAIT_QUEUE = "client/coordination/wait_queue.py"
 _CHANGE = "client/watches/change.py"
 _ELECTIONS = "client/coordination/elections.py"
 _METHODS = "client/coordination/methods.py"
@@ -17,7 +17,7 @@ _TEST_LOCKS = ("tests/client/coordination/test_locks.py",)
 LOCKS = [
     Mutant(
         "a client measures a renewed lease from the answer, not the request",
-        (Patch(_LEASES, "Keeper._renew", "lease.extend(ttl, sent)", "lease.extend(ttl, now())"),),
+        (Patch(_LEASES, "LeaseRenewer._renew", "lease.extend(ttl, sent)", "lease.extend(ttl, now())"),),
         _TEST_LEASES,
     ),
     Mutant(
@@ -25,7 +25,7 @@ LOCKS = [
         (
             Patch(
                 _LEASES,
-                "Keeper.grant",
+                "LeaseRenewer.grant",
                 "lease.begin(granted.ID, granted.TTL, sent)",
                 "lease.begin(granted.ID, granted.TTL, now())",
             ),
@@ -49,27 +49,27 @@ LOCKS = [
     ),
     Mutant(
         "a waiter takes the lock when the one before it gives up",
-        (Patch(_LINE, "Place.reach_front", "while not is_alone:", "if not is_alone:"),),
+        (Patch(_WAIT_QUEUE, "Ticket.reach_front", "while not is_alone:", "if not is_alone:"),),
         _TEST_LOCKS,
     ),
     Mutant(
         "a waiter whose key was deleted gets the lock",
-        (Patch(_LINE, "Place.reach_front", "if not places or places[0].key != self.key:", "if False:"),),
+        (Patch(_WAIT_QUEUE, "Ticket.reach_front", "if not tickets or tickets[0].key != self.key:", "if False:"),),
         _TEST_LOCKS,
     ),
     Mutant(
         "all keys below a lock's name count as waiters",
-        (Patch(_LINE, "Lines.places", "if item.lease and item.key == key_of(name, item.lease)", ""),),
+        (Patch(_WAIT_QUEUE, "WaitQueues.tickets", "if item.lease and item.key == key_of(name, item.lease)", ""),),
         _TEST_LOCKS,
     ),
     Mutant(
         "a key without a lease counts as a waiter",
-        (Patch(_LINE, "Lines.places", "if item.lease and item.key", "if item.key"),),
+        (Patch(_WAIT_QUEUE, "WaitQueues.tickets", "if item.lease and item.key", "if item.key"),),
         _TEST_LOCKS,
     ),
     Mutant(
         "a holder is not told that its key was deleted",
-        (Patch(_HOLDING, "AsyncHolding._hold", "place.guard()", "pass"),),
+        (Patch(_HOLDING, "AsyncHolding._hold", "ticket.guard()", "pass"),),
         _TEST_LOCKS,
     ),
     Mutant(
@@ -79,12 +79,12 @@ LOCKS = [
     ),
     Mutant(
         "a former holder's write is applied",
-        (Patch(_LINE, "Place.transact", "compare=[self.compare()], ", ""),),
+        (Patch(_WAIT_QUEUE, "Ticket.transact", "compare=[self.compare()], ", ""),),
         _TEST_LOCKS,
     ),
     Mutant(
-        "a waiter that gives up stays in the line",
-        (Patch(_HOLDING, "AsyncHolding._take", "self._keeper.drop(place.lease)", "None"),),
+        "a waiter that gives up stays in the queue",
+        (Patch(_HOLDING, "AsyncHolding._take", "self._renewer.drop(ticket.lease)", "None"),),
         _TEST_LOCKS,
     ),
     Mutant(
@@ -94,7 +94,7 @@ LOCKS = [
     ),
     Mutant(
         "a released lock's key is not deleted before its lease is used again",
-        (Patch(_LINE, "Place.leave", "lambda: self.transact(deletion)", "lambda: self.transact()"),),
+        (Patch(_WAIT_QUEUE, "Ticket.leave", "lambda: self.transact(deletion)", "lambda: self.transact()"),),
         _TEST_LOCKS,
     ),
     Mutant(
@@ -104,17 +104,17 @@ LOCKS = [
     ),
     Mutant(
         "a client does not renew its leases",
-        (Patch(_LEASES, "Keeper._run", "self.start(self._renew(lease))", "pass"),),
+        (Patch(_LEASES, "LeaseRenewer._run", "self.start(self._renew(lease))", "pass"),),
         _TEST_LEASES,
     ),
     Mutant(
         "a client renews the lease of a released lock for ever",
-        (Patch(_LEASES, "Keeper._run", "lease.idle_since < time - _IDLE_S", "False"),),
+        (Patch(_LEASES, "LeaseRenewer._run", "lease.idle_since < time - _IDLE_S", "False"),),
         seeds=(12,),
     ),
     Mutant(
         "a waiter watches its own key, not that of the one before it",
-        (Patch(_LINE, "Place.reach_front", "places[1].key", "places[0].key"),),
+        (Patch(_WAIT_QUEUE, "Ticket.reach_front", "tickets[1].key", "tickets[0].key"),),
         _TEST_LOCKS,
         seeds=(12,),
     ),
@@ -147,7 +147,7 @@ LOCKS = [
     ),
     Mutant(
         "a reentrant lock stays with its first owner after a release",
-        (Patch(_HOLDING, "AsyncHolding._hold", "= place, owner", "= place, self._owner or owner"),),
+        (Patch(_HOLDING, "AsyncHolding._hold", "= ticket, owner", "= ticket, self._owner or owner"),),
         _TEST_LOCKS,
     ),
     Mutant(
@@ -157,12 +157,12 @@ LOCKS = [
     ),
     Mutant(
         "a lock goes on with a lease that the cluster has ended",
-        (Patch(_LINE, "Place._enter", 'refusal.code != "NOT_FOUND"', "True"),),
+        (Patch(_WAIT_QUEUE, "Ticket._enter", 'refusal.code != "NOT_FOUND"', "True"),),
         _TEST_LOCKS,
     ),
     Mutant(
         "a lease is not revoked if the task that requests it is cancelled",
-        (Patch(_LEASES, "Keeper._return", "self.start(self._revoke(granting.result().ID))", "pass"),),
+        (Patch(_LEASES, "LeaseRenewer._return", "self.start(self._revoke(granting.result().ID))", "pass"),),
         _TEST_LEASES,
     ),
 ]

@@ -32,7 +32,7 @@ TASKS = [
     ),
     Mutant(
         "a task's write overtakes those that wait for the cluster's version",
-        (Patch(_ASYNC, "AsyncClient._call", "line is None or code < 0", "True"),),
+        (Patch(_ASYNC, "AsyncClient._call", "deferred is None or code < 0", "True"),),
         _ASYNCIO,
     ),
     Mutant(

@@ -29,7 +29,7 @@ TRANSACTIONS = [
     ),
     _mutant(
         "a transaction is sent although some members do not support it",
-        *(_STORE, "Store._finish", "if self.is_served:", "if True:"),
+        *(_STORE, "RemoteStore._finish", "if self.is_served:", "if True:"),
     ),
     _mutant(
         "an update overwrites what another client has written meanwhile",

@@ -13,7 +13,7 @@ from raftkv.cli.words import Mistake, to_text
 from raftkv.client.client import Client
 from raftkv.client.clock import now
 from raftkv.client.errors import Error, NotApplied
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 
 ACTIONS: Final = """\
 LEASE GRANT seconds   create a lease, and print its id
@@ -82,7 +82,7 @@ def _keep_alive(client: Client, id: int) -> Iterator[Value]:
     raise NotApplied("there is no such lease", "NOT_FOUND")
 
 
-async def _renew_until_it_ends(store: Store, id: int, seconds: int) -> None:
+async def _renew_until_it_ends(store: RemoteStore, id: int, seconds: int) -> None:
     """Renew a lease with a TTL of `seconds` until the cluster has ended it. A renewal that fails is repeated for as
     long as the lease may last."""
     ends_at, pause = now() + seconds, seconds / 3

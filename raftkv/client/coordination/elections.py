@@ -1,7 +1,7 @@
 """Elections among programs, not Raft's: one of several programs leads, and all can see which one.
 
 They are compatible with the elections of etcd's Go package `concurrency` and of `etcdctl elect`. The candidates wait in
-a queue (line.py): each creates a key that holds its value, and the candidate with the oldest key leads.
+a queue (wait_queue.py): each creates a key that holds its value, and the candidate with the oldest key leads.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from types import TracebackType
 from raftkv.client.arguments import as_bytes
 from raftkv.client.coordination.holding import AsyncHolding, Holding
 from raftkv.client.coordination.leases import OnLost
-from raftkv.client.coordination.line import Lines, Place
+from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
 from raftkv.client.errors import NotApplied
 from raftkv.client.portal import Portal
 from raftkv.client.watches.change import next_change
@@ -24,26 +24,26 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
 async def proclaim(holding: AsyncHolding, value: bytes) -> None:
-    place = holding.holder()
-    put = rpc.PutRequest(key=place.key, value=value, lease=place.lease.id)
-    await place.transact(rpc.RequestOp(request_put=put))
+    ticket = holding.holder()
+    put = rpc.PutRequest(key=ticket.key, value=value, lease=ticket.lease.id)
+    await ticket.transact(rpc.RequestOp(request_put=put))
 
 
-async def find_leader(lines: Lines, name: bytes) -> bytes | None:
-    places, _ = await lines.places(name, 1)
-    return places[0].value if places else None
+async def find_leader(queues: WaitQueues, name: bytes) -> bytes | None:
+    tickets, _ = await queues.tickets(name, 1)
+    return tickets[0].value if tickets else None
 
 
-async def observe(lines: Lines, name: bytes) -> AsyncIterator[bytes | None]:
+async def observe(queues: WaitQueues, name: bytes) -> AsyncIterator[bytes | None]:
     last_yielded: int | None = None
     while True:
-        places, revision = await lines.places(name, 1)
-        proclaimed = places[0].mod_revision if places else 0
+        tickets, revision = await queues.tickets(name, 1)
+        proclaimed = tickets[0].mod_revision if tickets else 0
         if proclaimed != last_yielded:
             last_yielded = proclaimed
-            yield places[0].value if places else None
-        start, end = (places[0].key, b"") if places else bounds(name)
-        with next_change(lines.store, start, revision, end) as change:
+            yield tickets[0].value if tickets else None
+        start, end = (tickets[0].key, b"") if tickets else bounds(name)
+        with next_change(queues.store, start, revision, end) as change:
             await change.outcome
 
 
@@ -57,9 +57,9 @@ class AsyncElection(AsyncHolding):
     At the end of the block, the program resigns.
     """
 
-    def __init__(self, lines: Lines, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
-        super().__init__(lines.keeper, lambda value: Place(lines, name, ttl, value), on_lost)
-        self._lines = lines
+    def __init__(self, queues: WaitQueues, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
+        super().__init__(queues.renewer, lambda value: Ticket(queues, name, ttl, value), on_lost)
+        self._queues = queues
         self._name = name
 
     async def __aenter__(self) -> AsyncElection:
@@ -91,12 +91,12 @@ class AsyncElection(AsyncHolding):
 
     async def leader(self) -> bytes | None:
         """Return the leader's value, or None if no program leads."""
-        return await find_leader(self._lines, self._name)
+        return await find_leader(self._queues, self._name)
 
     def observe(self) -> AsyncIterator[bytes | None]:
         """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
         leader. Changes between two steps of the iteration are combined into one."""
-        return observe(self._lines, self._name)
+        return observe(self._queues, self._name)
 
     @property
     def is_leader(self) -> bool:
@@ -114,9 +114,9 @@ class Election(Holding):
     At the end of the block, the program resigns.
     """
 
-    def __init__(self, portal: Portal, lines: Lines, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
-        super().__init__(portal, lines.keeper, lambda value: Place(lines, name, ttl, value), on_lost)
-        self._lines = lines
+    def __init__(self, portal: Portal, queues: WaitQueues, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
+        super().__init__(portal, queues.renewer, lambda value: Ticket(queues, name, ttl, value), on_lost)
+        self._queues = queues
         self._name = name
 
     def __enter__(self) -> Election:
@@ -148,12 +148,12 @@ class Election(Holding):
 
     def leader(self) -> bytes | None:
         """Return the leader's value, or None if no program leads."""
-        return self._portal.run(find_leader(self._lines, self._name))
+        return self._portal.run(find_leader(self._queues, self._name))
 
     def observe(self) -> Iterator[bytes | None]:
         """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
         leader. Changes between two steps of the iteration are combined into one."""
-        return self._portal.iterate(observe(self._lines, self._name))
+        return self._portal.iterate(observe(self._queues, self._name))
 
     @property
     def is_leader(self) -> bool:

@@ -1,4 +1,4 @@
-"""The common part of locks and elections. A client waits in a line, which is a queue of keys (line.py). It holds the
+"""The common part of locks and elections. A client waits in a queue of keys (wait_queue.py). It holds the
 lock, or leads, while its key is the first one.
 
 Below, "the lock" also means the leadership. Each lock that is held has a lease of its own. If the program dies, the
@@ -13,8 +13,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from raftkv.client.arguments import as_bytes, check_wait
-from raftkv.client.coordination.leases import INHERITED, AsyncLoss, Keeper, Loss, OnLost, in_thread
-from raftkv.client.coordination.line import Place
+from raftkv.client.coordination.leases import INHERITED, AsyncLoss, LeaseRenewer, Loss, OnLost, in_thread
+from raftkv.client.coordination.wait_queue import Ticket
 from raftkv.client.errors import NotApplied, NotHeld
 from raftkv.client.inheritance import keep
 from raftkv.client.portal import Portal
@@ -28,8 +28,8 @@ NotApplied: the cluster may only be slow. Also, the longest wait until the key o
 _ANY_LEASE: Final = 1
 """Any lease id. Reading its time to live only shows whether the cluster answers."""
 
-NewPlace = Callable[[bytes], Place]
-"""Creates a place in the line. The argument is the value of its key."""
+NewTicket = Callable[[bytes], Ticket]
+"""Creates a ticket in the queue. The argument is the value of its key."""
 
 
 class AsyncHolding:
@@ -37,8 +37,8 @@ class AsyncHolding:
 
     def __init__(
         self,
-        keeper: Keeper,
-        new_place: NewPlace,
+        renewer: LeaseRenewer,
+        new_ticket: NewTicket,
         on_lost: OnLost | None = None,
         loss: type[AsyncLoss | Loss] = AsyncLoss,
         is_reentrant: bool = False,
@@ -46,27 +46,28 @@ class AsyncHolding:
         self.lost: Any = loss(self._has_run_out)
         """An event. It is set when the lock is lost, because its lease has ended or its key was deleted. It is cleared
         when the lock is held again."""
-        self._keeper = keeper
-        self._new_place = new_place
+        self._renewer = renewer
+        self._new_ticket = new_ticket
         self._on_lost = on_lost
         self._is_reentrant = is_reentrant
         self._reset()
 
     def _reset(self) -> None:
-        self._epoch = self._keeper.epoch
+        self._epoch = self._renewer.epoch
         self._gate = asyncio.Lock()
         """One task of this program holds this from `take` to `release`, even if the lease is lost. So a late `release`
         can't release the lock of the next task."""
         self._queued = 0
         """How many tasks wait for `_gate`. While any does, the gate counts as taken, although it is unlocked for a
         moment before the next task gets it."""
-        self._place: Place | None = None
-        """The place in the line, from when the lock is acquired until its release, even if the lease is lost before."""
+        self._ticket: Ticket | None = None
+        """The ticket in the queue, from when the lock is acquired until its release, even if the lease is lost
+        before."""
         self._is_taken = asyncio.Event()
-        """Set while there is a `_place`, and while the task that holds `_gate` waits because another client holds the
-        lock (Place.is_behind)."""
+        """Set while there is a `_ticket`, and while the task that holds `_gate` waits because another client holds the
+        lock (Ticket.is_behind)."""
         self._leaving: asyncio.Task[None] | None = None
-        """Removes the place of an attempt that has failed."""
+        """Removes the ticket of an attempt that has failed."""
         self._owner: object = None
         self._depth = 0
         """How often the owner has acquired the reentrant lock again."""
@@ -80,7 +81,7 @@ class AsyncHolding:
     @property
     def remaining(self) -> float:
         """For how many seconds the lock will be held without another renewal, unless somebody deletes its key."""
-        return 0.0 if self._place is None else self._place.lease.remaining
+        return 0.0 if self._ticket is None else self._ticket.lease.remaining
 
     async def set(self, key: str | bytes, value: str | bytes) -> None:
         """Set the key to this value, but only if the lock is still held. Otherwise raise NotHeld."""
@@ -102,21 +103,21 @@ class AsyncHolding:
 
     def is_held(self) -> bool:
         """Whether the lock is held and its lease has not expired by now."""
-        return self._place is not None and self._place.lease.is_alive
+        return self._ticket is not None and self._ticket.lease.is_alive
 
     def _has_run_out(self) -> bool:
-        return self._place is not None and self._place.lease.has_run_out()
+        return self._ticket is not None and self._ticket.lease.has_run_out()
 
     def is_lost(self) -> bool:
         """Whether the lock was lost, and has not been released yet."""
-        return self._place is not None and not self._place.lease.is_alive
+        return self._ticket is not None and not self._ticket.lease.is_alive
 
-    def holder(self) -> Place:
-        if self._place is None:
+    def holder(self) -> Ticket:
+        if self._ticket is None:
             raise NotHeld("not held: it was never acquired, or has been released")
-        if self._keeper.is_inherited(self._epoch):
+        if self._renewer.is_inherited(self._epoch):
             raise NotHeld(INHERITED)
-        return self._place
+        return self._ticket
 
     async def take(self, owner: object, blocking: bool, timeout: float, value: bytes = b"") -> bool:
         """Acquire the lock for `owner`, a task or thread. Wait at most `timeout` seconds, or for ever if that is
@@ -125,10 +126,10 @@ class AsyncHolding:
         in time, this raises an Error. Then the call may last up to a second longer than `timeout`; if it does not wait
         for the lock, it may last as long as the client's own timeout."""
         check_wait(timeout)
-        if self._keeper.is_inherited(self._epoch):
+        if self._renewer.is_inherited(self._epoch):
             keep(self)
             self._reset()
-        if self._is_reentrant and self._owner == owner and self._place is not None:
+        if self._is_reentrant and self._owner == owner and self._ticket is not None:
             if not self.is_held():  # acquiring it anew, as below, would hide the loss from the outer `with` block
                 raise NotHeld("lost: release the lock before you acquire it again")
             self._depth += 1
@@ -168,7 +169,7 @@ class AsyncHolding:
         finally:
             hearing.cancel()
         if not (attempt.done() or hearing.done() or self._is_taken.is_set()):
-            search = self._keeper.store.cluster.search
+            search = self._renewer.store.cluster.search
             waited = max(waited, _ANSWER_S)
             code, text = "UNAVAILABLE", gave_up("the cluster does not answer", waited)
             if search.leader is None:
@@ -178,7 +179,7 @@ class AsyncHolding:
     async def _take(self, owner: object, value: bytes, waits: bool) -> bool:
         if (self._gate.locked() or self._queued) and not waits:
             if not self._is_taken.is_set():  # another task has asked for it, and has no answer yet
-                await self._keeper.store.time_to_live(_ANY_LEASE)  # fails if there is no leader
+                await self._renewer.store.time_to_live(_ANY_LEASE)  # fails if there is no leader
             return False
         self._queued += 1
         try:
@@ -186,44 +187,44 @@ class AsyncHolding:
         finally:
             self._queued -= 1
         try:
-            while self._place is None:
-                place = self._new_place(value)
-                place.is_behind = self._is_taken
+            while self._ticket is None:
+                ticket = self._new_ticket(value)
+                ticket.is_behind = self._is_taken
                 try:
-                    if await place.reach_front(waits):
-                        self._hold(place, owner)
+                    if await ticket.reach_front(waits):
+                        self._hold(ticket, owner)
                     elif not waits:
                         break
                 finally:
-                    if self._place is None:
-                        leaving = self._keeper.drop(place.lease)
-                        self._leaving = leaving if place.key else None
+                    if self._ticket is None:
+                        leaving = self._renewer.drop(ticket.lease)
+                        self._leaving = leaving if ticket.key else None
         finally:
-            if self._place is None:
+            if self._ticket is None:
                 self._gate.release()
-        return self._place is not None
+        return self._ticket is not None
 
-    def _hold(self, place: Place, owner: object) -> None:
-        self._place, self._owner = place, owner  # both before the next `await`, else the previous owner could reenter
+    def _hold(self, ticket: Ticket, owner: object) -> None:
+        self._ticket, self._owner = ticket, owner  # both before the next `await`, else the previous owner could reenter
         self._is_taken.set()
         self.lost.clear()
-        place.lease.events.append(self.lost)
-        place.lease.on_lost = self._on_lost
-        place.guard()
+        ticket.lease.events.append(self.lost)
+        ticket.lease.on_lost = self._on_lost
+        ticket.guard()
 
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
         another client may have held it meanwhile."""
-        place = self.holder()
+        ticket = self.holder()
         if self._depth:
             self._depth -= 1
             return
-        was_held = place.lease.is_alive
-        self._place = None
+        was_held = ticket.lease.is_alive
+        self._ticket = None
         self._is_taken.clear()
-        place.unguard()
+        ticket.unguard()
         try:
-            was_held = await place.leave() and was_held
+            was_held = await ticket.leave() and was_held
         finally:
             self._gate.release()
         if not was_held:
@@ -231,13 +232,13 @@ class AsyncHolding:
 
     def check_owner(self, owner: object) -> None:
         """Raise NotHeld if the lock is reentrant and another thread holds it, as `threading.RLock` does."""
-        if self._is_reentrant and self._place is not None and self._owner != owner:
+        if self._is_reentrant and self._ticket is not None and self._owner != owner:
             raise NotHeld("not held by this thread: a reentrant lock is released by the thread that acquired it")
 
     def check_resigned(self, owner: object) -> None:
         """Raise NotHeld if another thread or task led, has lost its lease, and has not resigned yet. It may still act
         as the leader, and another campaign with the same object would hide the loss from it."""
-        if self.is_lost() and self._owner != owner and not self._keeper.is_inherited(self._epoch):
+        if self.is_lost() and self._owner != owner and not self._renewer.is_inherited(self._epoch):
             raise NotHeld("lost: the thread or task that led must resign first; until then use another election object")
 
     async def undo(self, is_held: bool) -> None:
@@ -249,11 +250,11 @@ class AsyncHolding:
 
     def give_back(self) -> None:
         """Release the lock without waiting for the cluster."""
-        place, self._place = self._place, None
-        if place is not None:
+        ticket, self._ticket = self._ticket, None
+        if ticket is not None:
             self._is_taken.clear()
-            place.unguard()
-            self._keeper.drop(place.lease)
+            ticket.unguard()
+            self._renewer.drop(ticket.lease)
             self._gate.release()
 
 
@@ -263,13 +264,13 @@ class Holding:
     def __init__(
         self,
         portal: Portal,
-        keeper: Keeper,
-        new_place: NewPlace,
+        renewer: LeaseRenewer,
+        new_ticket: NewTicket,
         on_lost: OnLost | None = None,
         is_reentrant: bool = False,
     ) -> None:
         self._portal = portal
-        self._holding = AsyncHolding(keeper, new_place, in_thread(on_lost), Loss, is_reentrant)
+        self._holding = AsyncHolding(renewer, new_ticket, in_thread(on_lost), Loss, is_reentrant)
         self.lost: threading.Event = self._holding.lost
         """Set when the lock is lost, because its lease has ended or its key was deleted. Cleared when the lock is held
         again."""

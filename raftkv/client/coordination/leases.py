@@ -21,7 +21,7 @@ from raftkv.client.access.refusals import REFUSALS
 from raftkv.client.clock import now
 from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.portal import Portal
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.portable import start_thread
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -110,7 +110,7 @@ class AsyncLease:
     """
 
     def __init__(
-        self, keeper: Keeper, ttl: int, on_lost: OnLost | None = None, loss: type[AsyncLoss | Loss] = AsyncLoss
+        self, renewer: LeaseRenewer, ttl: int, on_lost: OnLost | None = None, loss: type[AsyncLoss | Loss] = AsyncLoss
     ) -> None:
         self.id = 0
         """The lease's id in the cluster; 0 until it is granted."""
@@ -123,13 +123,13 @@ class AsyncLease:
         self.waits: list[Any] = []
         """Events to set when the lease ends, whether it was lost or revoked. Tasks wait for them."""
         self.on_lost = on_lost
-        self._keeper = keeper
+        self._renewer = renewer
         self._until = 0.0
         self._is_kept = False
         """The lease has been granted, and is neither revoked nor known to be lost."""
         self.renew_at = 0.0
         self.idle_since = float("inf")
-        self._epoch = keeper.epoch
+        self._epoch = renewer.epoch
 
     async def __aenter__(self) -> AsyncLease:
         return await self.grant()
@@ -143,19 +143,19 @@ class AsyncLease:
     async def grant(self) -> AsyncLease:
         """Get the lease from the cluster, and keep it alive from now on."""
         if self._is_inherited or not self.is_alive:
-            await self._keeper.grant(self)
+            await self._renewer.grant(self)
         return self
 
     async def revoke(self) -> None:
         """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
         if self._is_inherited:
             raise NotHeld(INHERITED)
-        await self._keeper.revoke(self)
+        await self._renewer.revoke(self)
 
     @property
     def _is_inherited(self) -> bool:
         """Whether a parent process has granted the lease."""
-        return self._keeper.is_inherited(self._epoch) and self._is_kept
+        return self._renewer.is_inherited(self._epoch) and self._is_kept
 
     @property
     def remaining(self) -> float:
@@ -171,12 +171,13 @@ class AsyncLease:
         """Whether the lease has expired, but `lose` has not been called yet."""
         return self._is_kept and now() >= self._until
 
-    # ---- for the keeper ----------------------------------------------------------------------------------------------
+    # ---- for the renewer
+    # ----------------------------------------------------------------------------------------------
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
         self.id, self.ttl, self._until = id, ttl, _end_of(ttl, sent)
         self.lost.clear()
-        self._is_kept, self._epoch = True, self._keeper.epoch
+        self._is_kept, self._epoch = True, self._renewer.epoch
 
     def extend(self, ttl: int, sent: float) -> None:
         """Extend the lease after a successful renewal, which was sent at `sent`. But a lost lease stays lost, since the
@@ -205,7 +206,7 @@ class AsyncLease:
             try:
                 outcome = self.on_lost()
                 if asyncio.iscoroutine(outcome):
-                    self._keeper.start(outcome)
+                    self._renewer.start(outcome)
             except Exception:
                 _LOG.exception("the callback for a lost lease has failed")
 
@@ -214,10 +215,10 @@ def _end_of(ttl: int, sent: float) -> float:
     return sent + ttl * (1 - _DRIFT) - _NOTICE_S
 
 
-class Keeper:
+class LeaseRenewer:
     """Renews all leases of a client in one task, and reports those that are lost."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: RemoteStore) -> None:
         self.store = store
         self.epoch = 0
         """Grows with each `reset`. Leases of earlier epochs are those of a parent process."""
@@ -238,7 +239,7 @@ class Keeper:
         self._is_closed = False
 
     def is_inherited(self, epoch: int) -> bool:
-        """Whether this epoch is that of a parent process. Afterwards the keeper is ready for use in this process."""
+        """Whether this epoch is that of a parent process. Afterwards the renewer is ready for use in this process."""
         self.store.renew()
         return epoch != self.epoch
 
@@ -407,9 +408,9 @@ class Lease:
     `revoke` to end it.
     """
 
-    def __init__(self, portal: Portal, keeper: Keeper, ttl: int, on_lost: OnLost | None) -> None:
+    def __init__(self, portal: Portal, renewer: LeaseRenewer, ttl: int, on_lost: OnLost | None) -> None:
         self._portal = portal
-        self._lease = AsyncLease(keeper, ttl, in_thread(on_lost), Loss)
+        self._lease = AsyncLease(renewer, ttl, in_thread(on_lost), Loss)
         self.lost: threading.Event = self._lease.lost
         """Set when the lease has ended, unless the program has revoked it or closed the client."""
 

@@ -1,8 +1,8 @@
 """Locks for programs on different machines.
 
-The locks of `client.lock` use the same keys (line.py) as etcd's Go package `concurrency` and `etcdctl lock`. So while
-one client holds such a lock, clients of all kinds wait for it. Read locks, write locks and the permits of semaphores
-are objects of the same classes, but use other keys (semaphores.py).
+The locks of `client.lock` use the same keys (wait_queue.py) as etcd's Go package `concurrency` and `etcdctl lock`. So
+while one client holds such a lock, clients of all kinds wait for it. Read locks, write locks and the permits of
+semaphores are objects of the same classes, but use other keys (semaphores.py).
 """
 
 from __future__ import annotations

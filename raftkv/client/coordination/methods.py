@@ -10,13 +10,13 @@ from typing import Any, Final
 from raftkv.client.arguments import as_bytes
 from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import AsyncElection, Election
-from raftkv.client.coordination.holding import NewPlace
+from raftkv.client.coordination.holding import NewTicket
 from raftkv.client.coordination.leases import AsyncLease, Lease, OnLost
-from raftkv.client.coordination.line import Lines, Place
 from raftkv.client.coordination.locks import AsyncLock, Lock
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.queues import AsyncQueue, Queue
-from raftkv.client.coordination.semaphores import AsyncSemaphore, HasRoom, Semaphore, SharedPlace
+from raftkv.client.coordination.semaphores import AsyncSemaphore, HasRoom, Semaphore, SharedTicket
+from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
 from raftkv.client.errors import Error, WrongType, WrongValue
 from raftkv.client.inheritance import keep
 from raftkv.client.keys.codecs import Choice, Codec
@@ -35,41 +35,43 @@ class AsyncCoordinationMethods(AsyncToolbox):
     def lease(self, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncLease:
         """A lease that the client keeps alive until it is revoked. Its TTL is `ttl` seconds, or the cluster's minimum
         if that is longer. `on_lost` is called if the lease ends before it is revoked."""
-        return AsyncLease(self._lines.keeper, checked_number("ttl", ttl), on_lost)
+        return AsyncLease(self._queues.renewer, checked_number("ttl", ttl), on_lost)
 
     def lock(
         self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None, reentrant: bool = False
     ) -> AsyncLock:
         """The lock of this name. If its holder dies, it is free after `ttl` seconds. `on_lost` is called if the lock's
         lease ends while it is held. `reentrant`: a task that holds it may acquire it again."""
-        lines, line, seconds = self._lines, _name(name), checked_number("ttl", ttl)
+        queues, waiting, seconds = self._queues, _name(name), checked_number("ttl", ttl)
         return AsyncLock(
-            lines.keeper, lambda value: Place(lines, line, seconds, value), on_lost, is_reentrant=reentrant
+            queues.renewer, lambda value: Ticket(queues, waiting, seconds, value), on_lost, is_reentrant=reentrant
         )
 
     def read_lock(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
         """A lock that any number of readers may hold at once, while no client holds the `write_lock` of this name."""
-        return AsyncLock(self._lines.keeper, _shared_places(self._lines, name, ttl, _READER, _has_no_writer), on_lost)
+        return AsyncLock(
+            self._queues.renewer, _shared_tickets(self._queues, name, ttl, _READER, _has_no_writer), on_lost
+        )
 
     def write_lock(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
         """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name."""
-        return AsyncLock(self._lines.keeper, _shared_places(self._lines, name, ttl, _WRITER, _is_free), on_lost)
+        return AsyncLock(self._queues.renewer, _shared_tickets(self._queues, name, ttl, _WRITER, _is_free), on_lost)
 
     def semaphore(
         self, name: str | bytes, count: int, ttl: int = _TTL_S, on_lost: OnLost | None = None
     ) -> AsyncSemaphore:
         """The semaphore of this name, which has `count` permits. `ttl` and `on_lost` are as for a lock."""
-        new_place = _shared_places(self._lines, name, ttl, b"", _is_below(count))
-        return AsyncSemaphore(lambda: AsyncLock(self._lines.keeper, new_place, on_lost))
+        new_ticket = _shared_tickets(self._queues, name, ttl, b"", _is_below(count))
+        return AsyncSemaphore(lambda: AsyncLock(self._queues.renewer, new_ticket, on_lost))
 
     def election(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncElection:
         """The election of this name, in which one of several programs becomes the leader. If the leader dies, the next
         candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads."""
-        return AsyncElection(self._lines, _name(name), checked_number("ttl", ttl), on_lost)
+        return AsyncElection(self._queues, _name(name), checked_number("ttl", ttl), on_lost)
 
     def queue(self, name: str | bytes, codec: Choice = "json", ttl: int = _TTL_S) -> AsyncQueue[Any]:
         """The work queue of this name, as `Client.queue`."""
-        return AsyncQueue(self._lines, _name(name), Codec(codec), checked_number("ttl", ttl))
+        return AsyncQueue(self._queues, _name(name), Codec(codec), checked_number("ttl", ttl))
 
     async def run_once(
         self, name: str | bytes, function: Callable[[], object], ttl: int = _TTL_S, on_lost: OnLost | None = None
@@ -86,19 +88,19 @@ class AsyncCoordinationMethods(AsyncToolbox):
             await once.end()
 
     @property
-    def _lines(self) -> Lines:
-        lines: Lines | None = self.__dict__.get("_all_lines")
-        return lines or self.__dict__.setdefault("_all_lines", Lines(self._store))
+    def _queues(self) -> WaitQueues:
+        queues: WaitQueues | None = self.__dict__.get("_all_queues")
+        return queues or self.__dict__.setdefault("_all_queues", WaitQueues(self._store))
 
     def _reset_tools(self, cluster: Cluster) -> None:
-        if lines := self.__dict__.get("_all_lines"):
-            keep(lines.keeper)
-            lines.keeper.reset()
+        if queues := self.__dict__.get("_all_queues"):
+            keep(queues.renewer)
+            queues.renewer.reset()
         super()._reset_tools(cluster)
 
     async def _end_tools(self) -> None:
-        if "_all_lines" in self.__dict__:
-            await self._lines.keeper.close()
+        if "_all_queues" in self.__dict__:
+            await self._queues.renewer.close()
         await super()._end_tools()
 
 
@@ -108,40 +110,42 @@ class CoordinationMethods(Toolbox):
     def lease(self, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> Lease:
         """A lease that the client keeps alive until it is revoked. Its TTL is `ttl` seconds, or the cluster's minimum
         if that is longer. `on_lost` is called if the lease ends before it is revoked."""
-        return Lease(self._portal, self._lines.keeper, checked_number("ttl", ttl), on_lost)
+        return Lease(self._portal, self._queues.renewer, checked_number("ttl", ttl), on_lost)
 
     def lock(
         self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None, reentrant: bool = False
     ) -> Lock:
         """The lock of this name. If its holder dies, it is free after `ttl` seconds. `on_lost` is called if the lock's
         lease ends while it is held. `reentrant`: a thread that holds it may acquire it again."""
-        lines, line, seconds = self._lines, _name(name), checked_number("ttl", ttl)
-        return Lock(self._portal, lines.keeper, lambda value: Place(lines, line, seconds, value), on_lost, reentrant)
+        queues, waiting, seconds = self._queues, _name(name), checked_number("ttl", ttl)
+        return Lock(
+            self._portal, queues.renewer, lambda value: Ticket(queues, waiting, seconds, value), on_lost, reentrant
+        )
 
     def read_lock(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> Lock:
         """A lock that any number of readers may hold at once, while no client holds the `write_lock` of this name."""
-        new_place = _shared_places(self._lines, name, ttl, _READER, _has_no_writer)
-        return Lock(self._portal, self._lines.keeper, new_place, on_lost)
+        new_ticket = _shared_tickets(self._queues, name, ttl, _READER, _has_no_writer)
+        return Lock(self._portal, self._queues.renewer, new_ticket, on_lost)
 
     def write_lock(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> Lock:
         """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name."""
-        new_place = _shared_places(self._lines, name, ttl, _WRITER, _is_free)
-        return Lock(self._portal, self._lines.keeper, new_place, on_lost)
+        new_ticket = _shared_tickets(self._queues, name, ttl, _WRITER, _is_free)
+        return Lock(self._portal, self._queues.renewer, new_ticket, on_lost)
 
     def semaphore(self, name: str | bytes, count: int, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> Semaphore:
         """The semaphore of this name, which has `count` permits. `ttl` and `on_lost` are as for a lock."""
-        new_place = _shared_places(self._lines, name, ttl, b"", _is_below(count))
-        return Semaphore(lambda: Lock(self._portal, self._lines.keeper, new_place, on_lost))
+        new_ticket = _shared_tickets(self._queues, name, ttl, b"", _is_below(count))
+        return Semaphore(lambda: Lock(self._portal, self._queues.renewer, new_ticket, on_lost))
 
     def election(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> Election:
         """The election of this name, in which one of several programs becomes the leader. If the leader dies, the next
         candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads."""
-        return Election(self._portal, self._lines, _name(name), checked_number("ttl", ttl), on_lost)
+        return Election(self._portal, self._queues, _name(name), checked_number("ttl", ttl), on_lost)
 
     def queue(self, name: str | bytes, codec: Choice = "json", ttl: int = _TTL_S) -> Queue[Any]:
         """The work queue of this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is free
         again after `ttl` seconds."""
-        return Queue(self._portal, self._lines, _name(name), Codec(codec), checked_number("ttl", ttl))
+        return Queue(self._portal, self._queues, _name(name), Codec(codec), checked_number("ttl", ttl))
 
     def run_once(
         self, name: str | bytes, function: Callable[[], object], ttl: int = _TTL_S, on_lost: OnLost | None = None
@@ -164,26 +168,26 @@ class CoordinationMethods(Toolbox):
                 portal.run(once.end())
 
     @property
-    def _lines(self) -> Lines:
-        lines: Lines | None = self.__dict__.get("_all_lines")
-        return lines or self.__dict__.setdefault("_all_lines", Lines(self._portal.store))
+    def _queues(self) -> WaitQueues:
+        queues: WaitQueues | None = self.__dict__.get("_all_queues")
+        return queues or self.__dict__.setdefault("_all_queues", WaitQueues(self._portal.store))
 
     def _reset_tools(self, cluster: Cluster) -> None:
-        if lines := self.__dict__.get("_all_lines"):
-            keep(lines.keeper)
-            lines.keeper.reset()
+        if queues := self.__dict__.get("_all_queues"):
+            keep(queues.renewer)
+            queues.renewer.reset()
         super()._reset_tools(cluster)
 
     def _end_tools(self) -> None:
-        if "_all_lines" in self.__dict__:
+        if "_all_queues" in self.__dict__:
             with suppress(Error):
-                self._portal.run(self._lines.keeper.close())
+                self._portal.run(self._queues.renewer.close())
         super()._end_tools()
 
 
-def _shared_places(lines: Lines, name: str | bytes, ttl: int, kind: bytes, has_room: HasRoom) -> NewPlace:
-    line, seconds = _name(name), checked_number("ttl", ttl)
-    return lambda _: SharedPlace(lines, line, seconds, kind, has_room)
+def _shared_tickets(queues: WaitQueues, name: str | bytes, ttl: int, kind: bytes, has_room: HasRoom) -> NewTicket:
+    waiting, seconds = _name(name), checked_number("ttl", ttl)
+    return lambda _: SharedTicket(queues, waiting, seconds, kind, has_room)
 
 
 def _is_below(count: int) -> HasRoom:

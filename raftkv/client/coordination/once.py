@@ -10,12 +10,12 @@ from contextlib import suppress
 
 from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.errors import Error, WrongType
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 
 class Once:
-    def __init__(self, store: Store, lock: AsyncHolding, name: bytes, function: object) -> None:
+    def __init__(self, store: RemoteStore, lock: AsyncHolding, name: bytes, function: object) -> None:
         if not callable(function):
             raise WrongType(f"function must be a function, not {type(function).__name__}", "INVALID_ARGUMENT")
         self._store = store

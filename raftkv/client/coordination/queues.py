@@ -16,7 +16,7 @@ from uuid import uuid4
 
 from raftkv.client.coordination.holding import AsyncHolding, Holding
 from raftkv.client.coordination.leases import OnLost
-from raftkv.client.coordination.line import Lines, Place
+from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
 from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.keys.codecs import Codec
 from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put
@@ -34,8 +34,8 @@ _CANDIDATES: Final = 8
 class _Jobs(Generic[V]):
     """The keys of one queue."""
 
-    def __init__(self, lines: Lines, name: bytes, codec: Codec[V], ttl: int) -> None:
-        self.lines, self.name, self.codec, self.ttl = lines, name, codec, ttl
+    def __init__(self, queues: WaitQueues, name: bytes, codec: Codec[V], ttl: int) -> None:
+        self.queues, self.name, self.codec, self.ttl = queues, name, codec, ttl
         self.jobs, self.taken = bounds(name + b"/jobs"), bounds(name + b"/taken")
 
     def put_request(self, value: V) -> rpc.PutRequest:
@@ -43,11 +43,11 @@ class _Jobs(Generic[V]):
 
     async def count(self) -> int:
         start, end = self.jobs
-        return (await self.lines.store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))).count
+        return (await self.queues.store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))).count
 
     async def free(self) -> tuple[list[bytes], int]:
         """Return the ids of the oldest jobs that no worker holds, and a revision that is not later than the reads."""
-        store = self.lines.store
+        store = self.queues.store
         taken = await store.range(rpc.RangeRequest(key=self.taken[0], range_end=self.taken[1], keys_only=True))
         request = rpc.RangeRequest(key=self.jobs[0], range_end=self.jobs[1], keys_only=True)
         request.sort_target, request.sort_order = rpc.RangeRequest.CREATE, rpc.RangeRequest.ASCEND
@@ -57,11 +57,11 @@ class _Jobs(Generic[V]):
         return [id for id in ids if id not in held], taken.header.revision
 
 
-class _Claim(Place):
+class _JobTicket(Ticket):
     """A worker's hold on a job."""
 
     def __init__(self, jobs: _Jobs[Any]) -> None:
-        super().__init__(jobs.lines, jobs.name, jobs.ttl)
+        super().__init__(jobs.queues, jobs.name, jobs.ttl)
         self.job = KeyValue()
         self._jobs = jobs
         self._is_finished = False
@@ -78,7 +78,7 @@ class _Claim(Place):
                 return False
             self.is_behind.set()  # from now on, the end of the timeout means that there was no job
             if not ids:
-                with next_change(self._lines.store, start, revision, end) as change:
+                with next_change(self._queues.store, start, revision, end) as change:
                     await change.outcome
 
     async def _take(self, id: bytes) -> bool:
@@ -90,11 +90,11 @@ class _Claim(Place):
             success=[Put(self.key, b"", self.lease.id).operation(), count, Get(job).operation()],
         )
         try:
-            response = await self._lines.store.transact(request)
+            response = await self._queues.store.transact(request)
         except NotApplied as refusal:
             if refusal.code != "NOT_FOUND":
                 raise
-            self._lines.keeper.lose(self.lease)  # it was revoked, or has expired while this process was paused
+            self._queues.renewer.lose(self.lease)  # it was revoked, or has expired while this process was paused
             return False
         if response.succeeded:
             self.revision, [self.job] = response.header.revision, response.responses[2].response_range.kvs
@@ -108,40 +108,40 @@ class _Claim(Place):
 
     async def leave(self) -> bool:
         if self._is_finished:
-            return await self._lines.keeper.free(self.lease, lambda: asyncio.sleep(0))
+            return await self._queues.renewer.free(self.lease, lambda: asyncio.sleep(0))
         return await super().leave()
 
 
 class _Job(Generic[V]):
     _codec: Codec[V]
     _holding: AsyncHolding
-    _claim: _Claim
+    _job_ticket: _JobTicket
     _is_settled = False
     """The program has called `ack` or `release`."""
 
     @cached_property
     def value(self) -> V:
         """The value that was put into the queue. It is decoded only now, so a bad job can still be acknowledged."""
-        return self._codec.decode(self._claim.job.key, self._claim.job.value)
+        return self._codec.decode(self._job_ticket.job.key, self._job_ticket.job.value)
 
     @property
     def attempts(self) -> int:
         """How often a worker has taken the job, including this time."""
-        return self._claim.job.version - 1
+        return self._job_ticket.job.version - 1
 
     async def _wait(self, owner: object, timeout: float | None) -> bool:
         is_held = await self._holding.take(owner, True, -1 if timeout is None else timeout)
         if is_held:
-            claim = self._holding.holder()
-            assert isinstance(claim, _Claim)
-            self._claim = claim
+            ticket = self._holding.holder()
+            assert isinstance(ticket, _JobTicket)
+            self._job_ticket = ticket
         return is_held
 
     async def _ack(self) -> None:
         self._is_settled = True
         self._holding.holder()
         try:
-            await self._claim.finish()
+            await self._job_ticket.finish()
         except BaseException:
             self._holding.give_back()
             raise
@@ -166,7 +166,7 @@ class AsyncJob(_Job[V], AsyncHolding):
     """`Job` for the tasks of an event loop."""
 
     def __init__(self, jobs: _Jobs[V], on_lost: OnLost | None) -> None:
-        AsyncHolding.__init__(self, jobs.lines.keeper, lambda _: _Claim(jobs), on_lost)
+        AsyncHolding.__init__(self, jobs.queues.renewer, lambda _: _JobTicket(jobs), on_lost)
         self._codec, self._holding = jobs.codec, self
 
     async def __aenter__(self) -> AsyncJob[V]:
@@ -182,7 +182,7 @@ class AsyncJob(_Job[V], AsyncHolding):
         await self._ack()
 
     async def release(self) -> None:
-        """Return the job to its place in the queue."""
+        """Return the job to its position in the queue."""
         await self._release()
 
 
@@ -196,7 +196,7 @@ class Job(_Job[V], Holding):
     """
 
     def __init__(self, portal: Portal, jobs: _Jobs[V], on_lost: OnLost | None) -> None:
-        Holding.__init__(self, portal, jobs.lines.keeper, lambda _: _Claim(jobs), on_lost)
+        Holding.__init__(self, portal, jobs.queues.renewer, lambda _: _JobTicket(jobs), on_lost)
         self._codec = jobs.codec
 
     def __enter__(self) -> Job[V]:
@@ -213,19 +213,19 @@ class Job(_Job[V], Holding):
         self._portal.run(self._ack())
 
     def release(self) -> None:
-        """Return the job to its place in the queue."""
+        """Return the job to its position in the queue."""
         self._portal.run(self._release())
 
 
 class AsyncQueue(Generic[V]):
     """`Queue` for the tasks of an event loop."""
 
-    def __init__(self, lines: Lines, name: bytes, codec: Codec[V], ttl: int) -> None:
-        self._jobs = _Jobs(lines, name, codec, ttl)
+    def __init__(self, queues: WaitQueues, name: bytes, codec: Codec[V], ttl: int) -> None:
+        self._jobs = _Jobs(queues, name, codec, ttl)
 
     async def put(self, value: V) -> None:
         """Add a job at the end."""
-        await self._jobs.lines.store.put(self._jobs.put_request(value))
+        await self._jobs.queues.store.put(self._jobs.put_request(value))
 
     async def take(self, timeout: float | None = None, on_lost: OnLost | None = None) -> AsyncJob[V] | None:
         """As `Queue.take`."""
@@ -240,9 +240,9 @@ class AsyncQueue(Generic[V]):
 class Queue(Generic[V]):
     """Jobs for any number of workers, the oldest first. No job is lost, but one may be done more than once."""
 
-    def __init__(self, portal: Portal, lines: Lines, name: bytes, codec: Codec[V], ttl: int) -> None:
+    def __init__(self, portal: Portal, queues: WaitQueues, name: bytes, codec: Codec[V], ttl: int) -> None:
         self._portal = portal
-        self._jobs = _Jobs(lines, name, codec, ttl)
+        self._jobs = _Jobs(queues, name, codec, ttl)
 
     def put(self, value: V) -> None:
         """Add a job at the end."""

@@ -1,8 +1,8 @@
 """Locks that several clients may hold at once: semaphores, and locks for readers and writers.
 
-Clients wait in a line (line.py), in which each has a key `<name>/queue/<lease in hex>`. Only the first client in the
-line watches the holders' keys, `<name>/holders/<lease in hex>`. When there is room for another holder, this client
-replaces its key in the line by a holder's key, and the next client becomes the first. So the clients are served in the
+Clients wait in a queue (wait_queue.py), in which each has a key `<name>/queue/<lease in hex>`. Only the first client in
+the queue watches the holders' keys, `<name>/holders/<lease in hex>`. When there is room for another holder, this client
+replaces its key in the queue by a holder's key, and the next client becomes the first. So the clients are served in the
 order of their arrival, and a release wakes only one of them.
 """
 
@@ -15,8 +15,8 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final, TypeVar
 
-from raftkv.client.coordination.line import Lines, Place
 from raftkv.client.coordination.locks import AsyncLock, Lock
+from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
 from raftkv.client.errors import NotHeld
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -26,37 +26,37 @@ HasRoom = Callable[[Sequence[KeyValue]], bool]
 """Takes the keys of the current holders. Returns whether there may be one more."""
 Permit = TypeVar("Permit", AsyncLock, Lock)
 _PASSING_S: Final = 1.0
-"""An attempt with `blocking=False` does not wait for a holder, but the clients before it in the line may need a moment
+"""An attempt with `blocking=False` does not wait for a holder, but the clients before it in the queue may need a moment
 to become holders. The attempt waits at most this long for each of them."""
-_MAX_LINE: Final = 1000
-"""The most clients in the line that are counted when an attempt with `blocking=False` checks whether there is room."""
+_MAX_WAITING: Final = 1000
+"""The most clients in the queue that are counted when an attempt with `blocking=False` checks whether there is room."""
 
 
-class SharedPlace(Place):
-    """A client's place in the line of a lock that several clients may hold at once."""
+class SharedTicket(Ticket):
+    """A client's ticket in the queue of a lock that several clients may hold at once."""
 
-    def __init__(self, lines: Lines, name: bytes, ttl: int, kind: bytes, has_room: HasRoom) -> None:
-        """`kind` becomes the value of the client's key in the line and of its holder's key, to distinguish readers from
-        writers."""
-        super().__init__(lines, name + b"/queue", ttl, kind)
+    def __init__(self, queues: WaitQueues, name: bytes, ttl: int, kind: bytes, has_room: HasRoom) -> None:
+        """`kind` becomes the value of the client's key in the queue and of its holder's key, to distinguish readers
+        from writers."""
+        super().__init__(queues, name + b"/queue", ttl, kind)
         self._holders = name + b"/holders"
         self._has_room = has_room
         self._kind = kind
         self._patience_s: float | None = None
-        """How long to wait for each client before this one in the line; None: for ever."""
+        """How long to wait for each client before this one in the queue; None: for ever."""
 
     async def reach_front(self, waits: bool = True) -> bool:
         """Wait until this client is one of the holders. Returns False if the lease ends first, or, without `waits`, if
         the client would have to wait for a holder."""
         if not waits:
-            if not await self._has_room_after_line():
+            if not await self._has_room_after_queue():
                 return False
             self._patience_s = _PASSING_S
         if not await super().reach_front():
             return False
         start, end = bounds(self._holders)
         while True:
-            found = await self._lines.store.range(rpc.RangeRequest(key=start, range_end=end))
+            found = await self._queues.store.range(rpc.RangeRequest(key=start, range_end=end))
             if self._has_room(found.kvs):
                 return await self._join()
             if not (waits and await self._wait_behind(start, found.header.revision, end)):
@@ -68,14 +68,14 @@ class SharedPlace(Place):
         except asyncio.TimeoutError:
             return False
 
-    async def _has_room_after_line(self) -> bool:
-        """Whether there is room for this client even if all clients in the line become holders. A line alone does not
+    async def _has_room_after_queue(self) -> bool:
+        """Whether there is room for this client even if all clients in the queue become holders. A queue alone does not
         mean that there is no room: each client enters it for a moment, even if it need not wait."""
-        line, _ = await self._lines.places(self._name, _MAX_LINE)
+        waiting, _ = await self._queues.tickets(self._name, _MAX_WAITING)
         start, end = bounds(self._holders)
-        found = await self._lines.store.range(rpc.RangeRequest(key=start, range_end=end))
+        found = await self._queues.store.range(rpc.RangeRequest(key=start, range_end=end))
         # A client that became a holder between the two reads is in both.
-        return self._has_room([*{item.lease: item for item in (*line, *found.kvs)}.values()])
+        return self._has_room([*{item.lease: item for item in (*waiting, *found.kvs)}.values()])
 
     async def _join(self) -> bool:
         key = key_of(self._holders, self.lease.id)

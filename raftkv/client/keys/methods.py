@@ -213,7 +213,7 @@ class KeyMethods(Toolbox):
         return value.encode() if isinstance(value, str) else value
 
     def _read(self, request: RangeRequest) -> RangeResponse:
-        """Like `Store.range`, but usually twice as fast, because it does not pass through the thread on which the
+        """Like `RemoteStore.range`, but usually twice as fast, because it does not pass through the thread on which the
         client's locks, watches and transactions run (portal.py)."""
         portal = self._portal
         if not portal.store.is_served:

@@ -20,7 +20,7 @@ from raftkv.client.arguments import checked_key
 from raftkv.client.errors import NotApplied, WrongType
 from raftkv.client.keys.entries import Entry, entries_of
 from raftkv.client.keys.transactions import Absent, Delete, Get, Outcome, Put, Text, Unchanged
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, TxnRequest
 
 Change = Callable[[bytes | None], Text | None]
@@ -38,7 +38,7 @@ tell whether the write was applied."""
 class Update:
     """One call of `update`. The coroutines of all updates of a client run in one event loop, so turns need no lock."""
 
-    def __init__(self, store: Store, key: Text) -> None:
+    def __init__(self, store: RemoteStore, key: Text) -> None:
         self.entry: Entry | None = None
         """The key when it was last read."""
         self._key = checked_key(key)

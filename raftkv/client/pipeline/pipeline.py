@@ -76,8 +76,8 @@ class Pipeline:
         self._delivered = delivered
         self._outbox = Outbox()
         self.sender = Sender(self._outbox, self._worker.wake)
-        self.line: deque[Any] | None = None
-        """If set, calls of etcd's API wait here until all members support them (tools/store.py), and an `AsyncClient`
+        self.deferred: deque[Any] | None = None
+        """If set, calls of etcd's API wait here until all members support them (store.py), and an `AsyncClient`
         adds its other writes behind them."""
         self._attempts = Attempts()
         self._answers = Answers(self._outbox, self._search, self._attempts)

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from raftkv.client.errors import Compacted, Error
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 from raftkv.client.watches.hub import Watcher, hub_of
 from raftkv.wire.etcd.kv_pb2 import Event
 
@@ -17,7 +17,7 @@ _CANCEL_S: Final = 0.1
 first, which makes passing on a lock 15% faster."""
 
 
-class Change(Watcher):
+class ChangeWatcher(Watcher):
     """The next change. Await its `outcome`, which raises NotApplied if the watch fails, for example because the client
     is closed."""
 
@@ -42,14 +42,14 @@ class Change(Watcher):
 
 @contextmanager
 def next_change(
-    store: Store, key: bytes, revision: int, end: bytes = b"", only_deletions: bool = False
-) -> Iterator[Change]:
+    store: RemoteStore, key: bytes, revision: int, end: bytes = b"", only_deletions: bool = False
+) -> Iterator[ChangeWatcher]:
     """Watch a key or a range for the next change after `revision`. If the history was compacted, the outcome may come
     without a change. So the caller has to read the keys again.
 
     All waiting tasks share one connection of the client."""
     hub = hub_of(store, prefers_leader=True)
-    change = Change(key, end, revision + 1, no_puts=only_deletions)
+    change = ChangeWatcher(key, end, revision + 1, no_puts=only_deletions)
     hub.add(change)
     try:
         yield change

@@ -23,7 +23,7 @@ from raftkv.client.access.refusals import explain
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.search import OTHER_CLUSTER, Backoff
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 from raftkv.client.watches.stream import MemberStream, StreamEnded
 from raftkv.protocol.key_ranges import describe_keys, quoted
 from raftkv.protocol.operations import DENIED
@@ -101,7 +101,7 @@ class Watcher:
 class WatchHub:
     """The watches that share a connection. They belong to the event loop that creates the hub."""
 
-    def __init__(self, store: Store, prefers_leader: bool = False) -> None:
+    def __init__(self, store: RemoteStore, prefers_leader: bool = False) -> None:
         """`prefers_leader`: use the leader if possible, because it applies changes first. By default any member is
         used, so that the leader does not have to serve thousands of watches."""
         self._store = store
@@ -431,7 +431,7 @@ def _closed() -> NotApplied:
     return NotApplied("the client is closed", "CANCELLED")
 
 
-def hub_of(store: Store, prefers_leader: bool = False) -> WatchHub:
+def hub_of(store: RemoteStore, prefers_leader: bool = False) -> WatchHub:
     """Return the hub that all watches of a client share. With `prefers_leader`, return a second one, for watches that
     the leader should serve. Call this in the client's event loop."""
     store.renew()

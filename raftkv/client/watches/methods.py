@@ -7,7 +7,7 @@ from collections.abc import Callable
 from raftkv.client.arguments import checked_range
 from raftkv.client.keys.entries import checked_number
 from raftkv.client.portal import Toolbox
-from raftkv.client.store import AsyncToolbox, Store
+from raftkv.client.store import AsyncToolbox, RemoteStore
 from raftkv.client.watches.feed import Feed
 from raftkv.client.watches.hub import hub_of
 from raftkv.client.watches.mirror import AsyncMirror, Mirror, OnChange
@@ -81,7 +81,11 @@ class WatchMethods(Toolbox):
 
 
 def _feed(
-    store: Store, range: tuple[bytes, bytes], revision: int | None = None, previous: bool = False, state: bool = False
+    store: RemoteStore,
+    range: tuple[bytes, bytes],
+    revision: int | None = None,
+    previous: bool = False,
+    state: bool = False,
 ) -> Callable[[], Feed]:
     """Return a function that begins a watch. The event loop has to call it."""
     if revision is not None:

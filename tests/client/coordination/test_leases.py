@@ -12,7 +12,7 @@ from raftkv import NotApplied
 from raftkv.cli.commands.options import lease_id
 from raftkv.client import clock as clock_module
 from raftkv.client.coordination import leases
-from raftkv.client.coordination.leases import AsyncLease, Keeper
+from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.processes import wait_until
 
@@ -78,10 +78,10 @@ def test_closed_client_asks_for_no_lease():
     """A task that waits for a lock would create a new key with it, while the client is being closed."""
 
     async def main():
-        keeper = Keeper(None)
-        await keeper.close()
+        renewer = LeaseRenewer(None)
+        await renewer.close()
         with pytest.raises(NotApplied, match="the client is closed"):
-            await keeper.grant(AsyncLease(keeper, 5))
+            await renewer.grant(AsyncLease(renewer, 5))
 
     asyncio.run(main())
 
@@ -136,7 +136,7 @@ def store(clock):
 
 def test_lease_is_renewed_three_times_in_its_time(clock, store):
     async def main():
-        lease = await AsyncLease(Keeper(store), 10).grant()
+        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
         for _ in range(30):
             clock.now += 1.0
             while lease.remaining < 6:  # a renewal is due
@@ -150,7 +150,7 @@ def test_lease_is_renewed_three_times_in_its_time(clock, store):
 
 def test_lease_counts_from_the_sending_of_the_last_renewal(clock, store):
     async def main():
-        lease = await AsyncLease(Keeper(store), 10).grant()
+        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
         granted = clock.now
         store.fails = True
         clock.now = granted + 9.7
@@ -164,7 +164,7 @@ def test_lease_counts_from_the_sending_of_the_last_renewal(clock, store):
 
 def test_slow_renewal_gives_less_than_the_full_time(clock, store):
     async def main():
-        lease = await AsyncLease(Keeper(store), 10).grant()
+        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
         store.delay = 2.0
         clock.now += 3.4
         while lease.remaining < 7:
@@ -178,7 +178,7 @@ def test_slow_renewal_gives_less_than_the_full_time(clock, store):
 def test_slow_grant_is_followed_by_a_renewal(clock, store):
     async def main():
         store.delay = 4.0
-        lease = await AsyncLease(Keeper(store), 10).grant()
+        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
         assert 5 < lease.remaining < 6
         await lease.revoke()
 
@@ -203,7 +203,7 @@ def test_late_renewal_does_not_restore_a_lost_lease(clock, store):
     """Even if the answer to a renewal that was sent in time arrives after a pause."""
 
     async def main():
-        lease = await AsyncLease(Keeper(store), 10).grant()
+        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
         sent = clock.now + 5
         clock.now += 11
         assert not lease.is_alive
@@ -220,7 +220,7 @@ def test_loss_of_a_lease_is_reported_once_to_waiting_tasks_and_the_callback(cloc
         async def on_lost():
             calls.append(1)
 
-        lease = await AsyncLease(Keeper(store), 10, on_lost).grant()
+        lease = await AsyncLease(LeaseRenewer(store), 10, on_lost).grant()
         waiting = asyncio.create_task(lease.lost.wait())
         store.fails = True
         clock.now += 11
@@ -242,7 +242,7 @@ def test_late_answer_to_a_renewal_does_not_end_the_next_lease(clock, store):
             return await answer
 
         store.keep_alive = keep_alive
-        lease = await AsyncLease(Keeper(store), 10).grant()
+        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
         clock.now += 4
         while not store.renewed:
             await asyncio.sleep(0.001)
@@ -263,7 +263,7 @@ def test_lease_that_is_granted_after_its_task_was_cancelled_is_revoked(clock, st
             return await answer
 
         store.grant = grant
-        task = asyncio.create_task(AsyncLease(Keeper(store), 600).grant())
+        task = asyncio.create_task(AsyncLease(LeaseRenewer(store), 600).grant())
         await asyncio.sleep(0.001)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -277,33 +277,33 @@ def test_lease_that_is_granted_after_its_task_was_cancelled_is_revoked(clock, st
 
 def test_lease_that_was_lost_while_its_key_was_deleted_is_not_kept_for_the_next_lock(clock, store):
     async def main():
-        keeper, deleted = Keeper(store), asyncio.Event()
-        lease = await AsyncLease(keeper, 10).grant()
-        freeing = asyncio.create_task(keeper.free(lease, deleted.wait))
+        renewer, deleted = LeaseRenewer(store), asyncio.Event()
+        lease = await AsyncLease(renewer, 10).grant()
+        freeing = asyncio.create_task(renewer.free(lease, deleted.wait))
         await asyncio.sleep(0)
         store.fails = True
         clock.now += 11
         await asyncio.wait_for(lease.lost.wait(), 10)
-        while keeper._leases:
+        while renewer._leases:
             await asyncio.sleep(0.001)
         deleted.set()
         await freeing
-        await asyncio.gather(*keeper._jobs)
-        assert keeper._idle == []
+        await asyncio.gather(*renewer._jobs)
+        assert renewer._idle == []
 
     asyncio.run(main())
 
 
 def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, store):
     async def main():
-        keeper, renew = Keeper(store), store.keep_alive
+        renewer, renew = LeaseRenewer(store), store.keep_alive
 
         async def keep_alive(lease):
-            await keeper.close()
+            await renewer.close()
             return await renew(lease)
 
         store.keep_alive, store.delay = keep_alive, 4.0
-        lease = AsyncLease(keeper, 10)
+        lease = AsyncLease(renewer, 10)
         with pytest.raises(NotApplied, match="the client is closed"):
             await lease.grant()
         assert not lease.is_alive
@@ -322,9 +322,9 @@ def test_lease_that_ends_during_an_outage_is_revoked_after_it(clock, store, is_k
             await revoke(lease)
 
         store.revoke = fail
-        keeper = Keeper(store)
-        lease = await AsyncLease(keeper, 600).grant()
-        await (keeper.free(lease, fail) if is_key_deleted_first else lease.revoke())
+        renewer = LeaseRenewer(store)
+        lease = await AsyncLease(renewer, 600).grant()
+        await (renewer.free(lease, fail) if is_key_deleted_first else lease.revoke())
         is_over.set()
         while not store.revoked:
             await asyncio.sleep(0.001)
@@ -339,10 +339,10 @@ def test_task_that_waits_for_a_lease_is_not_cancelled_when_the_client_is_closed(
             await asyncio.Event().wait()
 
         store.grant = grant
-        keeper = Keeper(store)
-        waiting = asyncio.create_task(AsyncLease(keeper, 10).grant())
+        renewer = LeaseRenewer(store)
+        waiting = asyncio.create_task(AsyncLease(renewer, 10).grant())
         await asyncio.sleep(0)
-        await keeper.close()
+        await renewer.close()
         with pytest.raises(NotApplied, match="the client is closed"):
             await waiting
 
@@ -352,15 +352,15 @@ def test_task_that_waits_for_a_lease_is_not_cancelled_when_the_client_is_closed(
 
 def test_callback_for_a_lost_lease_may_close_the_client(clock, store, monkeypatch):
     async def main():
-        keeper, closed = Keeper(store), asyncio.Event()
+        renewer, closed = LeaseRenewer(store), asyncio.Event()
 
         async def on_lost():
-            await keeper.close()
+            await renewer.close()
             await asyncio.sleep(0)
             closed.set()
 
-        lease = await AsyncLease(keeper, 10, on_lost).grant()
-        keeper.lose(lease)
+        lease = await AsyncLease(renewer, 10, on_lost).grant()
+        renewer.lose(lease)
         await asyncio.wait_for(closed.wait(), 10)
 
     monkeypatch.setattr(leases, "_CLOSE_S", 0.01)

@@ -21,8 +21,8 @@ def other(addresses):
 
 
 @pytest.fixture
-def line(client):
-    """The places in the line of a name."""
+def tickets(client):
+    """The tickets in the queue of a name."""
     return lambda name: client.keys(f"{name}/")
 
 
@@ -56,7 +56,7 @@ def test_lock_excludes_threads_that_share_it(client):
     assert most == [1]
 
 
-def test_waiters_get_the_lock_in_the_order_of_their_arrival(addresses, line):
+def test_waiters_get_the_lock_in_the_order_of_their_arrival(addresses, tickets):
     async def main():
         async with AsyncClient(addresses) as client:
             order, tokens = [], []
@@ -82,19 +82,19 @@ def test_waiters_get_the_lock_in_the_order_of_their_arrival(addresses, line):
     assert tokens == sorted(set(tokens))
 
 
-def test_waiter_that_gives_up_leaves_the_queue(client, other, line, monkeypatch):
-    async def revoke_slowly(keeper, id):
+def test_waiter_that_gives_up_leaves_the_queue(client, other, tickets, monkeypatch):
+    async def revoke_slowly(renewer, id):
         await asyncio.sleep(0.1)
-        await revoke(keeper, id)
+        await revoke(renewer, id)
 
-    revoke = leases.Keeper._revoke
-    monkeypatch.setattr(leases.Keeper, "_revoke", revoke_slowly)
+    revoke = leases.LeaseRenewer._revoke
+    monkeypatch.setattr(leases.LeaseRenewer, "_revoke", revoke_slowly)
     with client.lock("impatient"):
         assert not other.lock("impatient").acquire(timeout=0.05)
-        assert len(line("impatient")) == 1
+        assert len(tickets("impatient")) == 1
 
 
-def test_cancelled_waiter_leaves_the_queue(addresses, client, line):
+def test_cancelled_waiter_leaves_the_queue(addresses, client, tickets):
     async def main():
         async with AsyncClient(addresses) as other:
             waiting = asyncio.create_task(other.lock("cancelled").acquire())
@@ -114,25 +114,25 @@ def test_cancelled_waiter_leaves_the_queue(addresses, client, line):
 def wait_for(line):
     """Begins to acquire a lock in a thread of its own, and returns when that waits."""
 
-    def wait_for(lock, name, place):
+    def wait_for(lock, name, ticket):
         thread = threading.Thread(target=lock.acquire)
         thread.start()
-        wait_until(lambda: len(line(name)) == place, "it waits")
+        wait_until(lambda: len(tickets(name)) == ticket, "it waits")
         return thread
 
     return wait_for
 
 
-def test_waiter_stays_behind_the_holder_when_the_one_between_them_leaves(client, other, line, wait_for):
+def test_waiter_stays_behind_the_holder_when_the_one_between_them_leaves(client, other, tickets, wait_for):
     holder, last = client.lock("between"), client.lock("between")
     holder.acquire()
     with ThreadPoolExecutor() as pool:
         leaving = pool.submit(other.lock("between").acquire)
         with other:
-            wait_until(lambda: len(line("between")) == 2, "the one between them waits")
+            wait_until(lambda: len(tickets("between")) == 2, "the one between them waits")
             waiting = wait_for(last, "between", 3)
     assert leaving.exception().code == "CANCELLED"
-    wait_until(lambda: len(line("between")) == 2, "it has left")
+    wait_until(lambda: len(tickets("between")) == 2, "it has left")
     assert not last.locked()
     assert waiting.is_alive()
     holder.release()
@@ -155,10 +155,10 @@ def test_one_of_the_waiters_gets_a_lock_whose_keys_were_all_deleted(client, wait
         thread.join(20)
 
 
-def test_exception_in_the_block_releases_the_lock(client, line):
+def test_exception_in_the_block_releases_the_lock(client, tickets):
     with pytest.raises(ZeroDivisionError), client.lock("failing"):
         raise ZeroDivisionError
-    assert line("failing") == []
+    assert tickets("failing") == []
 
 
 @pytest.mark.parametrize("hold", [lambda c: c.lock("closing"), lambda c: c.lease(), lambda c: c.election("closing")])
@@ -197,7 +197,7 @@ def test_release_without_acquire_is_refused(client):
         client.lock("never").release()
 
 
-def test_closed_client_leaves_the_queue(client, addresses, line):
+def test_closed_client_leaves_the_queue(client, addresses, tickets):
     errors = []
 
     def wait(lock):
@@ -211,8 +211,8 @@ def test_closed_client_leaves_the_queue(client, addresses, line):
             threads = [threading.Thread(target=wait, args=[leaving.lock("left", ttl=600)]) for _ in range(3)]
             for thread in threads:
                 thread.start()
-            wait_until(lambda: len(line("left")) == 4, "they wait")
-        assert len(line("left")) == 1
+            wait_until(lambda: len(tickets("left")) == 4, "they wait")
+        assert len(tickets("left")) == 1
         for thread in threads:
             thread.join(20)
     assert errors == ["CANCELLED"] * 3
@@ -225,8 +225,8 @@ def test_holder_is_notified_when_its_lease_is_revoked(client, other):
     told = threading.Event()
     lock = client.lock("revoked", ttl=2, on_lost=told.set)
     lock.acquire()
-    (place,) = client.keys("revoked/")
-    other._portal.run(other._portal.store.revoke(int(place.rpartition(b"/")[2], 16)))
+    (ticket,) = client.keys("revoked/")
+    other._portal.run(other._portal.store.revoke(int(ticket.rpartition(b"/")[2], 16)))
     assert told.wait(10)
     assert lock.lost.is_set()
     assert not lock.locked()
@@ -238,8 +238,8 @@ def test_write_through_a_lost_lock_is_refused(client, other):
     lock = client.lock("fenced", ttl=60)
     lock.acquire()
     lock.set("written", "1")
-    (place,) = client.keys("fenced/")
-    client.delete(place)
+    (ticket,) = client.keys("fenced/")
+    client.delete(ticket)
     with other.lock("fenced"):
         with pytest.raises(NotHeld):
             lock.set("written", "2")
@@ -323,8 +323,8 @@ def test_lock_is_lost_when_its_time_is_over_even_before_a_timer_runs(client, mon
 
 def test_lock_gets_a_new_lease_if_the_cluster_has_ended_the_one_that_the_client_keeps(client, other):
     with client.lock("kept"):
-        (place,) = client.keys("kept/")
-    other._portal.run(other._portal.store.revoke(int(place.rpartition(b"/")[2], 16)))
+        (ticket,) = client.keys("kept/")
+    other._portal.run(other._portal.store.revoke(int(ticket.rpartition(b"/")[2], 16)))
     with client.lock("kept") as lock:
         assert lock.locked()
 
@@ -333,8 +333,8 @@ def test_lock_that_was_lost_can_be_acquired_again(client):
     lock = client.lock("again")
     lock.acquire()
     first = lock.token
-    for place in client.keys("again/"):
-        client.delete(place)
+    for ticket in client.keys("again/"):
+        client.delete(ticket)
     with pytest.raises(NotHeld):
         lock.set("a", "b")
     assert lock.acquire(timeout=5)
@@ -401,23 +401,23 @@ def test_lock_is_a_condition_of_a_transaction(client):
     lock = client.lock("condition")
     lock.acquire()
     assert client.transaction(when=lock, then=Put("guarded", "1"))
-    (place,) = client.keys("condition/")
-    client.delete(place)
+    (ticket,) = client.keys("condition/")
+    client.delete(ticket)
     assert not client.transaction(when=[lock], then=Put("guarded", "2"))
     assert client.get("guarded") == b"1"
     with pytest.raises(NotHeld):
         lock.delete("guarded")
 
 
-def test_reentrant_lock_is_free_after_the_last_release(client, other, line):
+def test_reentrant_lock_is_free_after_the_last_release(client, other, tickets):
     lock = client.lock("reentrant", reentrant=True)
     with lock, lock:
         lock.acquire()
         lock.release()
-        assert len(line("reentrant")) == 1
+        assert len(tickets("reentrant")) == 1
         assert not other.lock("reentrant").acquire(blocking=False)
-        assert len(line("reentrant")) == 1
-    assert line("reentrant") == []
+        assert len(tickets("reentrant")) == 1
+    assert tickets("reentrant") == []
 
 
 def test_reentrant_lock_that_was_lost_is_not_acquired_again_before_its_release(client, other):
@@ -531,7 +531,7 @@ def test_readers_share_a_lock_that_writers_have_alone(client, other):
 
 
 @pytest.mark.filterwarnings("ignore:.*coroutine:pytest.PytestUnraisableExceptionWarning")  # it was never begun
-def test_lock_is_free_after_an_interrupt_at_any_line(client, other, line):
+def test_lock_is_free_after_an_interrupt_at_any_line(client, other, tickets):
     """Ctrl-C may strike in the library's own lines, too."""
     number, is_over = 0, False
     while not is_over:
@@ -546,7 +546,7 @@ def test_lock_is_free_after_an_interrupt_at_any_line(client, other, line):
             if lock.locked():  # between acquire and release, as with threading.Lock
                 with suppress(NotHeld):  # the client itself gives back a lock whose `acquire` was interrupted
                     lock.release()
-        wait_until(lambda: line("interrupted") == [], f"nobody is left after an interrupt at line {number}")
+        wait_until(lambda: tickets("interrupted") == [], f"nobody is left after an interrupt at line {number}")
     assert number > 20
 
 

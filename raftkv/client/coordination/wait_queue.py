@@ -1,13 +1,13 @@
-"""The line (queue) in which clients wait for a lock, or to win an election (elections.py). It works like etcd's Go
+"""The queue in which clients wait for a lock, or to win an election (elections.py). It works like etcd's Go
 package `concurrency`.
 
-Each client has a *place* in the line: a key `<name>/<lease in hex>`, which is deleted when its lease ends. The client
+Each client has a *ticket* in the queue: a key `<name>/<lease in hex>`, which is deleted when its lease ends. The client
 whose key was created first holds the lock. Each of the others watches only the key created just before its own, so that
 a release wakes only one client.
 
-Other keys may begin with `<name>/` too: a program's data, or the places of a lock with a longer name. A key is a place
-only if it has a lease, and the part after `<name>/` is this lease's id. This is also true of the keys that etcd's
-package creates.
+Other keys may begin with `<name>/` too: a program's data, or the tickets of a lock with a longer name. A key is a
+ticket only if it has a lease, and the part after `<name>/` is this lease's id. This is also true of the keys that
+etcd's package creates.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from raftkv.client.coordination.leases import Keeper
+from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.errors import Error, NotApplied, NotHeld
-from raftkv.client.store import Store
+from raftkv.client.store import RemoteStore
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -28,77 +28,78 @@ _GUARD_AFTER_S: Final = 0.1
 _AGAIN_S: Final = 1.0
 """The pause before a failed check of the key is repeated."""
 _LIMIT_GROWTH: Final = 16
-"""The factor by which a read's limit grows if it has found too many keys that are no places."""
+"""The factor by which a read's limit grows if it has found too many keys that are no tickets."""
 
 
-class Lines:
-    """The objects that all places of a client share."""
+class WaitQueues:
+    """The objects that all tickets of a client share."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: RemoteStore) -> None:
         self.store = store
-        self.keeper = Keeper(store)
+        self.renewer = LeaseRenewer(store)
 
-    async def places(self, name: bytes, count: int, last: int = 0) -> tuple[list[KeyValue], int]:
-        """Read up to `count` places at the front of a line. If `last` is given, ignore places created after this
-        revision, and read from the back of the line, newest first. Returns the places and the revision of the read."""
+    async def tickets(self, name: bytes, count: int, last: int = 0) -> tuple[list[KeyValue], int]:
+        """Read up to `count` tickets at the front of a queue. If `last` is given, ignore tickets created after this
+        revision, and read from the back of the queue, newest first. Returns the tickets and the revision of the
+        read."""
         start, end = bounds(name)
         order = rpc.RangeRequest.DESCEND if last else rpc.RangeRequest.ASCEND
         request = rpc.RangeRequest(key=start, range_end=end, sort_target=rpc.RangeRequest.CREATE, sort_order=order)
         request.max_create_revision, request.limit = last, count
         while True:
             found = await self.store.range(request)
-            places = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)][:count]
-            if len(places) == count or not found.more:
-                return places, found.header.revision
+            tickets = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)][:count]
+            if len(tickets) == count or not found.more:
+                return tickets, found.header.revision
             request.limit *= _LIMIT_GROWTH
 
 
-class Place:
-    """A place in the line of a name."""
+class Ticket:
+    """A ticket in the queue of a name."""
 
-    def __init__(self, lines: Lines, name: bytes, ttl: int, value: bytes = b"") -> None:
-        self.lease = lines.keeper.reuse(ttl)
+    def __init__(self, queues: WaitQueues, name: bytes, ttl: int, value: bytes = b"") -> None:
+        self.lease = queues.renewer.reuse(ttl)
         self.key = b""
         self.revision = 0
         """The revision at which the key was created. It is higher for each new holder."""
         self.is_behind = asyncio.Event()
         """Set while the client waits because the cluster has said that another one holds the lock."""
         self._guarding: asyncio.TimerHandle | asyncio.Task[None] | None = None
-        self._lines = lines
+        self._queues = queues
         self._name = name
         self._value = value
 
     async def reach_front(self, waits: bool = True) -> bool:
-        """Enter the line, and wait until this place is the first one. Returns False if the lease ends first, or,
-        without `waits`, if there are other places before this one."""
-        if not waits and (await self._lines.places(self._name, 1))[0]:
+        """Enter the queue, and wait until this ticket is the first one. Returns False if the lease ends first, or,
+        without `waits`, if there are other tickets before this one."""
+        if not waits and (await self._queues.tickets(self._name, 1))[0]:
             return False  # this saves the write of a key
         is_alone = await self._enter()
         while not is_alone:
-            places, revision = await self._lines.places(self._name, 2, last=self.revision)
-            if not places or places[0].key != self.key:
-                self._lines.keeper.lose(self.lease)  # the key was deleted, or the lease revoked
-            is_alone = len(places) < 2
-            if not is_alone and not (waits and await self._wait_behind(places[1].key, revision)):
+            tickets, revision = await self._queues.tickets(self._name, 2, last=self.revision)
+            if not tickets or tickets[0].key != self.key:
+                self._queues.renewer.lose(self.lease)  # the key was deleted, or the lease revoked
+            is_alone = len(tickets) < 2
+            if not is_alone and not (waits and await self._wait_behind(tickets[1].key, revision)):
                 return False
         return self.lease.is_alive
 
     async def _enter(self) -> bool:
         """Create the key. Returns whether it is the only one that begins with `<name>/`."""
         start, end = bounds(self._name)
-        all_places = rpc.RangeRequest(key=start, range_end=end, count_only=True)
+        all_tickets = rpc.RangeRequest(key=start, range_end=end, count_only=True)
         while True:
             await self.lease.grant()
             self.key = key_of(self._name, self.lease.id)
             put = rpc.PutRequest(key=self.key, value=self._value, lease=self.lease.id)
-            entry = [rpc.RequestOp(request_put=put), rpc.RequestOp(request_range=all_places)]
+            entry = [rpc.RequestOp(request_put=put), rpc.RequestOp(request_range=all_tickets)]
             try:
-                entered = await self._lines.store.transact(rpc.TxnRequest(success=entry))
+                entered = await self._queues.store.transact(rpc.TxnRequest(success=entry))
             except NotApplied as refusal:
                 if refusal.code != "NOT_FOUND":
                     raise
                 # The lease was revoked, or has expired while this process was paused.
-                self._lines.keeper.lose(self.lease)
+                self._queues.renewer.lose(self.lease)
             else:
                 self.revision = entered.header.revision
                 return entered.responses[1].response_range.count == 1
@@ -115,7 +116,7 @@ class Place:
         """Wait until a key, or any key of a range, is deleted after this revision. The wait also ends if the history
         was compacted, so the caller has to read the keys again. Returns False if the lease ends first."""
         waits = self.lease.waits
-        with next_change(self._lines.store, key, revision, range_end, only_deletions=True) as change:
+        with next_change(self._queues.store, key, revision, range_end, only_deletions=True) as change:
             waits.append(change)  # the end of the lease ends the wait, too
             try:
                 if self.lease.is_alive:
@@ -128,7 +129,7 @@ class Place:
         """Report the lease as lost if any client deletes the key, until `unguard` is called."""
 
         def begin() -> None:
-            self._guarding = self._lines.keeper.start(self._guard())
+            self._guarding = self._queues.renewer.start(self._guard())
 
         self._guarding = asyncio.get_running_loop().call_later(_GUARD_AFTER_S, begin)
 
@@ -152,7 +153,7 @@ class Place:
         """Delete the key, so that the next client gets the lock. Returns when it is deleted, at the latest when the
         lease has expired. The result is False if the cluster has answered that the key no longer existed."""
         deletion = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=self.key))
-        return await self._lines.keeper.free(self.lease, lambda: self.transact(deletion))
+        return await self._queues.renewer.free(self.lease, lambda: self.transact(deletion))
 
     def compare(self) -> rpc.Compare:
         """Return the condition that the key still exists, for a transaction."""
@@ -160,8 +161,8 @@ class Place:
 
     async def transact(self, *operations: rpc.RequestOp) -> rpc.TxnResponse:
         """Carry out the operations if the key still exists. Otherwise raise NotHeld."""
-        response = await self._lines.store.transact(rpc.TxnRequest(compare=[self.compare()], success=operations))
+        response = await self._queues.store.transact(rpc.TxnRequest(compare=[self.compare()], success=operations))
         if not response.succeeded:
-            self._lines.keeper.lose(self.lease)
+            self._queues.renewer.lose(self.lease)
             raise NotHeld("lost: the lease has ended, or the key was deleted; nothing was done")
         return response
