@@ -151,7 +151,7 @@ class RaftNode:
         self._replica = Replica(
             Configuration(frozenset(identity.members), addresses=identity.members),
             identity.member_id,
-            core_config(config, identity.cluster_id or os.urandom(16)),
+            core_config(config, os.urandom(16)),
             storage,
             machine,
             rng or random.Random(os.urandom(16)),

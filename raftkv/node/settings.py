@@ -38,7 +38,8 @@ def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
     )
 
 
-def core_config(config: NodeConfig, cluster_id: bytes) -> Config:
+def core_config(config: NodeConfig, nonce: bytes) -> Config:
+    """`nonce` has to be new at each start. That of a cluster's first leader becomes the cluster's id."""
     return Config(
         election_timeout=config.election_timeout,
         heartbeat_interval=config.heartbeat_interval,
@@ -49,7 +50,7 @@ def core_config(config: NodeConfig, cluster_id: bytes) -> Config:
         patience=config.patience,
         repairs=config.repair,
         append_timeout=config.peer_timeout + (config.max_append_bytes + config.max_batch_bytes) / SLOWEST_LINK,
-        term_settings=encode_settings(term_settings(config, cluster_id)),
+        term_settings=encode_settings(term_settings(config, nonce)),
     )
 
 

@@ -48,6 +48,7 @@ from raftkv.replica.saving import Saver, SnapshotFailed, SnapshotSaved
 from raftkv.replica.snapshots import SnapshotPolicy, Snapshots
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
+from raftkv.state.term_starts import has_another_term_at, show_two_leaders
 from raftkv.storage.interface import LogStorage
 
 
@@ -210,7 +211,9 @@ class Replica:
 
     def _process_snapshot(self, item: SnapshotReceived, now: float) -> None:
         log, state = self.raft.log, item.state
-        if state.contradicts(log.position(log.committed_index)) or self.machine.began_a_term_elsewhere(state):
+        committed = log.position(log.committed_index)
+        lacks_committed = committed.index <= state.applied_index and has_another_term_at(state.term_starts, committed)
+        if lacks_committed or show_two_leaders(self.machine.term_starts, state.term_starts):
             raise Diverged(log.committed_index)
         self._received.append(item)
         self.raft.step(item.message, now)

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import DONE, Code, Fields, Malformed, Result, Status, decode_fields
-from raftkv.raft.types import Entry, EntryKind, LogPosition
+from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
 from raftkv.state.auth.checked_batch import UNCHECKED, split_checked
 from raftkv.state.copy_on_write_dict import ShardedDict
@@ -30,6 +30,7 @@ from raftkv.state.increments import increment
 from raftkv.state.sessions import Session, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
 from raftkv.state.term_settings import TermSettings, decode_settings, decode_version
+from raftkv.state.term_starts import TermStarts, with_start
 from raftkv.state.text_commands import parse_text
 
 BEFORE_SETTINGS: Final = TermSettings(cluster_id=b"", max_sessions=0, session_timeout_ms=0, max_unanswered=0)
@@ -48,7 +49,6 @@ _OUTDATED: Final = Result(Status.FAILED, RequestError.OLD_AUTH_REVISION.number)
 # Plain ints, because a comparison with a member of an Enum takes as long as looking up a key in the store.
 _OPEN_SESSION: Final = int(Code.OPEN_SESSION)
 _CLOSE_SESSION: Final = int(Code.CLOSE_SESSION)
-_KEPT_TERMS: Final = 1000
 _PUT: Final = int(Code.PUT)
 _REQUEST: Final = int(Code.REQUEST)
 _INCREMENT: Final = int(Code.INCREMENT)
@@ -77,14 +77,7 @@ class FrozenState:
     alarms: frozenset[Alarm]
     auth: Auth
     cluster_version: int = 0
-    term_starts: tuple[LogPosition, ...] = ()
-    """The first entry of each of the latest terms. Members that were upgraded at different times know different
-    numbers of them."""
-
-    def contradicts(self, position: LogPosition) -> bool:
-        """Whether this state is known to come from a log that has another entry in this place."""
-        terms = [start.term for start in self.term_starts if start.index <= position.index <= self.applied_index]
-        return bool(terms) and terms[-1] != position.term
+    term_starts: TermStarts = ()
 
 
 class Observer(Protocol):
@@ -107,7 +100,7 @@ class StateMachine(Store):
         super().__init__()
         self.applied_index = 0
         self.applied_term = 0
-        self._term_starts: tuple[LogPosition, ...] = ()
+        self.term_starts: TermStarts = ()
         self.cluster_id = b""
         """The cluster's id, from the first settings in the log; b"" until then."""
         self.cluster_version = 0
@@ -137,7 +130,7 @@ class StateMachine(Store):
         results = self._apply_operations(entry)
         self._limit_history()
         if entry.term != self.applied_term:
-            self._term_starts = (*self._term_starts[1 - _KEPT_TERMS :], entry.position)
+            self.term_starts = with_start(self.term_starts, entry)
         # Set these last: a thread that reads this index without the lock must also see all effects of the entry.
         self.applied_term = entry.term
         self.applied_index = entry.index
@@ -170,13 +163,8 @@ class StateMachine(Store):
             frozenset(self.alarms),
             self.auth,
             self.cluster_version,
-            self._term_starts,
+            self.term_starts,
         )
-
-    def began_a_term_elsewhere(self, other: FrozenState) -> bool:
-        """Whether a term begins at different entries here and in the other state. Then it has had two leaders."""
-        own = {start.term: start.index for start in self._term_starts}
-        return any(own.get(start.term, start.index) != start.index for start in other.term_starts)
 
     def thaw(self) -> None:
         """Allow changes of the frozen state. The thread that got it from `freeze` must not read it any more."""
@@ -195,7 +183,7 @@ class StateMachine(Store):
         self._sessions = OrderedDict(state.sessions)
         self._time_ms, self.cluster_id = state.time_ms, state.cluster_id
         self._use_settings(state.settings)
-        self._term_starts = state.term_starts
+        self.term_starts = state.term_starts
         self.applied_term = state.applied_term
         self.applied_index = state.applied_index
         for observer in self.observers.values():

@@ -33,6 +33,7 @@ from raftkv.state.record import is_record
 from raftkv.state.sessions import Session
 from raftkv.state.store import count_state_bytes
 from raftkv.state.term_settings import decode_settings, encode_settings
+from raftkv.state.term_starts import TermStart
 from raftkv.storage.interface import OtherVersion, SnapshotContent
 from raftkv.storage.json_fields import MALFORMED, number
 from raftkv.storage.segment_format import damaged
@@ -125,7 +126,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
     return _json(
         {
             "last": [state.applied_index, state.applied_term],
-            "term_starts": [[start.index, start.term] for start in state.term_starts],
+            "terms": state.term_starts,
             "time_ms": state.time_ms,
             "configuration": configuration.hex(),
             "revision": state.revision,
@@ -285,7 +286,7 @@ def _decode_header(body: bytes) -> dict[str, Any]:
     state = {
         "applied_index": number(fields["last"][0]),
         "applied_term": number(fields["last"][1]),
-        "term_starts": tuple(LogPosition(number(term), number(index)) for index, term in fields.get("term_starts", ())),
+        "term_starts": tuple(TermStart(*map(number, start)) for start in fields.get("terms", ())),
         "time_ms": number(fields["time_ms"]),
         "revision": number(fields["revision"]),
         "cluster_id": bytes.fromhex(fields["cluster_id"]),

@@ -19,7 +19,9 @@ from raftkv.protocol.operations import Malformed
 @dataclass(frozen=True, slots=True)
 class TermSettings:
     cluster_id: bytes
-    """16 bytes. The first `cluster_id` in the log is the cluster's id; later ones are ignored."""
+    """16 bytes. The first `cluster_id` in the log is the cluster's id; later ones have no effect on the state. In a
+    NO-OP they are random for each process, so that the NO-OPs of two leaders of one term differ (term_starts.py). A
+    field of its own would keep earlier versions from decoding the settings."""
     max_sessions: int
     session_timeout_ms: int
     """A session expires if it has no batch of writes for this long, by the time in the log (`Entry.time_ms`)."""

@@ -16,7 +16,7 @@ from raftkv.storage.interface import StorageError
 DIVERGED: Final = "diverged"
 
 
-class Diverged(StorageError):
+class DivergedDirectory(StorageError):
     """The member must not run with this directory."""
 
     def __init__(self, directory: str, reason: str) -> None:
@@ -27,20 +27,20 @@ class Diverged(StorageError):
         )
 
 
-def mark_diverged(directory: str, reason: str, disk: Disk = OS_DISK) -> Diverged:
+def mark_diverged(directory: str, reason: str, disk: Disk = OS_DISK) -> DivergedDirectory:
     """Write the file, and return the error with which the node has to stop. If the disk fails, the node stops all the
     same, and the comparison after its next start finds the difference again."""
     with suppress(StorageError, OSError):
         replace_file(disk, os.path.join(directory, DIVERGED), f"{reason}\n".encode()).close()
-    return Diverged(directory, reason)
+    return DivergedDirectory(directory, reason)
 
 
 def refuse_diverged(directory: str, disk: Disk = OS_DISK) -> None:
-    """Raise Diverged if the directory is marked. Changes nothing."""
+    """Raise DivergedDirectory if the directory is marked. Changes nothing."""
     try:
         names = disk.names(directory)
     except OSError:
         return  # there is no directory yet, or opening it will report the error
     if DIVERGED in names:
         reason = read_file(disk, os.path.join(directory, DIVERGED)).decode(errors="replace")
-        raise Diverged(directory, " ".join(reason.split()))
+        raise DivergedDirectory(directory, " ".join(reason.split()))

@@ -48,6 +48,10 @@ class Step(NamedTuple):
         return self.needs == _ANYTHING or (self.needs == value) is not self.negated
 
     @property
+    def looks(self) -> bool:
+        return self.needs != _ANYTHING
+
+    @property
     def writes(self) -> bool:
         return self.becomes != _UNCHANGED
 

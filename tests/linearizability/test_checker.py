@@ -270,6 +270,14 @@ def test_transaction_with_an_unknown_outcome_can_take_effect_before_it_is_read()
     assert not check([unknown, *others, read("b", (8, 9), b"1")]).linearizable
 
 
+def test_unknown_transactions_that_nothing_needs_are_not_tried() -> None:
+    history = [transaction("a", (0, 1), {}, {b"x": b"%d" % n, b"y": b"%d" % n}, Outcome.UNKNOWN) for n in range(20)]
+    history += [transaction("b", (n + 2, n + 2.5), {b"x": b"%d" % n}, {b"y": None}) for n in reversed(range(20))]
+    assert check(history, max_configurations=100).linearizable
+    history.append(transaction("b", (30, 31), {b"x": b"0"}, {}))
+    assert check(history, max_configurations=100).violations
+
+
 def test_checker_agrees_with_the_definition_for_transactions() -> None:
     verdicts = []
     for seed in range(2000 if LONG else 200):
@@ -278,7 +286,7 @@ def test_checker_agrees_with_the_definition_for_transactions() -> None:
             operations=rng.randrange(2, 8),
             keys=rng.choice([2, 3]),
             values=rng.choice([1, 2, 3]),
-            unknown=rng.choice([0, 0.3]),
+            unknown=rng.choice([0, 0.3, 0.5]),
             not_applied=0.05,
             transactions=0.6,
         )

@@ -1,8 +1,9 @@
 """Searches for an order of operations on several keys that transactions connect.
 
-It is the algorithm of search.py on the values of all these keys together, in its plain form: an unknown operation may
-come wherever it changes something, since it can matter to a key that no waiting operation looks at. So it is slower
-where many outcomes are unknown.
+It is the algorithm of search.py on the values of all these keys together. An unknown transaction may have to come
+before an operation that overwrites one of its keys, long before another of its keys is read. So the rule for unknown
+operations is wider here: one is tried if it changes some key to a value that the next operation on this key may need.
+Otherwise no operation depends on what it has changed, and it may as well never have happened.
 """
 
 from __future__ import annotations
@@ -55,6 +56,14 @@ class GroupSearch:
         self._values = {key: Values([part for part in single if part.key == key]) for key in keys}
         self._places = {key: place for place, key in enumerate(keys)}
         self._steps = {id(op): self._steps_of(op) for op in self._answered + self._unknown}
+        self._on_key = [0] * len(keys)
+        """For each key, a bit for each answered operation on it."""
+        for number, op in enumerate(self._answered):
+            for place, _ in self._steps[id(op)]:
+                self._on_key[place] |= 1 << number
+        self._unknown_needs = [
+            (place, step) for op in self._unknown for place, step in self._steps[id(op)] if step.looks
+        ]
         self._order: list[Operation] = []
         self._seen: dict[tuple[int, int, _State], list[int]] = {}
         self._max_configurations = max_configurations
@@ -109,12 +118,29 @@ class GroupSearch:
                 yield op, following  # a read excludes no other choice
                 return
         yield from possible
+        needs = self._unknown_needs + [need for place in range(len(state)) for need in self._next_needs(place, done)]
+        tried: set[tuple[tuple[int, Step], ...]] = set()
         for number, op in enumerate(self._unknown):
             if op.invoked_at > first_return_at:
                 return
-            after = None if used >> number & 1 else self._apply(op, state)
-            if after is not None and after != state:
+            effect = tuple(self._steps[id(op)])
+            if used >> number & 1 or effect in tried:
+                continue
+            tried.add(effect)
+            after = self._apply(op, state)
+            if after is not None and any(after[at] != state[at] and step.fits(after[at]) for at, step in needs):
                 yield op, (done, used | 1 << number, after)
+
+    def _next_needs(self, place: int, done: int) -> Iterator[tuple[int, Step]]:
+        """What the answered operations that may come next on this key need it to hold."""
+        left, first_return_at = self._on_key[place] & ~done, math.inf
+        while left:
+            op = self._answered[(left & -left).bit_length() - 1]
+            if op.invoked_at > first_return_at:
+                return
+            first_return_at = min(first_return_at, op.took_effect_by)
+            yield from ((at, step) for at, step in self._steps[id(op)] if at == place and step.looks)
+            left &= left - 1
 
     def _apply(self, op: Operation, state: _State) -> _State | None:
         """The values afterwards; None if the operation's answer does not fit these."""

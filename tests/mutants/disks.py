@@ -8,6 +8,7 @@ _MEMBER = "raft/member.py"
 _REPLICATION = "raft/replication.py"
 _TESTS = "tests/raft/test_disks.py"
 _MEMBERSHIP_TESTS = "tests/raft/test_membership.py"
+_TWO_LEADERS = "tests/replica/test_two_leaders.py"
 _REPAIR = "tests/processes/test_repair.py"
 
 DISKS = [
@@ -133,6 +134,24 @@ DISKS = [
         *("replica/replica.py", "Replica._process_snapshot"),
         *("raise Diverged(log.committed_index)", "pass"),
         _TESTS,
+    ),
+    one_change(
+        "a snapshot of a second leader of the term replaces committed entries",
+        *("state/term_starts.py", "with_start"),
+        *("crc32(entry.payload)", "0"),
+        _TWO_LEADERS,
+    ),
+    one_change(
+        "a snapshot in which the term ends earlier replaces committed entries",
+        *("replica/replica.py", "Replica._process_snapshot"),
+        *("lacks_committed or ", ""),
+        _TWO_LEADERS,
+    ),
+    one_change(
+        "all leaders begin their terms with the same entry",
+        *("node/node.py", "RaftNode.__init__"),
+        *("core_config(config, os.urandom(16))", "core_config(config, identity.cluster_id or os.urandom(16))"),
+        "tests/node/test_lost_disks.py",
     ),
     one_change(
         "a member is not stopped by a leader that lacks its committed entries",

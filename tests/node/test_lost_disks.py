@@ -16,6 +16,7 @@ from raftkv.node.node import RaftNode, recover
 from raftkv.node.settings import server_limits
 from raftkv.raft.member import Follower
 from raftkv.raft.messages import RequestVoteReply
+from raftkv.raft.types import EntryKind
 from raftkv.replica.inputs import Unreachable
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
@@ -95,3 +96,17 @@ def stand(node: RaftNode) -> None:
     assert isinstance(role, Follower)
     role.election_deadline = 0.0
     node.submit(Unreachable(node.membership.me))  # any input will do
+
+
+def test_each_process_begins_a_term_with_another_entry_and_keeps_the_cluster(tmp_path):
+    """So even a member that is put back to a copy, and leads the same term again, can be told from its former self."""
+    with closing(Members(tmp_path, 1)) as members:
+        clusters = set()
+        for _ in range(3):
+            members.start()
+            clusters.add(members.leader().state.cluster_id)
+            members.stop()
+    with closing(Storage(tmp_path / "1", member_id=1, members=members.addresses)) as storage:
+        entries = storage.entries(1, storage.last_index(), 1 << 20)
+        assert clusters == {storage.identity.cluster_id}
+    assert len({entry.payload for entry in entries if entry.kind is EntryKind.NO_OP}) == 3

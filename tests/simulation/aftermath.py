@@ -9,12 +9,14 @@ in the end, the members that still run have the same data. So a loss is reported
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import Any
 
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.types import Entry
 from raftkv.replica.comparison import ALARM_AFTER
 from raftkv.state.machine import StateMachine
+from raftkv.state.term_starts import TermStarts, with_start
 from raftkv.storage import Storage
 from tests.simulation.calls import describe_entry
 from tests.simulation.checks import Checks
@@ -39,8 +41,9 @@ class Aftermath:
         self._applied = set(before)
         """Every entry that any member has applied."""
         self._history: dict[int, _History] = {id: before[: checks.view(id).applied_index] for id in self._members}
-        self._histories = {digest: before[:index] for index, digest in checks.digests.items()}
-        """By the digest of the state."""
+        starts = list(accumulate(before, _starts_after, initial=()))
+        self._histories = {(digest, starts[index]): before[:index] for index, digest in checks.digests.items()}
+        """By `_key_of` the state."""
         self._objecting: set[int] = set()
         self._has_alarm = False
         self.committed: list[Entry] = []
@@ -69,10 +72,10 @@ class Aftermath:
 
     def applied(self, member: int, entry: Entry, machine: StateMachine, revision_before: int) -> None:
         self._applied.add(entry)
-        self._history[member] = self._histories[digest_of(machine)] = (*self._history[member], entry)
+        self._history[member] = self._histories[_key_of(machine)] = (*self._history[member], entry)
 
     def restored(self, member: int, machine: StateMachine) -> None:
-        new = self._histories[digest_of(machine)]
+        new = self._histories[_key_of(machine)]
         for entry in _lacking(self._history[member], new):
             raise Violation(f"n{member} silently replaces the committed entry {describe_entry(entry)} by a snapshot")
         self._history[member] = new
@@ -150,6 +153,15 @@ class Aftermath:
             and all(member.status().applied_index == status.last_log_index for member in running)
             and all(_data_of(member) == _data_of(leader) for member in running)
         )
+
+
+def _key_of(machine: StateMachine) -> tuple[bytes, TermStarts]:
+    """The NO-OPs of two leaders of a term lead to the same digest."""
+    return digest_of(machine), machine.term_starts
+
+
+def _starts_after(starts: TermStarts, entry: Entry) -> TermStarts:
+    return starts if starts and starts[-1].term == entry.term else with_start(starts, entry)
 
 
 def _lacking(old: _History, new: _History) -> Iterator[Entry]:

@@ -57,6 +57,7 @@ from raftkv.replica.inputs import (
 from raftkv.replica.replica import Status
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
+from raftkv.state.term_settings import encode_settings
 from raftkv.storage.interface import Identity, StorageError
 from tests.simulation.calls import WITHOUT_LOCK, Answer, Call, Get, describe
 from tests.simulation.checks import Checks
@@ -302,7 +303,7 @@ class Member:
         self.replica = WatchedReplica(
             Configuration(frozenset(storage.identity.members)),
             self.id,
-            self.config,
+            replace(self.config, term_settings=self._draw_term_settings()),
             storage,
             machine,
             world.random(f"{self.name}/life {self._process}"),
@@ -317,6 +318,11 @@ class Member:
             self.comparer.begin()
         if self.serve is not None:
             self._service = self.serve(self)
+
+    def _draw_term_settings(self) -> bytes:
+        """As in a node, the NO-OPs of each process have another nonce."""
+        nonce = self._world.random(f"{self.name}/nonce {self._process}").randbytes(16)
+        return encode_settings(replace(self._plan.settings, cluster_id=nonce))
 
     def later(self, pace: float, action: Callable[[], None]) -> None:
         """Do something in a thread of this process, `pace` seconds from now on average; later if the process is paused

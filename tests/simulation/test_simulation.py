@@ -54,6 +54,8 @@ FOUND = {
     784: "a watch of a future revision missed changes when its member installed a snapshot",
     470: "a member whose identity was damaged before it had got an entry was taken for one of another cluster",
     782: "after a rollback, a snapshot from a second leader of the same term silently replaced committed entries",
+    866: "the same, though both leaders had begun the term at the same index",
+    176: "(checker) the search for an order tried all subsets of the unknown transactions",
     502351: "a new directory whose sync had failed was considered durable by the next start",
     503159: "a late answer of a removed member counted for the one that was added again under its id",
     503938: "(simulator) a member without data that gets one entry a message had too little time to catch up",

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.protocol.operations import Batch, Code, Result, Status, encode_batch
-from raftkv.raft.types import Entry, EntryKind
+from raftkv.raft.types import EntryKind
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, CopyOnWriteDict, ShardedDict
 from raftkv.state.machine import StateMachine
 from raftkv.state.sessions import Session
@@ -363,14 +363,3 @@ def test_digest_is_the_same_in_every_process():
     environment = {**os.environ, "PYTHONHASHSEED": "1", "PYTHONPATH": str(root)}
     done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True, text=True)
     assert done.stdout.strip() == digest_of(replayed(random_log(1, 400))).hex()
-
-
-def test_a_term_that_begins_at_another_entry_shows_two_leaders():
-    def after(*terms):
-        machine = StateMachine()
-        for index, term in enumerate(terms, 1):
-            machine.apply(Entry(index, term, EntryKind.NO_OP, b""))
-        return machine
-
-    assert after(1, 1, 2).began_a_term_elsewhere(after(1, 2, 2, 2).freeze())
-    assert not after(1, 1, 2).began_a_term_elsewhere(after(1, 1, 2, 2, 3).freeze())

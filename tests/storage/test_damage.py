@@ -5,7 +5,7 @@ import errno
 import pytest
 
 from raftkv.raft.types import HardState
-from raftkv.storage.diverged import Diverged, mark_diverged, refuse_diverged
+from raftkv.storage.diverged import DivergedDirectory, mark_diverged, refuse_diverged
 from raftkv.storage.interface import StorageError
 from tests.support.memory_disk import MemoryDisk
 from tests.support.storages import (
@@ -97,5 +97,5 @@ def test_directory_that_was_marked_as_diverged_is_refused_after_a_power_cut(disk
     refuse_diverged(DIRECTORY, disk)
     mark_diverged(DIRECTORY, "its state\ndiffers", disk)
     disk.lose_power()
-    with pytest.raises(Diverged, match=r"^/node: its state differs; the directory is kept"):
+    with pytest.raises(DivergedDirectory, match=r"^/node: its state differs; the directory is kept"):
         refuse_diverged(DIRECTORY, disk)
