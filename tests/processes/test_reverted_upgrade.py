@@ -1,20 +1,22 @@
 """The last release opens the directories that this version has written, and this version opens them again."""
 
+import pytest
+
 from tests.nemesis.data_faults import empty, wait_healed
-from tests.processes.test_rolling_upgrade import program_of
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
+from tests.support.releases import LAST_RELEASE, program_of
 
-RELEASE = "bc0742b1ed42"
 SETTINGS = {"SEGMENT_BYTES": 1 << 15, "SNAPSHOT_LOG_BYTES": 1 << 16, "KEPT_LOG_BYTES": 1 << 14}
 
 
 @slow_test
+@pytest.mark.builtin_transport  # the release has no other
 def test_directories_go_to_the_last_release_and_back(tmp_path):
     """The release writes past the padding, and leaves the commit mark behind: neither may look like damage."""
     written = {}
     with Cluster(tmp_path / "cluster", settings=SETTINGS) as cluster:
-        present, released = cluster.program, [str(program_of(RELEASE, tmp_path / "released"))]
+        present, released = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "released"))]
         for turn, program in enumerate((present, released, present)):
             cluster.program = program
             cluster.start()

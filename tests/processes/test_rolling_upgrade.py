@@ -1,6 +1,5 @@
 """A cluster of an earlier release is upgraded one node at a time, under load: with the released program itself."""
 
-import subprocess
 import threading
 
 import grpc
@@ -9,22 +8,16 @@ import pytest
 from raftkv import NotApplied
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import long_test, slow_test
-from tests.support.processes import ROOT, Cluster, Node, free_addresses, wait_until
+from tests.support.processes import Cluster, Node, free_addresses, wait_until
+from tests.support.releases import program_of
 from tests.support.rolling import has_caught_up
+
+pytestmark = pytest.mark.builtin_transport  # the releases have no other
 
 RELEASE = "1323f259ac87"
 WITHOUT_USERS = "582bafb8c76d"
 """The last commit that does not know users and roles."""
 WITHOUT_INCREMENTS = "bc0742b1ed42"
-
-
-def program_of(commit, directory):
-    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip("this checkout lacks the release's commit")
-    directory.mkdir(exist_ok=True)
-    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
-    return directory / "raft_node.py"
 
 
 @pytest.fixture(scope="module")
@@ -111,7 +104,7 @@ def test_released_program_cannot_join_a_cluster_whose_log_it_would_misunderstand
             node.start()
             try:
                 wait_until(lambda: "is of an earlier version" in node.log, "it refuses the entries")
-                assert node.status().last_log_index == 0
+                assert node.status(60).last_log_index == 0
             finally:
                 node.kill()
 

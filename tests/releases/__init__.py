@@ -1,0 +1,1 @@
+"""What earlier releases offered still works: their interface, their clients and their nodes."""

@@ -1,0 +1,124 @@
+"""Clients and nodes of the last release work with those of this version, whichever leads."""
+
+import os
+import sys
+from pathlib import Path
+
+import grpc
+import pytest
+
+from raftkv import Client
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.etcd_calls import Calls, Watching
+from tests.support.long_tests import slow_test
+from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
+from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.settings import STEADY
+
+pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
+
+SETTINGS = {**STEADY, "BCRYPT_COST": 4, "SEGMENT_BYTES": 8192, "SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 1}
+OLD, NEW = 1, 2
+"""The ids of a node of each version. Node 3 is new, too."""
+LEADERS = pytest.mark.parametrize(("leader", "follower"), [(OLD, NEW), (NEW, OLD)], ids=["old leads", "new leads"])
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    return program_of(LAST_RELEASE, tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="module")
+def cluster(release, tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster"), 3, SETTINGS, is_forked=True) as cluster:
+        command = cluster[OLD].command()
+        cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
+        cluster.has_settings = False  # the old node does not name its disk
+        cluster.start()
+        with cluster.client(60) as client:
+            client.put("k", "")  # waits until the members have agreed on their version
+        yield cluster
+        assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
+
+
+@pytest.fixture
+def client(cluster, leader):
+    """A client of the cluster, which `leader` leads."""
+    with cluster.client(60) as client:
+        cluster.wait_caught_up(60)
+        assert client.transfer_leadership(leader) == leader
+        yield client
+
+
+def use_library(source, cluster, key, user="", password=""):
+    program = [sys.executable, str(Path(__file__).with_name("client_program.py"))]
+    environment = {**os.environ, "PYTHONPATH": str(source)}
+    finished = run([*program, key, user, password, *cluster.addresses], cluster.directory, 120, env=environment)
+    assert (finished.stderr, finished.stdout) == ("", f"{source / 'raftkv/__init__.py'}\n")
+
+
+@LEADERS
+def test_library_works_with_a_leader_of_the_other_version(cluster, client, release, leader, follower):
+    use_library(ROOT if leader == OLD else release.parent, cluster, f"library-{leader}")
+
+
+@LEADERS
+def test_follower_forwards_to_a_leader_of_the_other_version(cluster, client, leader, follower):
+    key = b"forwarded-%d" % leader
+    with Calls(cluster[follower].address) as calls, Watching(calls) as watching:
+        watching.create(key=key)
+        lease = calls.Lease.LeaseGrant(TTL=600).ID
+        calls.KV.Put(key=key, value=b"1", lease=lease)
+        assert watching.events(1)[0][1:3] == (key, b"1")
+        assert [each.TTL for each in calls.Lease.LeaseKeepAlive(iter([rpc.LeaseKeepAliveRequest(ID=lease)]))] == [600]
+        assert calls.Lease.LeaseTimeToLive(ID=lease, keys=True).keys == [key]
+        client.set(key, "2")
+        assert calls.KV.Range(key=key).kvs[0].value == b"2"
+        done = calls.KV.Txn(success=[{"request_put": {"key": key, "value": b"3", "prev_kv": True}}])
+        assert done.responses[0].response_put.prev_kv.value == b"2"
+        with pytest.raises(grpc.RpcError, match="requested lease not found"):
+            calls.KV.Put(key=key, lease=lease + 1)
+
+
+@LEADERS
+def test_follower_gets_a_snapshot_from_a_leader_of_the_other_version(cluster, client, leader, follower):
+    last = cluster.wait_caught_up(60)
+    cluster[follower].kill()
+
+    def is_compacted():
+        client.set("large", os.urandom(10_000))
+        return cluster[leader].status(60).first_log_index > last + 1
+
+    wait_until(is_compacted, "the leader has compacted its log", 60)
+    cluster[follower].start()
+    cluster.wait_caught_up(60)
+    assert "replaces its log" in cluster[follower].log
+    with Calls(cluster[follower].address) as calls:
+        assert calls.KV.Range(key=b"large", serializable=True).kvs[0].value == client.get("large")
+
+
+@LEADERS
+def test_rights_hold_across_versions(cluster, client, release, leader, follower):
+    users = client.users
+    users.add("root", "secret")
+    users.grant("root", "root")
+    users.add("ann", "secret")
+    users.add_role("writer")
+    users.allow("writer", "readwrite", prefix="ann")
+    users.grant("ann", "writer")
+    users.enable()
+    try:
+        use_library(ROOT if leader == OLD else release.parent, cluster, f"ann-{leader}", "ann", "secret")
+        with Calls(cluster[leader].address) as calls:
+            token = calls.Auth.Authenticate(name="ann", password="secret").token
+        with Calls(cluster[follower].address, ("token", token)) as calls:
+            calls.KV.Put(key=b"ann", value=b"v")
+            assert calls.KV.Range(key=b"ann").kvs[0].value == b"v"
+            with pytest.raises(grpc.RpcError, match="permission denied"):
+                calls.KV.Put(key=b"forbidden")
+    finally:
+        with Client(cluster.addresses, 60, user="root", password="secret") as root:
+            root.users.disable()
+        users.remove("root")
+        users.remove("ann")
+        users.remove_role("writer")

@@ -1,0 +1,19 @@
+"""The programs of earlier versions, from the repository's history."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+LAST_RELEASE = "bc0742b1ed42"
+
+
+def program_of(commit, directory):
+    """Unpack that version into the directory. Returns its raft_node.py."""
+    archive = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip("this checkout lacks the release's commit")
+    directory.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    return directory / "raft_node.py"

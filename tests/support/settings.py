@@ -1,0 +1,8 @@
+"""Settings for clusters of real processes."""
+
+STEADY = {"ELECTION_TIMEOUT": 5, "PEER_TIMEOUT": 10}
+"""For tests whose leader must stay the leader although the machine is busy.
+
+A new cluster, a transfer and the successor of a killed leader do not wait for the election timeout. A restart of all
+nodes and the successor of a paused leader do, and an etcd lease lasts at least one and a half of them.
+"""
