@@ -19,6 +19,7 @@ from raftkv.node.config import NodeConfig, load_config
 from raftkv.node.config.fields import expected as expected_words
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run
+from tests.support.settings import STEADY
 
 LIBRARY = ROOT / "docs/client-library.md"
 PAGES_WITH_EXAMPLES = (
@@ -34,7 +35,7 @@ USERS = ("client.users", "root.users")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("docs"), size=3, is_forked=True) as cluster:
+    with Cluster(tmp_path_factory.mktemp("docs"), 3, STEADY, is_forked=True) as cluster:
         cluster.start()
         cluster.leader()
         yield cluster

@@ -4,11 +4,12 @@ import pytest
 
 from tests.support.etcd_calls import Calls
 from tests.support.processes import Cluster
+from tests.support.settings import STEADY
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("cluster"), 3, is_forked=True) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster"), 3, STEADY, is_forked=True) as cluster:
         cluster.start()
         cluster.leader()
         yield cluster

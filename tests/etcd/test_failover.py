@@ -16,7 +16,7 @@ from tests.support.processes import Cluster, free_port, wait_until
 
 @pytest.fixture
 def cluster(tmp_path):
-    with Cluster(tmp_path, 3, is_forked=True) as cluster:
+    with Cluster(tmp_path, 3, {"ELECTION_TIMEOUT": 1.5}, is_forked=True) as cluster:
         cluster.start()
         cluster.leader()
         yield cluster

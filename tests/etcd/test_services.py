@@ -4,17 +4,17 @@ import os
 import threading
 import urllib.error
 import urllib.request
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import grpc
 import pytest
 
-from raftkv import OutcomeUnknown
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
+from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, free_port, wait_until
 
 PUT, DELETE = 0, 1
@@ -28,20 +28,13 @@ def test_clients_of_both_kinds_see_the_same_keys(cluster, follower):
         assert client.get("both/2") == b"from etcd's client"
 
 
-def definitely(call):
-    """Repeat a call whose outcome is unknown, since a member of this busy machine has lost the lead meanwhile."""
-    while True:
-        with suppress(OutcomeUnknown):
-            return call()
-
-
 def test_library_reads_and_deletes_keys_that_it_may_not_write(cluster, leader):
     with cluster.client() as client:
         for long in (b"k" * 5000, b"k" * 1_400_000):
             leader.KV.Put(key=long, value=b"v" * 100_000)
             assert client.get(long) == b"v" * 100_000
             with pytest.raises(ValueError, match="at most 1024 are allowed"):
-                definitely(lambda long=long: client.set(long, "v"))
+                client.set(long, "v")
             assert client.delete(long)
             assert client.get(long) is None
         leader.KV.Put(key=b"large", value=b"v" * 1_500_000)
@@ -99,6 +92,7 @@ def test_idle_watch_uses_little_processor_time(cluster, follower):
         assert cpu_seconds() - before < 0.1
 
 
+@slow_test
 def test_lease_that_is_not_kept_alive_ends_and_takes_its_keys(follower):
     lease = follower.Lease.LeaseGrant(TTL=1)
     follower.KV.Put(key=b"leased", value=b"x", lease=lease.ID)

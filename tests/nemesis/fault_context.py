@@ -48,7 +48,7 @@ class FaultContext:
         """A minority with this node, and the rest."""
         others = [other.id for other in self.nodes if other is not node]
         self.rng.shuffle(others)
-        friends = self.rng.randrange((len(self.nodes) + 1) // 2)
+        friends = self.rng.randrange((len(self.nodes) - 1) // 2)
         return [node.id, *others[:friends]], others[friends:]
 
     def hold(self, least: float = 1.5, most: float = 5.0) -> float:

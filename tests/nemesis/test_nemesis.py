@@ -293,5 +293,12 @@ def test_a_disk_fault_on_a_node_that_is_down_has_no_effect(tmp_path: Path) -> No
         assert ended.value.value is False
 
 
+@pytest.mark.parametrize(("size", "minorities"), [(3, {1}), (4, {1}), (5, {1, 2}), (7, {1, 2, 3})])
+def test_the_leader_is_cut_off_with_a_minority(tmp_path: Path, size: int, minorities: set[int]) -> None:
+    cluster: Any = SimpleNamespace(nodes=[SimpleNamespace(id=id) for id in range(1, size + 1)])
+    context = FaultContext(cluster, cluster, random.Random(1), own_disks=False, scratch=tmp_path)
+    assert {len(context.groups(cluster.nodes[0])[0]) for _ in range(100)} == minorities
+
+
 def test_an_empty_run_has_a_plot() -> None:
     assert "</svg>" in Plot([], [DoneFault("network", "ring", 1.0, 2.0)], 0.0, 3.0).svg("nothing")

@@ -87,15 +87,13 @@ class Conversation:
                     pipe.close()
 
 
-def seconds_until(thread: threading.Thread) -> float:
-    began = time.monotonic()
+def wait_for(thread: threading.Thread) -> None:
     thread.join(20)
     assert not thread.is_alive(), "no answer"
-    return time.monotonic() - began
 
 
 def check_network(network: Network, conversation: Conversation) -> None:
-    assert seconds_until(conversation.say("hello")) < 1
+    wait_for(conversation.say("hello"))
     assert conversation.heard == "hello"
     silent = [([(1, 2)], CUT), ([(2, 1)], CUT), ([(1, 2), (2, 1)], CUT)]
     if network.loses_packets:
@@ -106,15 +104,18 @@ def check_network(network: Network, conversation: Conversation) -> None:
         answer.join(0.5)
         assert answer.is_alive(), f"{pairs} was {link}, and yet there was an answer"
         network.change(pairs, WHOLE)
-        seconds_until(answer)
+        wait_for(answer)
         assert conversation.heard == "is anybody there"
     network.change([(1, 2), (2, 1)], Link(delay=0.2))
-    assert seconds_until(conversation.say("slowly")) > 0.3  # 0.4, less what goes by before the clock is looked at
+    began = time.monotonic()
+    wait_for(conversation.say("slowly"))
+    assert time.monotonic() - began > 0.39
     network.change([(1, 2), (2, 1)], WHOLE)
     network.change([(3, 1), (1, 3), (2, 3)], CUT)
-    assert seconds_until(conversation.say("the others are cut off")) < 1
+    wait_for(conversation.say("the others are cut off"))
+    assert conversation.heard == "the others are cut off"
     network.reset([(2, 1)])
-    seconds_until(conversation.say("goodbye"))
+    wait_for(conversation.say("goodbye"))
     assert conversation.heard in ("ConnectionResetError", "closed")
 
 

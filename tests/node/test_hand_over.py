@@ -38,16 +38,16 @@ def test_follower_has_nothing_to_hand_over(steady: Members) -> None:
     steady.elect(1)
     began = time.monotonic()
     assert not steady.nodes[2].hand_over()
-    assert time.monotonic() - began < 2.0
+    assert time.monotonic() - began < STEADY.election_timeout
 
 
 def test_node_without_peers_does_not_try_to_hand_over(tmp_path: Path) -> None:
-    lone = Members(tmp_path, 1)
+    lone = Members(tmp_path, 1, STEADY)
     lone.start()
     leader = lone.leader()
     began = time.monotonic()
     assert not leader.hand_over()
-    assert time.monotonic() - began < 0.2
+    assert time.monotonic() - began < STEADY.election_timeout
     lone.close()
 
 

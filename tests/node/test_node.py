@@ -481,18 +481,18 @@ class Sabotage:
     ids=["client's connection", "leader's connection", "timer", "stream to a follower"],
 )
 @plain_only
-def test_exception_in_any_thread_stops_the_node(three: Members, thread: str, is_followers: bool) -> None:
-    three.start()
-    leader = three.leader()
-    victim = three.followers()[0] if is_followers else leader
+def test_exception_in_any_thread_stops_the_node(steady: Members, thread: str, is_followers: bool) -> None:
+    steady.start()
+    leader = steady.elect(1)
+    victim = steady.followers()[0] if is_followers else leader
     sabotage = Sabotage(victim, thread)
 
     def has_failed() -> bool:
-        three.begin(leader, "SET k v", timeout=0.2)
-        return bool(three.failures[victim.membership.me])
+        steady.begin(leader, "SET k v", timeout=0.2)
+        return bool(steady.failures[victim.membership.me])
 
     wait_until(has_failed, "the node is told to stop")
-    assert three.failures[victim.membership.me] == [sabotage.bug]
+    assert steady.failures[victim.membership.me] == [sabotage.bug]
 
 
 @plain_only
@@ -513,9 +513,14 @@ def test_node_sends_nothing_after_a_failed_write_to_the_disk(steady: Members) ->
     for sender in leader._peers.senders.values():
         sender.send = sent.append  # type: ignore[assignment, method-assign]
     leader._replica._send = sent.append
-    calls = [steady.begin(leader, "SET k v", timeout=0.3) for _ in range(3)]
-    wait_until(lambda: steady.failures[id], "the node is told to stop")
-    codes = {call.exception().code() for call in calls}
+    codes = set()
+
+    def has_failed() -> bool:
+        calls = [steady.begin(leader, "SET k v", timeout=0.3) for _ in range(3)]
+        codes.update(call.exception().code() for call in calls)
+        return bool(steady.failures[id])
+
+    wait_until(has_failed, "the node is told to stop", 60)
     assert codes == {grpc.StatusCode.DEADLINE_EXCEEDED}
     assert [str(error) for error in steady.failures[id]] == [
         "log-1: no space left; free some, then start the node again"

@@ -21,6 +21,7 @@ from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.processes.test_catching_up import SMALL, wait_compacted, write
 from tests.support.long_tests import slow_test
 from tests.support.processes import run, unexpected_in, wait_until
+from tests.support.settings import STEADY
 
 PATIENCE = 40
 
@@ -95,7 +96,7 @@ def test_two_members_that_differ_raise_the_alarm(make_cluster):
 
 @slow_test
 def test_leader_with_a_damaged_snapshot_sends_a_new_one_and_blames_its_own_file(make_cluster):
-    cluster = make_cluster(size=3, settings=SMALL)
+    cluster = make_cluster(size=3, settings={**SMALL, **STEADY})
     cluster.start()
     leader, other, away = cluster.leader_first()
     cluster.kill([away])

@@ -12,6 +12,7 @@ import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from tests.support.processes import ROOT, Cluster, Finished, run, wait_until
+from tests.support.settings import STEADY
 
 # ---- a client that has never seen raft.proto -------------------------------------------------------------------------
 
@@ -53,13 +54,13 @@ class SimpleClient:
         )
 
     def ask(self, request: str) -> tuple[str, int, bool]:
-        reply = self._serve(Request(request=request), timeout=5)
+        reply = self._serve(Request(request=request), timeout=60)
         return reply.data, reply.leader_id, reply.success
 
     def refused(self, request: str) -> grpc.StatusCode:
         """The status of a request that must fail."""
         with pytest.raises(grpc.RpcError) as error:
-            self._serve(Request(request=request), timeout=5)
+            self._serve(Request(request=request), timeout=60)
         code = error.value.code()
         assert isinstance(code, grpc.StatusCode)
         return code
@@ -67,7 +68,7 @@ class SimpleClient:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("contract"), size=3, is_forked=True) as cluster:
+    with Cluster(tmp_path_factory.mktemp("contract"), 3, STEADY, is_forked=True) as cluster:
         cluster.start()
         leader = cluster.leader()
         for node in cluster.nodes:

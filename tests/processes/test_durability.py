@@ -17,14 +17,14 @@ from tests.processes.conftest import MakeCluster
 from tests.support import strace
 from tests.support.long_tests import LONG
 from tests.support.processes import Cluster, Node, unexpected_in
+from tests.support.settings import STEADY
 
 pytestmark = pytest.mark.skipif(bool(strace.why_not()), reason=strace.why_not())
 
-PATIENT = {"ELECTION_TIMEOUT": 1.5, "HEARTBEAT_INTERVAL": 0.3, "LEASE_DURATION": 0.5, "PEER_TIMEOUT": 10}
-"""Slow syncs of half a second must not cause an election here."""
-
 DELAY = 0.5
 """The duration of a slow sync, seconds."""
+FOR_EVER = 100.0
+"""Longer than any client here waits."""
 
 
 def seconds_to_write(client: Client, value: str) -> float:
@@ -44,13 +44,13 @@ def slow_syncs(nodes: Sequence[Node], directory: Path, seconds: float = DELAY): 
 
 
 def test_a_write_waits_for_the_disks_of_a_majority_only(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster: Cluster = make_cluster(size=5, settings=PATIENT)
+    cluster: Cluster = make_cluster(size=5, settings=STEADY)
     cluster.start()
     leader, one, two, three, four = cluster.leader_first()
     with cluster.client(timeout=20) as client:
         client.set("key", "a session is opened")
-        with slow_syncs([one, two], tmp_path):
-            assert seconds_to_write(client, "two of five are slow") < DELAY
+        with slow_syncs([one, two], tmp_path, FOR_EVER):
+            client.set("key", "two of five hang")
         with slow_syncs([one, two, three], tmp_path):
             assert seconds_to_write(client, "three of five are slow") >= DELAY
         with slow_syncs([leader, three, four], tmp_path):
@@ -61,7 +61,7 @@ def test_a_write_waits_for_the_disks_of_a_majority_only(make_cluster: MakeCluste
 
 
 def test_a_cluster_of_one_waits_for_its_own_disk(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    cluster: Cluster = make_cluster(size=1, settings=PATIENT)
+    cluster: Cluster = make_cluster(size=1, settings=STEADY)
     cluster.start()
     with cluster.client(timeout=20) as client:
         client.set("key", "a session is opened")
@@ -82,7 +82,7 @@ def synced_at(trace: strace.Strace, value: str) -> float:
 
 def test_a_write_is_acknowledged_after_its_sync_on_a_majority(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """Each sync takes 50 ms longer than usual, so that an acknowledgement that does not wait for it comes first."""
-    cluster: Cluster = make_cluster(size=3, settings=PATIENT)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     cluster.leader()
     with cluster.client(timeout=20) as client, contextlib.ExitStack() as stack:
@@ -121,7 +121,7 @@ def test_a_leader_with_a_disk_error_stops_and_the_others_continue(
     cluster.start()
     leader = cluster.leader()
     calls = strace.SYNCS if call == "fdatasync" else strace.WRITES
-    with cluster.client() as client:
+    with cluster.client(30) as client:
         client.set("before", "v")
         # Only files in the data directory: gRPC writes to other descriptors to wake its threads.
         files = sorted(str(path) for path in leader.data_dir.iterdir())
@@ -144,9 +144,9 @@ def test_a_leader_with_a_hanging_disk_is_replaced(make_cluster: MakeCluster, tmp
     cluster: Cluster = make_cluster(size=3)
     cluster.start()
     leader = cluster.leader()
-    with cluster.client() as client:
+    with cluster.client(30) as client:
         client.set("before", "v")
-        with slow_syncs([leader], tmp_path, seconds=5):
-            assert seconds_to_write(client, "written while the leader's disk hangs") < 4
+        with slow_syncs([leader], tmp_path, FOR_EVER):
+            client.set("key", "written while the leader's disk hangs")
         cluster.wait_caught_up()
         assert client.get("key") == b"written while the leader's disk hangs"

@@ -17,6 +17,7 @@ from raftkv.cli.client import main
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import LONG, long_test, slow_test
 from tests.support.processes import Cluster, Node, unexpected_in, wait_until
+from tests.support.settings import STEADY
 from tests.support.ways import WAYS, Futures
 
 FAILOVER_SECONDS = 3.0
@@ -48,21 +49,26 @@ def test_acknowledged_writes_survive_kill_9_of_all_nodes(make_cluster: MakeClust
     cluster: Cluster = make_cluster(size=3)
     cluster.start()
     acknowledged: dict[type[Client], list[str]] = {way: [] for way in WAYS}
+    is_killed = threading.Event()
 
     def write(way: type[Client]) -> None:
-        with way(cluster.addresses, timeout=1.5) as client:
+        with way(cluster.addresses, timeout=60) as client:
             for i in itertools.count():
                 client.set(f"{way.__name__}/{i}", str(i))
                 acknowledged[way].append(f"{way.__name__}/{i}")
+                if is_killed.is_set():
+                    return
 
     with ThreadPoolExecutor(len(WAYS)) as writers:
         writing = [writers.submit(write, way) for way in WAYS]
         try:
             wait_until(lambda: min(map(len, acknowledged.values())) >= 100, "100 writes of each kind", 60)
         finally:
-            cluster.kill()  # which also ends the writers
-        assert all(isinstance(written.exception(), Error) for written in writing)
-    cluster.start()
+            cluster.kill()
+            is_killed.set()
+            cluster.start()
+        for written in writing:
+            written.result()
     with cluster.client() as client:
         keys = list(itertools.chain(*acknowledged.values()))
         missing = [key for key in keys if client.get(key) != key.partition("/")[2].encode()]
@@ -218,7 +224,7 @@ def test_a_restarted_member_catches_up_within_seconds(make_cluster: MakeCluster)
 
 
 def test_a_follower_refuses_each_command_and_names_the_leader(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     leader, follower, *_ = cluster.leader_first()
     wait_until(lambda: (s := follower.status()) and s.leader_id == leader.id, "the follower knows its leader")
@@ -266,7 +272,7 @@ def test_a_new_leader_waits_for_the_old_ones_longer_lease(make_cluster: MakeClus
 
 
 def test_status_and_doctor_say_how_long_a_new_leader_waits_for_the_old_lease(make_cluster: MakeCluster, capfd) -> None:
-    cluster: Cluster = make_cluster(size=3, settings={"LEASE_DURATION": 600})
+    cluster: Cluster = make_cluster(size=3, settings={"LEASE_DURATION": 600, "ELECTION_TIMEOUT": 3})
     cluster.start()
     cluster.wait_caught_up()
     cluster.leader().kill()

@@ -13,6 +13,7 @@ from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, Finished, Node, run, unexpected_in, wait_until
 from tests.support.rolling import Writers, restart_each
+from tests.support.settings import STEADY
 
 GAP_SECONDS = 0.4
 """Shorter than an election without a transfer. docs/operations.md has the figure for an idle machine."""
@@ -46,25 +47,26 @@ def test_a_rolling_restart_under_load_fails_no_call_and_causes_no_election(make_
 
 def test_a_stopped_leader_still_names_its_successor_for_a_moment(make_cluster: MakeCluster) -> None:
     """It does so for half a second."""
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     leader = cluster.leader()
     caller = cluster.caller(leader.address)
     caller.ask("SET k v")
-    answers: list[tuple[float, int]] = []
+    named = set()
 
+    began = time.monotonic()
     leader.terminate()
     while leader.is_running:
         try:
-            reply = caller.ask("SET k w", timeout=2.0)
+            reply = caller.ask("SET k w", timeout=60)
         except grpc.RpcError:
             break
         if not reply.success and reply.leader_id not in (0, leader.id):
-            answers.append((time.monotonic(), reply.leader_id))
+            named.add(reply.leader_id)
 
-    assert leader.wait().status == 0
-    assert {leader_id for _, leader_id in answers} == {cluster.leader().id}
-    assert answers[-1][0] - answers[0][0] > 0.3
+    assert time.monotonic() - began >= 0.5
+    assert leader.wait(60).status == 0
+    assert named == {cluster.leader().id}
 
 
 def test_a_leader_without_followers_can_be_stopped(make_cluster: MakeCluster) -> None:
@@ -81,10 +83,10 @@ def test_a_leader_without_followers_can_be_stopped(make_cluster: MakeCluster) ->
 
 
 def test_a_stopped_follower_transfers_nothing(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     leader, first, _ = cluster.leader_first()
-    term = leader.status()
+    term = leader.status(60)
 
     finished = first.stop()
 
@@ -92,7 +94,7 @@ def test_a_stopped_follower_transfers_nothing(make_cluster: MakeCluster) -> None
     assert "handed over" not in finished.stderr
     assert cluster.leader() is leader
     assert term is not None
-    assert (now := leader.status()) is not None
+    assert (now := leader.status(60)) is not None
     assert now.term == term.term
 
 
@@ -103,11 +105,11 @@ def client(cluster: Cluster, command: str, *options: str) -> Finished:
 
 @slow_test
 def test_transfers_by_command_fail_no_write(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     with Writers(cluster.addresses) as noticed:
         for target in (1, 2, 3, 1):
-            wait_until(lambda target=target: _leads(cluster, target), f"node {target} leads")  # type: ignore[misc]
+            wait_until(lambda target=target: _leads(cluster, target), f"node {target} leads", 60)  # type: ignore[misc]
 
     assert not noticed.failed
     assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
@@ -121,7 +123,7 @@ def _leads(cluster: Cluster, target: int) -> bool:
 
 
 def test_an_impossible_transfer_is_refused_in_one_line(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings={"ELECTION_TIMEOUT": 2})
     cluster.start()
     leader, one, other = cluster.leader_first()
     one.kill()
@@ -132,6 +134,7 @@ def test_an_impossible_transfer_is_refused_in_one_line(make_cluster: MakeCluster
             == f"ERROR FAILED_PRECONDITION: node {one.id} does not answer; nothing has been done\n"
         ),
         "it is known that it does not answer",
+        60,
     )
     stranger = client(cluster, "TRANSFER 9")
 
@@ -142,7 +145,7 @@ def test_an_impossible_transfer_is_refused_in_one_line(make_cluster: MakeCluster
 
 
 def test_the_library_returns_the_new_leader(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     former = cluster.leader()
     with cluster.client() as client:

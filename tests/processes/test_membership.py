@@ -20,6 +20,7 @@ from tests.nemesis.workload import LibraryWorker, keys_of, read_everything
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, Node, free_addresses, run, unexpected_in, wait_until
+from tests.support.settings import STEADY
 
 QUICK = {"ELECTION_TIMEOUT": 0.3, "HEARTBEAT_INTERVAL": 0.05, "LEASE_DURATION": 0.2}
 
@@ -277,21 +278,22 @@ def test_an_added_member_may_restart_with_the_list_of_members(make_cluster: Make
 @slow_test
 @pytest.mark.timeout(120)
 def test_a_removed_member_causes_no_election(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3, settings=QUICK)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     leader, gone, *_ = cluster.leader_first()
     with cluster.client() as client:
         client.remove_member(gone.id)
-        wait_until(lambda: "is no member of the cluster any more" in gone.log, "it knows")
-        term = leader.status()
+        wait_until(lambda: "is no member of the cluster any more" in gone.log, "it knows", 60)
+        term = leader.status(60)
         gone.stop()
+        cluster.configure(QUICK)  # it would stand for election long before the others
         gone.start()
-        status = gone.status()
+        status = gone.status(60)
         assert status is not None
         assert status.membership == "none"
         with load(client) as acknowledged:
-            wait_until(lambda: len(acknowledged) > 300, "300 writes")
-        now = leader.status()
+            wait_until(lambda: len(acknowledged) > 300, "300 writes", 60)
+        now = leader.status(60)
         assert term is not None
         assert now is not None
         assert (now.term, now.role) == (term.term, "leader")
@@ -315,7 +317,9 @@ def test_without_repair_a_wiped_member_has_no_vote_until_it_is_added_again(
         shutil.rmtree(wiped.data_dir)
         wiped.start()  # as if nothing had happened
 
-        wait_until(lambda: f"node {wiped.id} has come back without its disk" in leader.log, "the leader notices")
+        wait_until(
+            lambda: f"node {wiped.id} has come back without its disk" in leader.log + other.log, "the leader notices"
+        )
         wait_until(lambda: any(m.is_wiped for m in client.members()), "MEMBERS tells")
         assert f"{wiped.id}  {wiped.address}  wiped" in program(cluster, "MEMBERS")
         other.kill()

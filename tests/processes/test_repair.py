@@ -115,7 +115,7 @@ def test_member_that_joined_repairs_a_founder_and_is_repaired(cluster):
     write(cluster, "acknowledged")
     with cluster.client() as client:
         added = cluster.join(client)
-        wait_until(lambda: has_vote(cluster, added), f"{added} has its vote")
+        wait_until(lambda: has_vote(cluster, added), f"{added} has its vote", 30)
         client.transfer_leadership(added.id)
     for node in cluster[1], added:
         node.kill()
@@ -224,7 +224,7 @@ def test_member_with_the_only_copy_of_a_lost_write_stops_and_names_the_command_t
     shutil.copytree(rolled_back.data_dir, older)
     with cluster.client() as client:
         client.set("k", "acknowledged")
-        wait_until(lambda: intact.status().applied_index == intact.status().last_log_index, "it knows of the commit")
+        wait_until(lambda: intact.status(60).applied_index == intact.status(60).last_log_index, "it has applied it")
         cluster.kill()
     shutil.rmtree(rolled_back.data_dir)
     older.rename(rolled_back.data_dir)

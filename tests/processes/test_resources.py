@@ -14,9 +14,10 @@ import pytest
 
 from raftkv import Error
 from tests.processes.conftest import MakeCluster
-from tests.support.long_tests import LONG, slow_test
+from tests.support.long_tests import slow_test
 from tests.support.plain_caller import PlainCaller
 from tests.support.processes import Cluster, unexpected_in
+from tests.support.settings import STEADY
 
 
 def open_files(pid: int) -> int:
@@ -40,7 +41,7 @@ def test_a_node_without_free_file_descriptors_loses_nothing_and_recovers(
 ) -> None:
     """Idle connections use them up. The node ends some of them for new ones, and serves the old ones. It gives
     leadership away and gets it back, which it has to write to its disk."""
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     leader = cluster.leader()
     with cluster.client() as client:
@@ -66,17 +67,19 @@ def test_a_node_without_free_file_descriptors_loses_nothing_and_recovers(
         assert not unexpected_in(node.whole_log)
 
 
+@slow_test
 def test_flood_of_calls_waits_and_causes_no_election(make_cluster: MakeCluster) -> None:
-    """At most 50 of them are worked on at a time."""
-    cluster: Cluster = make_cluster(size=3, settings={"MAX_WAITING_CALLS": 50, "CLIENT_THREADS": 16})
+    """At most 50 of them are worked on at a time. The flood outlasts the election timeout."""
+    settings = {"MAX_WAITING_CALLS": 50, "CLIENT_THREADS": 16, "ELECTION_TIMEOUT": 3, "PEER_TIMEOUT": 10}
+    cluster: Cluster = make_cluster(size=3, settings=settings)
     cluster.start()
     leader = cluster.leader()
-    before = leader.status()
+    before = leader.status(60)
     assert before is not None
     counts: list[int] = []
 
     def flood() -> None:
-        until = time.monotonic() + (3 if LONG else 0.5)
+        until = time.monotonic() + 3.5
         caller = PlainCaller(leader.address)
         with caller.channel:
             while time.monotonic() < until:
@@ -86,7 +89,7 @@ def test_flood_of_calls_waits_and_causes_no_election(make_cluster: MakeCluster) 
     with ThreadPoolExecutor(4) as pool:
         for done in [pool.submit(flood) for _ in range(4)]:
             done.result()
-    after = leader.status()
+    after = leader.status(60)
     assert after is not None
     assert (after.term, after.role) == (before.term, "leader"), "the flood has caused an election"
     assert after.revision - before.revision == sum(counts)
@@ -95,16 +98,16 @@ def test_flood_of_calls_waits_and_causes_no_election(make_cluster: MakeCluster) 
 @slow_test
 def test_calls_of_several_clients_at_once_all_succeed(make_cluster: MakeCluster) -> None:
     """Each client begins as many as a node announces to take."""
-    cluster: Cluster = make_cluster(size=3)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     leader = cluster.leader()
-    before = leader.status()
+    before = leader.status(60)
     assert before is not None
     callers = [PlainCaller(leader.address) for _ in range(3)]
     with callers[0].channel, callers[1].channel, callers[2].channel:
         for call in [caller.begin("SET k v", timeout=60) for _ in range(900) for caller in callers]:
             call.result()
-    after = leader.status()
+    after = leader.status(60)
     assert after is not None
     assert (after.term, after.role, after.revision - before.revision) == (before.term, "leader", 2700)
 

@@ -66,7 +66,7 @@ def test_every_member_keeps_its_directory_small(make_cluster: MakeCluster) -> No
     cluster.wait_caught_up()
     for node in cluster.nodes:
         wait_until(lambda node=node: bytes_in(node.data_dir) < 200_000, f"{node} forgets its log")  # type: ignore[misc]
-        status = node.status()
+        status = node.status(60)
         assert status is not None
         assert status.first_log_index > 1
 

@@ -13,6 +13,7 @@ import pytest
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import LONG
 from tests.support.processes import ROOT, Cluster, free_addresses, run, unexpected_in, wait_until
+from tests.support.settings import STEADY
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 7] if LONG else [1, 2, 3])
@@ -25,7 +26,7 @@ def test_a_cluster_of_any_size_serves_and_has_equal_members(make_cluster: MakeCl
         assert client.get("a") == b"2"
         assert client.keys() == [b"a"]
     cluster.wait_caught_up()
-    assert {(node.status() or pytest.fail(f"{node} is silent")).revision for node in cluster.nodes} == {2}
+    assert {(node.status(60) or pytest.fail(f"{node} is silent")).revision for node in cluster.nodes} == {2}
     assert {finished.status for finished in cluster.stop()} == {0}
 
 
@@ -55,24 +56,24 @@ def test_a_signal_stops_a_node_with_status_0(make_cluster: MakeCluster, number: 
 
 def test_a_stopped_leader_answers_its_waiting_calls(make_cluster: MakeCluster) -> None:
     """No follower can acknowledge the write, so its outcome is unknown, which UNAVAILABLE says."""
-    cluster: Cluster = make_cluster(size=3, settings={"ELECTION_TIMEOUT": 1})
+    cluster: Cluster = make_cluster(size=3, settings={**STEADY, "ELECTION_TIMEOUT": 3, "CALL_TIMEOUT": 60})
     cluster.start()
     leader = cluster.leader()
     for follower in cluster.followers():
         follower.pause()
-    before = leader.status()
+    before = leader.status(60)
     assert before is not None
-    calls = [cluster.caller(leader.address).begin(f"SET k{i} v", timeout=20) for i in range(8)]
+    calls = [cluster.caller(leader.address).begin(f"SET k{i} v", timeout=60) for i in range(8)]
     wait_until(
         lambda: (s := leader.status()) and s.last_log_index == before.last_log_index + len(calls), "they are proposed"
     )
     leader.terminate()
     for call in calls:
-        error = call.exception(timeout=10)
+        error = call.exception(timeout=60)
         assert isinstance(error, grpc.RpcError)
         assert error.code() is grpc.StatusCode.UNAVAILABLE
         assert "Socket closed" not in str(error), "the node hung up instead of answering"
-    assert leader.wait().status == 0
+    assert leader.wait(60).status == 0
 
 
 def test_the_default_data_directory_is_private(

@@ -9,13 +9,11 @@ from tests.processes.conftest import MakeCluster
 from tests.processes.test_bad_arguments import assert_one_line
 from tests.support.long_tests import long_test
 from tests.support.processes import Cluster, Node, free_addresses, wait_until
-
-PATIENT = {"ELECTION_TIMEOUT": 2}
-"""A pause of half a second on a busy machine must not cause an election, since the tests count them."""
+from tests.support.settings import STEADY
 
 
 def terms(cluster: Cluster) -> list[int]:
-    return [status.term for node in cluster.nodes if (status := node.status())]
+    return [status.term for node in cluster.nodes if (status := node.status(60))]
 
 
 def test_a_second_node_on_the_same_port_is_refused(make_cluster: MakeCluster) -> None:
@@ -32,7 +30,7 @@ def test_a_second_node_on_the_same_port_is_refused(make_cluster: MakeCluster) ->
 
 def test_a_running_cluster_refuses_a_node_with_another_member_list(make_cluster: MakeCluster) -> None:
     """Node 3 of a new cluster gets the first two addresses of a running one."""
-    works: Cluster = make_cluster(size=3, settings=PATIENT)
+    works: Cluster = make_cluster(size=3, settings=STEADY)
     works.start()
     with works.client() as client:
         client.set("k", "v")
@@ -48,7 +46,7 @@ def test_a_running_cluster_refuses_a_node_with_another_member_list(make_cluster:
         assert client.get("k") == b"v"
         client.set("k", "w")
     assert terms(works) == before, "the stranger has caused an election"
-    status = stranger[3].status()
+    status = stranger[3].status(60)
     assert status is not None
     assert (status.role, status.commit_index) != ("leader", 0)
     assert status.last_log_index == 0, "it has taken entries of a cluster that is not its own"
@@ -57,8 +55,8 @@ def test_a_running_cluster_refuses_a_node_with_another_member_list(make_cluster:
 def test_two_new_clusters_with_a_common_address_do_not_mix(make_cluster: MakeCluster) -> None:
     """Both are new and include the same address. The node there belongs to one of them."""
     shared = free_addresses(1)
-    first: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)], settings=PATIENT)
-    second: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)], settings=PATIENT)
+    first: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)], settings=STEADY)
+    second: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)], settings=STEADY)
     first.start()
     second.start([second[2], second[3]])
     # Two of three are a majority, so the second cluster works without its node 1.

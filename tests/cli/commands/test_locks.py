@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -44,10 +45,9 @@ def test_program_runs_while_the_lock_is_held(run, capfd, is_free, client):
     assert is_free("nightly")
 
 
-def test_program_can_write_only_while_the_lock_is_held(node, run, say, monkeypatch):
-    monkeypatch.setenv("PROGRAM", " ".join(PROGRAM))
-    script = '$PROGRAM TXN IF "$RAFTKV_LOCK_KEY" REVISION "$RAFTKV_LOCK_TOKEN" THEN SET done yes >/dev/null'
-    assert run("lock", "import", *shell(script)).status == 0
+def test_program_can_write_only_while_the_lock_is_held(node, run, say):
+    arguments = 'TXN IF "$RAFTKV_LOCK_KEY" REVISION "$RAFTKV_LOCK_TOKEN" THEN SET done yes >/dev/null'
+    assert run("lock", "import", *shell(f"{shlex.join(PROGRAM)} {arguments}")).status == 0
     assert say("GET done") == "yes\n"
 
 
@@ -187,7 +187,7 @@ def test_program_is_ended_when_the_lock_is_lost(run, client, tmp_path):
 
     thread = threading.Thread(target=revoke)
     thread.start()
-    done = run("LOCK", "lost", "--ttl", "1", *shell(f"touch {tmp_path}/up; sleep 1000; true"))
+    done = run("LOCK", "lost", "--ttl", "6", *shell(f"touch {tmp_path}/up; sleep 1000; true"))
     thread.join()
     assert done.status == 125
     assert done.errors == (

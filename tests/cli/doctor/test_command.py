@@ -8,11 +8,12 @@ from raftkv import Client
 from raftkv.cli.client import main
 from raftkv.doctor.view import look
 from raftkv.testing.cluster import RaftCluster
+from tests.support.settings import STEADY
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with RaftCluster(3) as cluster:
+    with RaftCluster(3, STEADY) as cluster:
         yield cluster
 
 

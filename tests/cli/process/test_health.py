@@ -19,7 +19,7 @@ def test_node_is_healthy_as_long_as_it_serves(tmp_path, monkeypatch, capsys):
         cluster.start()
         cluster.leader()
         words = ["--health", "1", *cluster.addresses, "--data-dir", str(tmp_path / "none")]
-        assert wait_until(lambda: node_program.main(words) == 0, "node 1 is healthy")
+        assert wait_until(lambda: node_program.main(words) == 0, "node 1 is healthy", 60)
         cluster.kill([cluster[2]])
         wait_until(lambda: (status := cluster[1].status()) and not status.leader_id, "node 1 has no leader")
         assert node_program.main(words) == 1

@@ -14,6 +14,7 @@ from raftkv.testing import RaftCluster
 from raftkv.wire.raft_pb2 import Member
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
+from tests.support.settings import STEADY
 from tests.support.terminal import CTRL_C, Terminal
 
 CLIENT = str(Path(__file__).resolve().parents[3] / "client.py")
@@ -21,7 +22,7 @@ CLIENT = str(Path(__file__).resolve().parents[3] / "client.py")
 
 @pytest.fixture(scope="module")
 def real():
-    with RaftCluster(3) as cluster:
+    with RaftCluster(3, STEADY) as cluster:
         yield cluster
 
 
