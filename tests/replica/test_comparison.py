@@ -17,7 +17,7 @@ from raftkv.state.state_hash import hash_state
 from tests.support.lone_replica import ManualSaver
 from tests.support.memory_storage import MemoryStorage
 from tests.support.raft_member import Answer
-from tests.support.snapshots import BytesSource, encoded, file_with, machine_after
+from tests.support.snapshots import BytesSource, encoded, file_with
 from tests.support.steps import finish
 
 INTERVAL = 100.0
@@ -269,9 +269,10 @@ def test_hash_of_a_state_that_a_snapshot_has_replaced_is_not_used():
     member.hash_seconds = 3.0
     while not member.jobs:
         cluster.run(TICK)
-    meta, data = encoded(
-        machine_after([*map(member.storage.term, range(1, member.storage.last_index() + 1)), *[9] * 20][:20])
-    )
+    machine, last = StateMachine(), member.storage.last_index()
+    for entry in [*member.storage.entries(1, last, 1 << 20), Entry(last + 1, 9, EntryKind.NO_OP)]:
+        machine.apply(entry)
+    meta, data = encoded(machine)
     state = decode(BytesSource(data))[1]
     member.run(SnapshotReceived(InstallSnapshot(2, 1, 9, meta), file_with(member.storage, data), state))
     cluster.events.clear()
