@@ -20,6 +20,9 @@ from tests.support.ports import free_addresses
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell ignores it for background processes, and the programs that get a Ctrl-C from tests would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    # The same under nohup. A handler is not inherited.
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # No deadline for an example, since the machine may be busy. A failure prints the line that replays it.
 hypothesis.settings.register_profile("raftkv", deadline=None, print_blob=True, max_examples=100 if LONG else 30)
@@ -37,15 +40,9 @@ if IS_COMPILED:
 
 
 _LONGEST = (
-    *("tests/test_packaging.py", "tests/browser/", "tests/scripts/", "tests/nemesis/", "tests/testing/"),
-    *("tests/client/pipeline/test_answers.py", "tests/network/", "tests/simulation/test_simulation.py"),
-    *(
-        "tests/mutants/",
-        "tests/processes/",
-        "tests/etcd/",
-        "tests/cli/",
-        *(f"tests/client/{name}/" for name in ("coordination", "watches", "keys", "programs")),
-    ),
+    *("tests/test_packaging.py", "tests/browser/", "tests/scripts/", "tests/testing/", "tests/network/"),
+    *("tests/playground/", "tests/simulation/test_simulation.py", "tests/mutants/", "tests/processes/"),
+    *("tests/releases/", "tests/etcd/", "tests/cli/", "tests/client/", "tests/storage/"),
 )
 """These run first, so that all workers end at about the same time."""
 

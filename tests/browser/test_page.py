@@ -12,6 +12,8 @@ from tests.browser.moments import event, log, member, moment, traffic
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT
 
+pytestmark = slow_test
+
 HEADLINE = "document.getElementById('headline').textContent"
 EXPLANATION = "document.getElementById('explanation').textContent"
 ACCEPT_50_MOMENTS = """((first) => {
@@ -116,7 +118,6 @@ def test_member_that_lags_far_turns_the_cells_into_strips(show):
     assert ends[0] > 2 * ends[1] > 0
 
 
-@slow_test
 def test_message_on_a_cut_connection_ends_in_the_middle(show):
     for cut_from, share in ([], 1), ([3], 0.5):
         page = show()

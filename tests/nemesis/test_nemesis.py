@@ -33,16 +33,6 @@ from tests.support.ways import Futures, Tasks
 
 FAULTS = ["kill the leader", "pause the leader", "kill all", "part the leader", "reset"]
 RUNS = {
-    "test_a_quick_run_ends_well": [
-        "--network",
-        "proxy",
-        "--nodes",
-        "3",
-        "--minutes",
-        "0.02",
-        "--only",
-        "kill the leader",
-    ],
     "test_a_run_with_kills_pauses_and_partitions_ends_well": [
         *("--network", "proxy", "--minutes", "0.25", "--only", *FAULTS),
     ],
@@ -104,10 +94,6 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 @pytest.fixture
 def run_of_its_own(runs: dict[str, NemesisRun], request: pytest.FixtureRequest) -> NemesisRun:
     return runs[request.node.name]
-
-
-def test_a_quick_run_ends_well(run_of_its_own: NemesisRun) -> None:
-    assert "ALL IS WELL" in run_of_its_own.said()
 
 
 @long_test

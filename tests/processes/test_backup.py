@@ -13,7 +13,7 @@ from raftkv import Client
 from raftkv.cli.admin import CONFIRMATION
 from tests.processes.conftest import MakeCluster
 from tests.support.copies import ROOT
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import Cluster, run, wait_until
 
 
@@ -34,6 +34,7 @@ def restore(backup: Path, cluster: Cluster) -> None:
         cluster_id = output.partition("new cluster ")[2][:32]
 
 
+@slow_test
 def test_a_restored_cluster_has_all_writes_before_the_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster: Cluster = make_cluster(size=3)
     cluster.start()

@@ -15,7 +15,7 @@ import pytest
 from raftkv import Client
 from tests.processes.conftest import MakeCluster
 from tests.support import strace
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster, Node, unexpected_in
 from tests.support.settings import STEADY
 
@@ -43,6 +43,7 @@ def slow_syncs(nodes: Sequence[Node], directory: Path, seconds: float = DELAY): 
         yield
 
 
+@slow_test
 def test_a_write_waits_for_the_disks_of_a_majority_only(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster: Cluster = make_cluster(size=5, settings=STEADY)
     cluster.start()

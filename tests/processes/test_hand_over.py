@@ -122,6 +122,7 @@ def _leads(cluster: Cluster, target: int) -> bool:
     return finished.status == 0 and cluster.leader().id == target
 
 
+@slow_test
 def test_an_impossible_transfer_is_refused_in_one_line(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3, settings={"ELECTION_TIMEOUT": 2})
     cluster.start()

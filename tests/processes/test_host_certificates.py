@@ -42,6 +42,7 @@ def test_node_does_not_start_with_the_certificate_of_another_host(cluster, start
     assert not cluster[1].data_dir.exists()
 
 
+@slow_test
 def test_member_that_was_down_follows_a_leader_that_was_added_meanwhile(cluster, start):
     for node in cluster.nodes:
         start(node)

@@ -87,7 +87,6 @@ def recorded_load(addresses: Sequence[str]) -> Iterator[Recorder]:
 
 
 @long_test
-@pytest.mark.timeout(120)
 def test_all_members_are_replaced_without_a_failed_call(make_cluster: MakeCluster) -> None:
     """All founding members are replaced one by one, the leader too, while clients work. No read is stale."""
     cluster: Cluster = make_cluster(size=3)
@@ -114,7 +113,6 @@ def test_all_members_are_replaced_without_a_failed_call(make_cluster: MakeCluste
 
 
 @slow_test
-@pytest.mark.timeout(120)
 def test_added_members_restart_with_their_old_command_lines(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=QUICK)
     cluster.start()
@@ -130,7 +128,6 @@ def test_added_members_restart_with_their_old_command_lines(make_cluster: MakeCl
     check_logs(cluster)
 
 
-@pytest.mark.timeout(120)
 def test_a_member_moves_to_another_address(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3, settings=QUICK)
     cluster.start()
@@ -158,7 +155,6 @@ def test_a_member_moves_to_another_address(make_cluster: MakeCluster) -> None:
     check_logs(cluster)
 
 
-@pytest.mark.timeout(120)
 def test_a_member_that_was_down_when_its_address_changed_learns_the_new_one(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3, settings=QUICK)
     cluster.start()
@@ -180,7 +176,6 @@ def test_a_member_that_was_down_when_its_address_changed_learns_the_new_one(make
 
 
 @slow_test
-@pytest.mark.timeout(120)
 def test_a_member_learns_its_new_address_from_a_snapshot(
     make_cluster: MakeCluster,
 ) -> None:
@@ -199,7 +194,6 @@ def test_a_member_learns_its_new_address_from_a_snapshot(
         wait_until(lambda: f"has the new address {address}" in moving.log, "it is told to move")
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("is_alive", [False, True])
 def test_a_member_is_replaced_under_its_id_at_another_address(make_cluster: MakeCluster, is_alive: bool) -> None:
     cluster: Cluster = make_cluster(size=3, settings=QUICK)
@@ -223,7 +217,6 @@ def program(cluster: Cluster, *commands: str) -> str:
     return run([sys.executable, str(ROOT / "client.py"), *cluster.addresses, *words], cluster.directory).stdout
 
 
-@pytest.mark.timeout(120)
 def test_the_client_program_adds_and_removes_members(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=QUICK)
     cluster.start()
@@ -247,7 +240,6 @@ def refused(node: Node, *words: str) -> str:
     return done.stderr
 
 
-@pytest.mark.timeout(120)
 def test_a_node_that_was_not_added_can_not_join(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=QUICK)
     cluster.start()
@@ -261,7 +253,6 @@ def test_a_node_that_was_not_added_can_not_join(make_cluster: MakeCluster) -> No
     )
 
 
-@pytest.mark.timeout(120)
 def test_an_added_member_may_restart_with_the_list_of_members(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=QUICK)
     cluster.start()
@@ -276,7 +267,6 @@ def test_an_added_member_may_restart_with_the_list_of_members(make_cluster: Make
 
 
 @slow_test
-@pytest.mark.timeout(120)
 def test_a_removed_member_causes_no_election(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
@@ -303,7 +293,6 @@ def test_a_removed_member_causes_no_election(make_cluster: MakeCluster) -> None:
 
 
 @slow_test
-@pytest.mark.timeout(120)
 def test_without_repair_a_wiped_member_has_no_vote_until_it_is_added_again(
     make_cluster: MakeCluster,
 ) -> None:

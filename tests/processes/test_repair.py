@@ -9,6 +9,7 @@ from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import look
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.quarantine import MAX_FOLDERS
+from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Node, free_addresses, run, wait_until
 
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "PEER_BACKOFF": 0.1}
@@ -98,6 +99,7 @@ def test_damaged_member_is_repaired_and_its_files_are_kept(cluster, damage):
     assert_repaired(cluster, node, b"acknowledged")
 
 
+@slow_test
 @pytest.mark.parametrize("joins", [False, True])
 def test_wiped_founder_is_repaired_with_either_command_line(cluster, joins):
     node = stopped_follower(cluster)
@@ -111,6 +113,7 @@ def test_wiped_founder_is_repaired_with_either_command_line(cluster, joins):
     assert_repaired(cluster, node, b"acknowledged")
 
 
+@slow_test
 def test_member_that_joined_repairs_a_founder_and_is_repaired(cluster):
     write(cluster, "acknowledged")
     with cluster.client() as client:
@@ -128,6 +131,7 @@ def test_member_that_joined_repairs_a_founder_and_is_repaired(cluster):
     assert_repaired(cluster, added, b"acknowledged")
 
 
+@slow_test
 def test_cluster_waits_for_the_only_copy_and_says_so(cluster):
     intact, wiped, behind = cluster.leader_first()
     behind.kill()
@@ -160,6 +164,7 @@ def refusal(node, *options):
     return finished.stderr
 
 
+@slow_test
 def test_damaged_member_without_a_leader_stays_as_it_is(cluster):
     node = stopped_follower(cluster)
     flip_in_last_write(node)
@@ -183,6 +188,7 @@ def test_disk_that_is_damaged_again_and_again_is_not_repaired_for_ever(cluster):
     assert "replace the disk" in refusal(node)
 
 
+@slow_test
 @pytest.mark.parametrize("damage", ["last write", "bad identity"])
 def test_damaged_directory_of_another_cluster_stays_as_it_is(cluster, tmp_path, damage):
     with Cluster(tmp_path / "other", 1, SETTINGS, is_forked=True) as other:

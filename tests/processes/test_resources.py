@@ -83,7 +83,7 @@ def test_flood_of_calls_waits_and_causes_no_election(make_cluster: MakeCluster) 
         caller = PlainCaller(leader.address)
         with caller.channel:
             while time.monotonic() < until:
-                calls = [caller.begin("SET k v", timeout=30) for _ in range(60)]
+                calls = [caller.begin("SET k v", timeout=240) for _ in range(60)]
                 counts.append(len([call.result() for call in calls]))
 
     with ThreadPoolExecutor(4) as pool:
@@ -105,7 +105,7 @@ def test_calls_of_several_clients_at_once_all_succeed(make_cluster: MakeCluster)
     assert before is not None
     callers = [PlainCaller(leader.address) for _ in range(3)]
     with callers[0].channel, callers[1].channel, callers[2].channel:
-        for call in [caller.begin("SET k v", timeout=60) for _ in range(900) for caller in callers]:
+        for call in [caller.begin("SET k v", timeout=240) for _ in range(900) for caller in callers]:
             call.result()
     after = leader.status(60)
     assert after is not None

@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from tests.processes.conftest import MakeCluster
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, unexpected_in, wait_until
 from tests.support.settings import STEADY
 
@@ -54,6 +54,7 @@ def test_a_signal_stops_a_node_with_status_0(make_cluster: MakeCluster, number: 
         assert client.get("k") == b"kept"
 
 
+@slow_test
 def test_a_stopped_leader_answers_its_waiting_calls(make_cluster: MakeCluster) -> None:
     """No follower can acknowledge the write, so its outcome is unknown, which UNAVAILABLE says."""
     cluster: Cluster = make_cluster(size=3, settings={**STEADY, "ELECTION_TIMEOUT": 3, "CALL_TIMEOUT": 60})

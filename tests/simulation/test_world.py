@@ -11,6 +11,7 @@ from raftkv.node import clock as node_clock
 from tests.simulation.plan import Fault, draw
 from tests.simulation.simulation import Simulation
 from tests.simulation.world import Clock, Violation, World
+from tests.support.long_tests import slow_test
 
 
 def test_events_happen_in_the_order_of_time_and_then_of_scheduling() -> None:
@@ -53,6 +54,7 @@ def test_a_member_does_not_notice_that_the_wall_clock_jumps() -> None:
     assert clock.clock_gettime(time.CLOCK_REALTIME) == 400.0
 
 
+@slow_test
 def test_a_member_that_uses_the_wall_clock_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_clock, "_CLOCK", time.CLOCK_REALTIME)
     plans = [

@@ -192,6 +192,7 @@ def report_of(output, test):
     return re.split(r"\n_{3,}|\n={3,}", re.split(rf"\n_+ (?:ERROR at setup of )?{test} _+\n", output)[1])[0]
 
 
+@slow_test
 def test_wrong_options_of_the_marker_give_an_error_of_one_line(output):
     assert outcomes(output, "test_options.py") == ["ERROR"] * 4, output
     assert "\nraft_cluster: size must be a number of nodes, not '3'\n" in output

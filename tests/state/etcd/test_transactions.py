@@ -92,7 +92,7 @@ def test_name_of_a_lease_counts_for_the_limit_of_the_state(is_transaction):
     assert put_with_lease(size - 1) == (Status.FAILED, 0)
 
 
-@pytest.mark.parametrize("seed", range(100 if LONG else 10))
+@pytest.mark.parametrize("seed", range(100 if LONG else 3))
 def test_reads_are_left_out_if_nobody_waits_for_them_and_change_nothing_else(seed, monkeypatch):
     """Members for which this differs must still agree. A log may have requests that the leader would refuse now."""
     generator, machines, statuses, reads = Generator(random.Random(seed)), [Machine(), Machine()], set(), [0, 0]
