@@ -18,7 +18,7 @@ from typing import Final, TextIO
 from raftkv.cli import words
 from raftkv.cli.arguments import Parser, WrongUsage, access_in, add_access, program_name, seconds, version
 from raftkv.cli.command_table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
-from raftkv.cli.commands.options import option_in, split_program
+from raftkv.cli.commands.options import is_option, split_program
 from raftkv.cli.commands.programs import Terminated
 from raftkv.cli.commands.users import ask_password
 from raftkv.cli.shell import Shell
@@ -174,7 +174,7 @@ def _split_at_command(argv: Sequence[str]) -> tuple[list[str], list[str]]:
     place = words
     for word in argv[needed:]:
         if word.startswith("--"):
-            place = words if command and option_in(word, command.options) else options
+            place = words if command and is_option(word, command.options) else options
         elif not takes_words and _LIKE_AN_ADDRESS.fullmatch(word):  # as in `raftkv doctor ADDRESS`
             options.append(word)
             continue

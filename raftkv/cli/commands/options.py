@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import argparse
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from raftkv.cli.arguments import Parser, WrongUsage
 from raftkv.cli.words import Mistake, shown
 from raftkv.node.units import parse_seconds
 
@@ -13,50 +15,48 @@ Options = Mapping[str, Callable[[str], Any] | None]
 """Name of the option -> function that parses its value, and may raise ValueError; None if the option has no value."""
 
 
-def option_in(word: str, options: Options) -> str:
-    """Return the option that a word names, or an empty text. The name may be shortened, and a value may follow it."""
-    name = word[2:].partition("=")[0] if word.startswith("--") else ""
-    meant = [option for option in options if name and option.startswith(name)]
-    return name if name in options else meant[0] if len(meant) == 1 else ""
+def _parse(given: Sequence[str], options: Options) -> tuple[list[str], dict[str, Any]]:
+    """Return the words that argparse does not know as options, and the options, still as text. Raises Mistake."""
+    parser = Parser(add_help=False, exit_on_error=False, argument_default=argparse.SUPPRESS)
+    for name, read in options.items():
+        if read is None:
+            parser.add_argument(f"--{name}", action="store_true")
+        else:
+            parser.add_argument(f"--{name}", action="append", nargs="?", const="")  # `read` says what is missing
+    try:
+        found, words = parser.parse_known_args(given)
+    except (argparse.ArgumentError, WrongUsage) as error:
+        if flag := getattr(error, "argument_name", None):
+            raise Mistake(f"{flag} takes no value") from None
+        return [*given], {}  # an abbreviation fits several options
+    return words, vars(found)
+
+
+def is_option(word: str, options: Options) -> bool:
+    return not _parse([word.partition("=")[0]], options)[0]
 
 
 def split_program(given: Sequence[str], options: Options, most: int) -> tuple[Sequence[str], Sequence[str]]:
     """Split the words into those of the command itself, and those of the program that it has to run. The program begins
     after `--`, or after `most` words, not counting options and their values. Raises Mistake."""
-    count, is_value = 0, False
     for i, word in enumerate(given):
         if word == "--":
             if i + 1 == len(given):  # for example, because a script's variable for the program is empty
                 raise Mistake("a program must follow --")
             return given[:i], given[i + 1 :]
-        if not is_value and not word.startswith("--"):
-            count += 1
-            if count > most:
-                return given[:i], given[i:]
-        option = option_in(word, options)
-        is_value = not is_value and option != "" and "=" not in word and options[option] is not None
+        if sum(not each.startswith("--") for each in _parse(given[: i + 1], options)[0]) > most:
+            return given[:i], given[i:]
     return given, ()
 
 
 def take_options(given: Sequence[str], options: Options) -> tuple[list[str], list[str], dict[str, Any]]:
     """Return the words that are not options, the words after `--`, and the options. Raises ValueError."""
-    words, taken = list[str](), dict[str, Any]()
-    rest = iter(given)
-    for word in rest:
-        if word == "--":
-            break
-        name, (_, has_value, value) = option_in(word, options), word.partition("=")
-        if not name:
-            words.append(word)
-            continue
-        read = options[name]
-        if read is None:
-            if has_value:
-                raise ValueError(f"--{name} takes no value")
-            taken[name.replace("-", "_")] = True
-        else:
-            taken[name] = _read(name, read, value if has_value else next(rest, ""))
-    return words, [*rest], taken
+    end = given.index("--") if "--" in given else len(given)
+    words, taken = _parse(given[:end], options)
+    for name, read in options.items():
+        if read is not None and name in taken:
+            taken[name] = [_read(name, read, value) for value in taken[name]][-1]
+    return words, [*given[end + 1 :]], taken
 
 
 def _read(name: str, read: Callable[[str], Any], value: str) -> Any:
