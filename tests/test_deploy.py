@@ -6,7 +6,7 @@ import shlex
 import pytest
 import yaml
 
-from raftkv.cli.process.arguments import AUTO, parse_arguments
+from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.node.config import load_config
 from raftkv.node.discovery import find_id
 from raftkv.protocol.addresses import parse_members

@@ -22,7 +22,7 @@ LAYERS = {
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
     "api": ("http", "standard", "native", "etcd"),
-    "cli": ("top", "commands", "process"),
+    "cli": ("shell", "top", "commands", "daemon"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("watches", "leases", "access"),

@@ -1,3 +1,9 @@
-"""The command-line programs: the node, the interactive client, the admin commands and the log dump."""
+"""The command-line programs.
+
+node.py, daemon/                       `raftkv-node`
+client.py, shell/, commands/, top/     `raftkv`; replies.py writes its replies
+admin.py, dump.py, restore.py          `python -m raftkv.admin`, for the data directories of stopped nodes
+arguments.py, startup.py, words.py     what they share
+"""
 
 import raftkv.cli.startup  # noqa: F401  first, to handle a missing package and Ctrl-C during the other imports

@@ -1,7 +1,7 @@
 """The program `client.py`: runs commands for the cluster, from an interactive prompt or from a script.
 
-It reads commands from a terminal, a pipe, `-c` or the command line itself. commands.py parses them, shell.py runs them,
-and replies.py writes the replies.
+It reads commands from a terminal, a pipe, `-c` or the command line itself. shell/ parses and runs them, and
+replies.py writes the replies.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Final, TextIO
 
 from raftkv.cli import words
 from raftkv.cli.arguments import Parser, WrongUsage, access_in, add_access, program_name, seconds, version
-from raftkv.cli.command_table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
 from raftkv.cli.commands.options import is_option, split_program
 from raftkv.cli.commands.programs import Terminated
 from raftkv.cli.commands.users import ask_password
-from raftkv.cli.shell import Shell
+from raftkv.cli.shell.command_table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
+from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus
@@ -224,7 +224,7 @@ def _lines_of(source: TextIO, program: str) -> Iterator[str]:
 
 
 def _converse(shell: Shell, timeout: float) -> None:
-    from raftkv.cli.prompt import CompletionWords, make_prompt
+    from raftkv.cli.shell.prompt import CompletionWords, make_prompt
 
     rows = shell.call(Client.status)
     print(_greeting(rows, timeout), flush=True)

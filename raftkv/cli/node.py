@@ -26,9 +26,9 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, default_directory
-from raftkv.cli.process.arguments import AUTO, parse_arguments
-from raftkv.cli.process.node_log import JsonLog, TextLog
-from raftkv.cli.process.service_manager import ServiceManager
+from raftkv.cli.daemon.arguments import AUTO, parse_arguments
+from raftkv.cli.daemon.node_log import JsonLog, TextLog
+from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.startup import STOP_SIGNALS
 from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_id
@@ -139,7 +139,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | None, is_auto: bool) -> int:
     """Answer --health or --live. This asks no other member, and needs no valid TLS files: the node runs on without
     either. Raises WrongUsage or AddressError."""
-    from raftkv.cli.process.health import check_health  # here, because importing an HTTP client takes 10 ms
+    from raftkv.cli.daemon.health import check_health  # here, because importing an HTTP client takes 10 ms
 
     may_join = arguments.addresses and (is_auto or (known and not known.members))
     members = parse_members(arguments.addresses) if may_join else _members_given(arguments, known)

@@ -21,7 +21,7 @@ Its threads:
     passwords_*        hash and check passwords (server/access/passwords.py)
     resolve            looks up a peer's host name (rpc/sockets/connecting.py)
     addresses          asks who the members are, when a certificate is for an unknown host (member_addresses.py)
-    watchdog           tells the service manager that the node works (cli/process/service_manager.py)
+    watchdog           tells the service manager that the node works (cli/daemon/service_manager.py)
     transfer-<peer>    sends a snapshot to a peer (peers/snapshot_sender.py)
     handshakes         does the TLS handshakes with clients
     tls                reloads certificates that have changed (rpc/tls/server.py)

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli import shell
 from raftkv.cli.client import main
-from raftkv.cli.command_table import COMMANDS
+from raftkv.cli.shell import runner as shell
+from raftkv.cli.shell.command_table import COMMANDS
 from tests.support.fake_cluster import FakeCluster, answer, hang_undone, lose_request
 from tests.support.fake_users import FakeUsers
 from tests.support.processes import free_addresses, wait_until

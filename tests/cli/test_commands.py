@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.cli.command_table import COMMANDS, Mistake, note, parse, pasted
+from raftkv.cli.shell.command_table import COMMANDS, Mistake, note, parse, pasted
 
 
 @pytest.mark.parametrize(

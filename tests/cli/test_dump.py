@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.command_table import COMMANDS, Request, parse
 from raftkv.cli.dump import describe, main
+from raftkv.cli.shell.command_table import COMMANDS, Request, parse
 from raftkv.protocol import operations
 from raftkv.protocol.operations import Batch, Code, Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation

@@ -17,7 +17,7 @@ import pytest
 
 from raftkv.cli import node as node_program
 from raftkv.cli.arguments import path
-from raftkv.cli.process.arguments import parse_arguments
+from raftkv.cli.daemon.arguments import parse_arguments
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.interface import StorageError

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli.command_table import COMMANDS, parse
-from raftkv.cli.prompt import MAX_KEYS, CompletionWords
+from raftkv.cli.shell.command_table import COMMANDS, parse
+from raftkv.cli.shell.prompt import MAX_KEYS, CompletionWords
 from raftkv.client.client import ClusterMember, NodeStatus
 from raftkv.client.keys.entries import Entry
 from tests.support.fake_cluster import FakeCluster, hang_undone

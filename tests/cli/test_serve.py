@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from raftkv import Client
-from raftkv.cli.command_table import COMMANDS
+from raftkv.cli.shell.command_table import COMMANDS
 from raftkv.client.arguments import DEFAULT_ADDRESS
 from raftkv.peers.probe import seems_stopped
 from tests.support.long_tests import slow_test

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.replies import TransientLine
-from raftkv.cli.shell import Shell
+from raftkv.cli.shell.runner import Shell
 from raftkv.client.backup_file import BackupInfo
 from tests.support.fake_cluster import hang_undone
 from tests.support.processes import wait_until

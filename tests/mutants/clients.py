@@ -458,7 +458,7 @@ CLIENTS = [
     ),
     Mutant(
         "after Ctrl-C the shell reports a write in doubt as not applied",
-        (Patch("cli/shell.py", "_interrupted", "OutcomeUnknown if isinstance(error, OutcomeUnknown) else", ""),),
+        (Patch("cli/shell/runner.py", "_interrupted", "OutcomeUnknown if isinstance(error, OutcomeUnknown) else", ""),),
         ("tests/cli/test_client.py",),
     ),
     # A client that is interrupted, forgotten, or left in another process

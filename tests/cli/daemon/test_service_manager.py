@@ -8,7 +8,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftkv.cli.process.service_manager import ServiceManager
+from raftkv.cli.daemon.service_manager import ServiceManager
 from tests.support.processes import ROOT, free_port
 
 

@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.command_table import COMMANDS, Request
 from raftkv.cli.commands.users import has_password
 from raftkv.cli.replies import Value
+from raftkv.cli.shell.command_table import COMMANDS, Request
 from raftkv.cli.words import needs_quotes, to_text
 from raftkv.client.client import ClusterMember, NodeStatus
 from raftkv.client.keys.entries import Entry

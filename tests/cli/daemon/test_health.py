@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from raftkv.cli import node as node_program
-from raftkv.cli.process.health import check_health
+from raftkv.cli.daemon.health import check_health
 from raftkv.node.config import NodeConfig
 from raftkv.rpc.connection import PROBES
 from tests.support.certificates import Authority

@@ -12,9 +12,9 @@ from functools import partial
 from typing import Any, Final, TextIO, TypeVar
 
 from raftkv.cli.arguments import program_name
-from raftkv.cli.command_table import COMMANDS, Request, note, parse
 from raftkv.cli.commands.programs import STOP_SIGNALS, Held, caught, interrupted_by, run_program, status_of
 from raftkv.cli.replies import ExitStatus, JsonReplier, TextReplier, TransientLine, Value, has_reader
+from raftkv.cli.shell.command_table import COMMANDS, Request, note, parse
 from raftkv.cli.startup import INTERRUPTED
 from raftkv.cli.top.live import Observed
 from raftkv.client import arguments as client_arguments

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from subprocess import PIPE
 
-from raftkv.cli.process.node_log import JsonFormatter, JsonLog, TextLog
+from raftkv.cli.daemon.node_log import JsonFormatter, JsonLog, TextLog
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_port
 

@@ -1,0 +1,1 @@
+"""The shell of the program `raftkv`: reads lines at a prompt, parses them as commands, and runs them."""
