@@ -46,10 +46,10 @@ GROUPS = {
         *("raftkv/client/pipeline/connection.py", "raftkv/client/pipeline/outbox.py"),
         *("raftkv/client/pipeline/pipeline.py", "raftkv/client/pipeline/sender.py", "raftkv/client/worker.py"),
     ],
-    "raftkv._services": [
+    "raftkv._server": [
         *("raftkv/server/limits.py", "raftkv/server/methods.py"),
         *("raftkv/api/etcd/admission.py", "raftkv/server/backend.py"),
-        *("raftkv/server/kv.py", "raftkv/api/etcd/methods.py"),
+        *("raftkv/server/kv.py", "raftkv/api/etcd/methods.py", "raftkv/api/etcd/decoding.py"),
     ],
     "raftkv._node": [
         *("raftkv/node/clock.py", "raftkv/node/node.py", "raftkv/node/replica_lock.py"),

@@ -216,7 +216,7 @@ def test_compiled_modules_pass_the_tests(wheel: Path, tmp_path: Path) -> None:
         done = run(command, copy, SECONDS, env={**os.environ, "RAFTKV_LONG_TESTS": "0"})
         assert done.status == 0, done.stdout + done.stderr
 
-    services = ("tests/services/etcd", "tests/services/http")
+    services = ("tests/api/etcd", "tests/api/http")
     run_tests("tests/peers", "tests/replica", "tests/node", *services, "tests/playground/test_program.py")
     # The simulator replaces the clocks and threads of the node and the client, so it needs their plain form.
     for library in (copy / "raftkv").rglob("*.so"):

@@ -1,4 +1,4 @@
-"""Registers the RPCs that a node answers, and assigns them to threads.
+"""Listens on the node's address, and has the threads and limits for the calls of all APIs.
 
 One thread reads the connections of all clients. It checks their requests and queues them. When it has read all data
 that had arrived, it lets the replica process all queued requests together. Calls that may block run in other threads.
@@ -20,46 +20,29 @@ from __future__ import annotations
 import logging
 import resource
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
-from google.protobuf.message import Message
-
-from raftkv.api.etcd_api import EtcdApi
-from raftkv.api.guard import GuardedMethods
-from raftkv.api.http.metrics import ServerCounts
-from raftkv.api.native.backup import MAX_BACKUPS, Backups
-from raftkv.api.native.budgets import AnswerBudget
-from raftkv.api.native.checked_requests import CheckedRequests
-from raftkv.api.native.client_calls import ClientCalls
-from raftkv.api.native.client_stream import ClientStream, Requests
-from raftkv.api.native.cluster_calls import ClusterCalls, check_cluster
-from raftkv.api.native.stream_requests import StreamRequests
-from raftkv.api.peer_calls import AppendStream, PeerCall, PeerCalls
-from raftkv.api.standard.health import register_health
-from raftkv.api.standard.reflection import register_reflection
 from raftkv.peers.membership import CLUSTER_HEADER
 from raftkv.raft.log import InvariantBroken
 from raftkv.rpc import headers
 from raftkv.rpc import server as rpc
-from raftkv.rpc.call import Call, Receiver, Refusal, at_end
+from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, Method, ServerConnection
 from raftkv.rpc.counting.calls import Calls
-from raftkv.rpc.methods import Conversation
+from raftkv.rpc.methods import Methods, Run
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import StorageError
-from raftkv.wire import raft_pb2 as wire
-
-Request = TypeVar("Request", bound=Message)
 
 log = logging.getLogger("raftkv")
 
 _ASIDE_THREADS: Final = 2
+_BACKUP_THREADS: Final = 4
 _PEERS_AT_LEAST: Final = 8
 _OWN_DESCRIPTORS: Final = 1000
 """The number of file descriptors that are reserved for the disk and the peers. If the system allows fewer than twice
@@ -72,14 +55,14 @@ a busy machine."""
 _LOGINS: Final = 100
 """The most unanswered calls with a name and a password. Each takes tens of milliseconds (access/passwords.py)."""
 _LOGINS_AT_ONCE: Final = 10
-"""The most of these calls that are processed at the same time. The others wait in `Server.logins`, which limits how
+"""The most of these calls that are processed at the same time. The others wait in `Listener.logins`, which limits how
 many of them may come from one address."""
 _LAST_ANSWERS_S: Final = 1.0
 """When the node stops, it ends the remaining calls with errors, and waits at most this long until these are sent."""
 
 
 @dataclass(frozen=True, slots=True)
-class ServerLimits:
+class ListenerLimits:
     client_threads: int
     max_waiting_calls: int
     """The most client calls that are in progress, so that their clients wait for the answers. For each of them,
@@ -96,11 +79,11 @@ class ServerLimits:
     """Where a server on grpcio serves HTTP; empty: nowhere."""
 
 
-class Server:
-    """Listens on one address, and passes the calls to the other modules."""
+class Listener:
+    """The APIs register their methods in `methods`, with its loops, pools and limits."""
 
     def __init__(
-        self, limits: ServerLimits, peers: int, fail: Callable[[BaseException], None], tls: ServerTls | None = None
+        self, limits: ListenerLimits, peers: int, fail: Callable[[BaseException], None], tls: ServerTls | None = None
     ) -> None:
         """`fail` has to stop the node. It gets an exception after which the node's answers could be wrong."""
         self.member_tls = None if tls is None else tls.members
@@ -118,23 +101,16 @@ class Server:
             "client": _pool("client", limits.client_threads),
             "aside": _pool("aside", _ASIDE_THREADS),
             "install": _pool("install", peers + 1),
-            "backup": _pool("backup", MAX_BACKUPS + 2),
+            "backup": _pool("backup", _BACKUP_THREADS),
         }
         self._transfers = 4 * peers
         """The limit on the number of calls with snapshots, and also on that of calls with backups. It is higher than
         the number of threads, since a new call may begin before the node notices the end of the old one."""
-        self._client_streams: set[ClientStream] = set()
-        self._peer_streams: dict[object, PeerCall] = {}
-        """Purpose -> the latest stream for it. The purposes are (leader, "snapshots"), (leader, True) for entries, and
-        (leader, False) for heartbeats."""
-        self._methods = GuardedMethods(self._note_bug)
-        self._clients: ClientCalls
-        self._peers: PeerCalls
-        self._etcd: EtcdApi | None
+        self.methods = Methods(self._note_bug)
         descriptors = _raise_descriptor_limit()
         connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
         self._rpc = _server_type(limits)(
-            self._methods.find,
+            self.methods.find,
             fail,
             self._note_bug,
             limits.max_message_bytes,
@@ -145,14 +121,13 @@ class Server:
             min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1)),
             limits.share_per_address,
         )
-        self._methods.serve(self._rpc)
         self._rpc.is_member = self._is_member
         self._speak_http1: Callable[[ServerConnection], Receiver] = Http1Refusal
-        self._client_loop = self._rpc.add_loop("clients", connections)
-        self._rpc.default_loop = self._client_loop
-        self._entries_loop = self._rpc.add_loop("entries")
+        self.client_loop = self._rpc.add_loop("clients", connections)
+        self._rpc.default_loop = self.client_loop
+        self.entries_loop = self._rpc.add_loop("entries")
         calls, streams = limits.max_waiting_calls, limits.max_streams
-        more, submit = _WAITING_FOR_EACH * calls, self._client_loop.submit
+        more, submit = _WAITING_FOR_EACH * calls, self.client_loop.submit
         too_many = f"{calls} calls are in progress and {more} wait already (MAX_WAITING_CALLS)"
         share = limits.share_per_address
         self.calls = Calls(calls, too_many, more, submit, share=share)
@@ -174,86 +149,32 @@ class Server:
 
     def serve(
         self,
-        clients: ClientCalls,
-        peers: PeerCalls,
-        cluster: ClusterCalls,
-        backups: Backups,
-        etcd: EtcdApi | None = None,
+        run_queued: Callable[[], None],
+        call_timeout: float,
+        speak_http1: Callable[[ServerConnection], Receiver] = Http1Refusal,
+        speak_http2: Callable[[Call], Receiver] | None = None,
     ) -> None:
-        """Answer calls from now on."""
-        self._clients, self._peers, self._etcd = clients, peers, etcd
-        self._methods.callers, self._methods.run_queued = clients.context.callers, clients.context.host.run_queued
-        self._methods.check_batch_size = clients.context.limits.check_batch_size
-        # After a loop has read all data that had arrived, it processes the queued requests.
-        self._client_loop.work = self._entries_loop.work = clients.context.host.run_queued
-        peer, client, aside = (
-            partial(self._submit, "peer"),
-            partial(self._submit, "client"),
-            partial(self._submit, "aside"),
-        )
-        unary, streaming, bidirectional = self._methods.unary, self._methods.streaming, self._methods.bidirectional
-        # Calls between members. The small urgent ones are registered without a loop, so the thread that accepts
-        # connections reads them.
-        unary("/RaftNode/AppendEntries", wire.AppendEntriesRequest, peers.answer, peer)
-        unary("/RaftNode/RequestVote", wire.RequestVoteRequest, peers.answer, peer)
-        unary("/RaftNode/TimeoutNow", wire.TimeoutNowRequest, peers.answer, peer)
-        unary("/RaftNode/CompareState", wire.CompareStateRequest, peers.compare_state, peer)
-        unary("/RaftNode/Identify", wire.IdentifyRequest, peers.identify, peer)
-        bidirectional("/RaftNode/AppendEntriesStream", lambda call: AppendStream(self, peers, call, self._entries_loop))
-        install, installs = partial(self._submit, "install"), self._transfer_count()
-        streaming(
-            "/RaftNode/InstallSnapshot",
-            wire.InstallSnapshotRequest,
-            self._install,
-            install,
-            installs,
-            self._entries_loop,
-        )
-        # Calls of clients.
-        loop = self._client_loop
-        calls = self.calls
-        calls.patience_s = self.statuses.patience_s = clients.context.limits.call_timeout
-        unary("/RaftNode/ServeClient", wire.ServeClientRequest, self._serve_client, None, calls, loop)
-        bidirectional(
-            "/RaftNode/ServeClientStream", self._begin_client_stream, loop, begin_checked=self._begin_checked_stream
-        )
-        unary("/RaftNode/Status", wire.StatusRequest, cluster.status, aside, self.statuses, loop)
-        transfer, change = cluster.transfer_leadership, cluster.change_membership
-        unary("/RaftNode/TransferLeadership", wire.TransferLeadershipRequest, transfer, client, calls, loop)
-        unary("/RaftNode/ChangeMembership", wire.ChangeMembershipRequest, change, client, calls, loop)
-        back_up, run_backup = partial(_back_up, backups), partial(self._submit, "backup")
-        streaming("/RaftNode/Backup", wire.BackupRequest, back_up, run_backup, self._transfer_count(), loop)
-        register_health(self._methods, loop)
-        register_reflection(self._methods, loop)
-        if etcd is not None:
-            etcd.register(self._methods, loop, calls, self.long_calls, self.logins, run_backup, self._count)
-            self._speak_http1 = etcd.begin_http
-            self._rpc.pages = Method(etcd.begin_http2, loop)
-        self.follow_auth()
+        """Answer calls from now on. A loop calls `run_queued` after it has read all data that had arrived. The last two
+        arguments handle the requests that are not gRPC."""
+        self.client_loop.work = self.entries_loop.work = run_queued
+        self.calls.patience_s = self.statuses.patience_s = call_timeout
+        self._speak_http1 = speak_http1
+        self._rpc.pages = None if speak_http2 is None else Method(speak_http2, self.client_loop)
         for pool in self._pools.values():
             pool.submit(int)  # starts a thread now: it does the work even if the system can't start others later
         self._rpc.start()
 
-    def _count(self) -> ServerCounts:
-        """Return figures for the metrics."""
-        received, sent = self._rpc.traffic(self._client_loop)
-        refused = self._clients.context.refused
-        return ServerCounts(received, sent, self._rpc.connection_count, self.streams.count, refused, self.bugs)
+    def traffic(self) -> tuple[int, int, int]:
+        """The bytes received from clients, the bytes sent to them, and the number of all connections."""
+        return *self._rpc.traffic(self.client_loop), self._rpc.connection_count
 
-    def follow_auth(self) -> None:
-        """Users or roles have changed. Start or stop checking clients' rights if authentication has been enabled or
-        disabled, and check open calls again. The caller holds the replica's lock, and no client knows of the change
-        yet."""
-        if self._etcd is not None:
-            self._etcd.follow_auth()
-        if self._methods.follow_auth():
-            if self._etcd is not None:
-                self._etcd.end_reads()  # not earlier: until now, a read could begin without a check
-            if not self.needs_proof:
-                log.warning(
-                    "users have to log in now, but TLS between members is off or optional (PEER_TLS_CA, PLAIN), so "
-                    "anyone who reaches this port can act as a member"
-                )
+    def count_transfers(self) -> Calls:
+        """Create a limit for calls with snapshots or backups."""
+        return Calls(self._transfers, f"{self._transfers} calls of this kind are under way already")
+
+    def pool(self, name: str) -> Run:
+        """Return a function that does work in a thread of this pool. An exception stops the node."""
+        return partial(self._submit, name)
 
     def run_in_background(self, work: Callable[[], None]) -> None:
         """Do work for a client in a thread of the pool "client". An exception stops the node."""
@@ -271,22 +192,16 @@ class Server:
 
         self._submit("client", attempt)
 
-    def announce(self, members: Sequence[wire.Member]) -> None:
-        """Tell all clients that have a stream which members there are now, and at which addresses."""
-        for stream in [*self._client_streams]:
-            stream.announce(members)
-
     def responds(self, seconds: float) -> bool:
         """Whether all threads that read connections respond within this time."""
         return self._rpc.responds(seconds)
 
-    def drain(self, seconds: float) -> None:
+    def drain(self, seconds: float, close_streams: Callable[[], None] = lambda: None) -> None:
         """Accept no more connections, and wait until the calls of clients are answered, at most for `seconds`. Calls
         between members continue."""
         deadline = time.monotonic() + seconds
         self._rpc.go_away()
-        for stream in [*self._client_streams]:
-            stream.close()
+        close_streams()
         # Refuse first: a call that began after the wait would find the replica stopped.
         self._rpc.refuse_calls(seconds / 2)
         self._wait_idle(deadline - time.monotonic())
@@ -295,7 +210,6 @@ class Server:
         """Close all connections, after `drain`. By now, the node has answered the remaining calls with errors: wait
         until these are sent."""
         self._wait_idle(_LAST_ANSWERS_S)
-        self._peer_streams.clear()  # so that the end of a stream does not start a check of its leader
         self._rpc.close()
         for pool in self._pools.values():
             pool.shutdown(wait=False)
@@ -306,7 +220,7 @@ class Server:
             calls.wait_idle(deadline - time.monotonic())
 
     def _begin_http(self, connection: ServerConnection) -> Receiver:
-        connection.move(self._client_loop)
+        connection.move(self.client_loop)
         return self._speak_http1(connection)
 
     def _is_member(self, connection: ServerConnection, request: headers.Request) -> bool:
@@ -338,66 +252,13 @@ class Server:
             log.error("a call has failed for a reason that is a bug", exc_info=bug)
             self.bugs += 1
 
-    # ---- methods -----------------------------------------------------------------------------------------------------
 
-    def _transfer_count(self) -> Callable[[Call], None]:
-        return Calls(self._transfers, f"{self._transfers} calls of this kind are under way already").admit
-
-    def _install(self, requests: Conversation, call: Call) -> Generator[Message, None, None]:
-        first = wire.InstallSnapshotRequest.FromString(next(requests, b""))
-        is_known = False
-        chunks = map(wire.InstallSnapshotRequest.FromString, requests)
-        for reply in self._peers.install_snapshot(first, chunks, call):
-            if not is_known:
-                self.replace_stream((first.leader_id, "snapshots"), call)
-            is_known = True
-            yield reply
-
-    def replace_stream(self, purpose: object, call: PeerCall) -> None:
-        """End the earlier stream of a peer for the same purpose, which the peer no longer uses. Otherwise a thread
-        might wait for its next message for ever. Called when the first request of the new stream has been accepted."""
-        older = self._peer_streams.get(purpose)
-        self._peer_streams[purpose] = call
-        if older is not None:
-            older.cancel()
-
-    def appends_ended(self, purpose: tuple[int, bool], call: PeerCall) -> None:
-        """A stream of AppendEntries has ended. If the peer has not replaced it, check whether the peer's process has
-        ended, too."""
-        if self._peer_streams.get(purpose) is call:
-            self._submit("peer", partial(self._peers.check_leader, purpose[0]))
-
-    def settle(self, call: PeerCall, request_type: type[Message], error: BaseException) -> None:
-        """End a call whose processing has raised an exception."""
-        self._methods.settle(call, request_type, error)
-
-    def _serve_client(self, request: wire.ServeClientRequest, call: Call) -> None:
-        self._clients.serve(request, call, _Response(call, self._clients.context.answers))
-
-    def _begin_checked_stream(self, call: Call) -> Receiver:
-        return self._begin_client_stream(call, partial(CheckedRequests, self._methods.identify(call.path, call)))
-
-    def _begin_client_stream(self, call: Call, process: Callable[..., Requests] = StreamRequests) -> Receiver:
-        check_cluster(self._clients.context.host, call)
-        self.streams.admit(call)
-        stream = ClientStream(self._clients.context, call, process)
-        self._client_streams.add(stream)
-        at_end(call, lambda: self._client_streams.discard(stream))
-        return stream
-
-
-def _server_type(limits: ServerLimits) -> Callable[..., rpc.Server]:
+def _server_type(limits: ListenerLimits) -> Callable[..., rpc.Server]:
     if limits.transport == BUILTIN:
         return rpc.Server
     from raftkv.rpc.grpcio.server import GrpcioServer  # here, because importing grpcio takes 0.1 s
 
     return partial(GrpcioServer, http_address=limits.http_address)
-
-
-def _back_up(backups: Backups, requests: Conversation, _: Call) -> Generator[Message, None, None]:
-    wire.BackupRequest.FromString(next(requests, b""))
-    with backups.serve() as replies:
-        yield from replies
 
 
 def _raise_descriptor_limit() -> int:
@@ -415,43 +276,3 @@ def _raise_descriptor_limit() -> int:
 
 def _pool(name: str, threads: int) -> ThreadPoolExecutor:
     return ThreadPoolExecutor(threads, thread_name_prefix=name)
-
-
-class _Response:
-    """Sends the answer to a client's call. At the end of the call, it releases the room that it has reserved in the
-    budget."""
-
-    __slots__ = ("_budget", "_call", "_since", "_taken", "account")
-
-    def __init__(self, call: Call, budget: AnswerBudget) -> None:
-        self._call = call
-        self.account = call.account
-        self._budget = budget
-        self._taken = 0
-        self._since = 0.0
-        """When the room was reserved."""
-
-    def reserve(self, size: int) -> None:
-        """Reserve room for `size` bytes of the answer before they are copied. Called at most once. Raises Refusal."""
-        if size:
-            self._budget.reserve(size, self.account)
-            self._taken, self._since = size, time.monotonic()
-            self._budget.watch(self)
-            at_end(self._call, self._over)
-
-    def _over(self) -> None:
-        self._budget.forget(self)
-        self._budget.release(self._taken, self.account)
-
-    def unsent(self) -> tuple[int, float]:
-        return self._taken, self._since
-
-    def disconnect(self) -> None:
-        self._call.cancel()
-
-    def respond(self, outcome: wire.ServeClientReply | Refusal) -> None:
-        """Send the answer. Called once. Does nothing if the call has ended."""
-        if isinstance(outcome, Refusal):
-            self._call.finish(outcome.code, outcome.details)
-        else:
-            self._call.respond(outcome.SerializeToString())

@@ -7,12 +7,13 @@ number, which shows the call that it answers.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
+from raftkv.api.listener import Listener
 from raftkv.peers.append_format import KnownLeader, decode_request, encode_reply
 from raftkv.peers.conversion import (
     STATE_VERSION,
@@ -35,6 +36,7 @@ from raftkv.replica.inputs import Input, SeemsStopped, Served
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, Refusal
 from raftkv.rpc.loop import Loop
+from raftkv.rpc.methods import Conversation
 from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.server.limits import ONLY_MEMBERS, invalid
 from raftkv.wire import raft_pb2 as wire
@@ -199,20 +201,62 @@ class PeerCalls:
         return reply_to_wire(reply, membership.incarnation, membership.directory_joined, self._host.wants_commits)
 
 
-class Streams(Protocol):
-    """The interface of the server (server.py) for the streams of peers."""
+class PeerApi:
+    """Registers the methods, and keeps only the latest stream of a peer for each purpose."""
 
-    def replace_stream(self, purpose: object, call: PeerCall) -> None: ...
-    def appends_ended(self, purpose: tuple[int, bool], call: PeerCall) -> None: ...
-    def settle(self, call: PeerCall, request_type: type[Message], error: BaseException) -> None: ...
+    def __init__(self, peers: PeerCalls, listener: Listener) -> None:
+        self._peers = peers
+        self._run = run = listener.pool("peer")
+        self.settle = listener.methods.settle
+        self.streams: dict[object, PeerCall] = {}
+        """Purpose -> the latest stream for it. The purposes are (leader, "snapshots"), (leader, True) for entries, and
+        (leader, False) for heartbeats."""
+        methods, loop = listener.methods, listener.entries_loop
+        # The small urgent calls have no loop, so the thread that accepts connections reads them.
+        methods.unary("/RaftNode/AppendEntries", wire.AppendEntriesRequest, peers.answer, run)
+        methods.unary("/RaftNode/RequestVote", wire.RequestVoteRequest, peers.answer, run)
+        methods.unary("/RaftNode/TimeoutNow", wire.TimeoutNowRequest, peers.answer, run)
+        methods.unary("/RaftNode/CompareState", wire.CompareStateRequest, peers.compare_state, run)
+        methods.unary("/RaftNode/Identify", wire.IdentifyRequest, peers.identify, run)
+        methods.bidirectional("/RaftNode/AppendEntriesStream", partial(AppendStream, self, peers, loop))
+        install, admit = listener.pool("install"), listener.count_transfers().admit
+        methods.streaming("/RaftNode/InstallSnapshot", wire.InstallSnapshotRequest, self._install, install, admit, loop)
+
+    def close(self) -> None:
+        """Forget the streams, so that their end does not start a check of their leader."""
+        self.streams.clear()
+
+    def _install(self, requests: Conversation, call: PeerCall) -> Generator[Message, None, None]:
+        first = wire.InstallSnapshotRequest.FromString(next(requests, b""))
+        is_known = False
+        chunks = map(wire.InstallSnapshotRequest.FromString, requests)
+        for reply in self._peers.install_snapshot(first, chunks, call):
+            if not is_known:
+                self.replace_stream((first.leader_id, "snapshots"), call)
+            is_known = True
+            yield reply
+
+    def replace_stream(self, purpose: object, call: PeerCall) -> None:
+        """End the earlier stream of a peer for the same purpose, which the peer no longer uses. Otherwise a thread
+        might wait for its next message for ever. Called when the first request of the new stream has been accepted."""
+        older = self.streams.get(purpose)
+        self.streams[purpose] = call
+        if older is not None:
+            older.cancel()
+
+    def appends_ended(self, purpose: tuple[int, bool], call: PeerCall) -> None:
+        """A stream of AppendEntries has ended. If the peer has not replaced it, check whether the peer's process has
+        ended, too."""
+        if self.streams.get(purpose) is call:
+            self._run(partial(self._peers.check_leader, purpose[0]))
 
 
 class AppendStream:
     """One of a leader's two streams of AppendEntries: one is for entries, the other for heartbeats."""
 
-    def __init__(self, server: Streams, peers: PeerCalls, call: PeerCall, entries_loop: Loop) -> None:
+    def __init__(self, api: PeerApi, peers: PeerCalls, entries_loop: Loop, call: PeerCall) -> None:
         """`entries_loop` reads the streams of entries. Its thread may wait for the disk."""
-        self._server = server
+        self._api = api
         self._peers = peers
         self._call = call
         self._entries_loop = entries_loop
@@ -228,14 +272,14 @@ class AppendStream:
             # this member start a needless election.
             self._peers.append_entries(request, self._answer, may_wait=has_entries and not is_new)
         except BaseException as error:
-            self._server.settle(self._call, wire.AppendEntriesRequest, error)
+            self._api.settle(self._call, wire.AppendEntriesRequest, error)
         else:
             if is_new:
                 if has_entries:
                     self._call.move(self._entries_loop)
                 purpose = request.sender, has_entries
-                self._server.replace_stream(purpose, self._call)
-                self._call.add_callback(partial(self._server.appends_ended, purpose, self._call))
+                self._api.replace_stream(purpose, self._call)
+                self._call.add_callback(partial(self._api.appends_ended, purpose, self._call))
 
     def closed(self) -> None:
         self._call.finish()

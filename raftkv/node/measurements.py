@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from raftkv.api.http.exposition import Metric, values
-from raftkv.api.listener import Server
+from raftkv.api.listener import Listener
 from raftkv.node.config import NodeConfig
 from raftkv.peers.sender import PeerSender
 from raftkv.protocol.addresses import is_loopback
@@ -66,7 +66,7 @@ def _peer_states(raft: Raft, senders: Mapping[int, PeerSender]) -> Iterator[Peer
 
 
 def examine(
-    config: NodeConfig, server: Server, machine: StateMachine, metrics: Iterable[Metric], now: float
+    config: NodeConfig, listener: Listener, machine: StateMachine, metrics: Iterable[Metric], now: float
 ) -> wire.Examination:
     """`now` is the result of `raftkv.node.clock.now`."""
     return wire.Examination(
@@ -74,9 +74,9 @@ def examine(
         time_us=time.time_ns() // 1000,
         steady_us=int(now * 1e6),
         settings=dict(_shared_settings(config)),
-        is_open=not all(is_loopback(f"{host}:1") for host in server.hosts),
-        has_client_tls=server.has_tls,
-        has_member_tls=server.needs_proof,
+        is_open=not all(is_loopback(f"{host}:1") for host in listener.hosts),
+        has_client_tls=listener.has_tls,
+        has_member_tls=listener.needs_proof,
         has_users=machine.auth.enabled,
     )
 

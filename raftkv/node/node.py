@@ -1,39 +1,13 @@
-"""Runs one member of a cluster in this process: a `Replica` with threads, the network, a clock and a disk.
+"""One member of a cluster: puts a `Replica`, the server, the APIs and the senders to peers together.
 
-Its threads:
+The algorithm itself is in raftkv/raft. This module gives it threads, the network, a clock and a disk.
 
-    main               starts the node, waits, and stops it (cli/node.py)
-    signals            waits for SIGTERM, SIGINT and SIGHUP
-    first              accepts connections, reads heartbeats and votes; never blocks (rpc/server.py)
-    entries            reads the leader's entries, and lets the replica process them
-    clients            reads the requests of all clients, and lets the replica process them
-    write              sends what did not fit into a socket's buffer; exists only while there is such data
-    stream             one for each connection to a peer: reads its replies (rpc/stream.py)
-    timer              runs the replica at its deadlines, or when another thread delegates work (replica_lock.py)
-    peer_*, client_*, aside_*, install_*, backup_*
-                       answer the calls that may block; there is a pool for each kind (api/listener.py)
-    observer           asks the members for what the web page shows, while a browser has it open (view/observer.py)
-    overdue            ends clients' calls that wait for too long (api/native/context.py)
-    etcd               does the periodic work of etcd's API (api/etcd_api.py)
-    sorter             merges changed keys into the sorted index of keys (state/sorting.py)
-    watches            sends the changes of keys to their watchers (server/watches/hub.py)
-    leases             revokes clients' leases that have expired (server/leases/lessor.py)
-    passwords_*        hash and check passwords (server/access/passwords.py)
-    resolve            looks up a peer's host name (rpc/sockets/connecting.py)
-    addresses          asks who the members are, when a certificate is for an unknown host (member_addresses.py)
-    watchdog           tells the service manager that the node works (cli/daemon/service_manager.py)
-    transfer-<peer>    sends a snapshot to a peer (peers/snapshot_sender.py)
-    handshakes         does the TLS handshakes with clients
-    tls                reloads certificates that have changed (rpc/tls/server.py)
-    snapshot           writes snapshots, and deletes the files that they replace (snapshot_thread.py)
-    checks             hashes the state for the comparison with other members, and checks the files (checks_thread.py)
+No thread owns the replica. A thread with an input takes the replica's lock if it is free, and lets the replica process
+the input. Otherwise it leaves the input to the thread that holds the lock (replica_lock.py). Other shared state has
+locks of its own, or is changed by single atomic operations. docs/architecture.md lists all threads.
 
-No thread owns the replica. A thread with an input takes the replica's lock if it is free, and runs the replica, that
-is, lets it process the input. Otherwise it leaves the input to the thread that holds the lock. Other shared state has
-locks of its own, or is changed by single atomic operations.
-
-An exception in any of these threads stops the whole node (`fail`), unless a call or a connection has caused it.
-Without one of its threads, or after a failed write to the disk, the node's answers could be wrong.
+An exception in any thread stops the whole node (`fail`), unless a call or a connection has caused it. Without one of
+its threads, or after a failed write to the disk, the node's answers could be wrong.
 """
 
 from __future__ import annotations
@@ -41,23 +15,20 @@ from __future__ import annotations
 import logging
 import os
 import random
+import threading
 import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from raftkv.api.etcd_api import EtcdApi
-from raftkv.api.listener import Server
-from raftkv.api.native.backup import Backups
-from raftkv.api.native.client_calls import ClientCalls
-from raftkv.api.native.cluster_calls import ClusterCalls
-from raftkv.api.native.context import ClientContext
+from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.compiling import mypyc_attr
 from raftkv.node import clock
+from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.config import NodeConfig
-from raftkv.node.measurements import certificate_files, examine, measure
+from raftkv.node.measurements import examine, measure
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.settings import core_config, full_settings, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
@@ -89,6 +60,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import BlockingCaller, Counts, Measurements, Slot
+from raftkv.server.server import TICK_S, Server
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.machine import StateMachine
 from raftkv.state.sorting import replay
@@ -124,14 +96,14 @@ class RaftNode:
         config: NodeConfig,
         storage: LogStorage,
         machine: StateMachine,
-        server: Server,
+        listener: Listener,
         fail: Fail,
         now: Callable[[], float] = clock.now,
         rng: random.Random | None = None,
         is_placed: bool = False,
         is_new: bool = False,
     ) -> None:
-        """`machine` has been recovered from `storage` (`recover`), and `server` listens already. `fail` gets an
+        """`machine` has been recovered from `storage` (`recover`), and `listener` listens already. `fail` gets an
         exception that has to stop the node; `fail` should not return. `is_placed`: this node has just asked the cluster
         for its own address, which may be newer than the one in its log. `is_new`: this founding member starts for the
         first time. Most likely there is no leader to wait for, so it asks for votes at once."""
@@ -140,7 +112,7 @@ class RaftNode:
         self._was_empty = not storage.last_index()
         self._fail = fail
         self._storage = storage
-        self._server = server
+        self._listener = listener
         self.now = now
         self._election_timeout = config.election_timeout
         self._misdirected: dict[int, tuple[str, float]] = {}
@@ -172,31 +144,19 @@ class RaftNode:
         self._receiver = SnapshotReceiver(
             self, IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True)), log.info
         )
-        allowed = service_limits(config)
-        self._clients = ClientContext(self, allowed, server.run_in_background)
-        self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, server.needs_proof)
+        self.server = Server(
+            self, service_limits(config), config.election_timeout, listener.run_call, listener.needs_proof
+        )
+        self._flush_writes = self.server.backend.flush
+        self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
         self._limits = limits = sending_limits(config)
         self._snapshots = SnapshotSenders(self, _CHUNK_TIMEOUTS * limits.timeout, log.info, fail)
-        self._etcd = EtcdApi(
-            self,
-            machine,
-            config.election_timeout,
-            server.run_call,
-            self.propose_settings,
-            allowed,
-            self._clients.tokens,
-            server.has_tls,
-            config.cors,
-        )
-        self._clients.needs_proof = self._clients.callers.needs_proof = server.needs_proof
-        self._etcd.metrics.certificates = certificate_files(config)
-        if config.web_page:
-            self._etcd.show_cluster(self._clients.callers)
-        self._clients.serve_member, self._clients.serve_call = self._etcd.serve_member, self._etcd.serve_call
+        self.apis = Apis(config, self.server, listener, self._peer_calls)
+        self._stopping = threading.Event()
         self._full_settings = full_settings(config, identity.cluster_id or bytes(16))
         self._checks = ChecksThread(self, self._replica, storage, config, fail)
-        self.compare_state, self.raise_corrupt_alarm = self._checks.answer, self._etcd.raise_corrupt_alarm
-        machine.auth_changed = server.follow_auth
+        self.compare_state, self.raise_corrupt_alarm = self._checks.answer, self.server.raise_corrupt_alarm
+        machine.auth_changed = self.apis.follow_auth
         self._peers = PeerRegistry(
             storage,
             self._replica.raft,
@@ -204,24 +164,17 @@ class RaftNode:
             self._announce,
             is_placed,
             listens_apart=bool(config.listen),
-            tls=server.member_tls,
+            tls=listener.member_tls,
             transport=config.transport,
         )
 
     def start(self) -> None:
         """Begin to answer calls and to take part in the cluster."""
         self._snapshot_thread.start()
-        self._clients.start()
-        timeout = self._clients.limits.call_timeout
-        self._server.serve(
-            ClientCalls(self._clients),
-            self._peer_calls,
-            ClusterCalls(self, timeout, self._clients),
-            Backups(self, timeout),
-            self._etcd,
-        )
+        self.apis.start()
         self._replica_lock.start()
-        self._etcd.start()
+        self.server.start()
+        threading.Thread(target=self._run_ticks, name="ticks", daemon=True).start()
         self._checks.start()
 
     def await_vote(self) -> None:
@@ -266,7 +219,7 @@ class RaftNode:
         to find out."""
         caller = BlockingCaller()
         self.delegate(LocalQuery(lambda _: None, caller))
-        return self._server.responds(seconds / 2) and caller.wait(seconds / 2) is not None
+        return self._listener.responds(seconds / 2) and caller.wait(seconds / 2) is not None
 
     def stop(self, grace: float = STOP_GRACE) -> None:
         """Stop for good. Calls in flight have `grace` seconds to succeed. After that, writes that are in the log are
@@ -274,16 +227,23 @@ class RaftNode:
         self._checks.close()
         self._receiver.close()
         self._snapshots.close()
-        self._server.drain(grace)
+        self.apis.drain(grace)
         self._replica_lock.finish(lambda: _Stopped(self._replica))
-        self._clients.stop()
-        self._etcd.stop()
-        self._server.stop()
+        self._stopping.set()
+        self.apis.stop()
+        self.server.stop()
+        self._listener.stop()
         self._snapshot_thread.stop()
         self._peers.close()
         self._storage.close()
 
-    # ---- the interface for the services (services.host.Host) ---------------------------------------------------------
+    def _run_ticks(self) -> None:
+        while not self._stopping.wait(TICK_S):
+            self.propose_settings()
+            self.apis.tick()
+            self.server.tick()
+
+    # ---- the interface for the server and the APIs (server.host.Host) ------------------------------------------------
 
     @property
     def membership(self) -> Membership:
@@ -295,13 +255,13 @@ class RaftNode:
 
     @property
     def wants_commits(self) -> bool:
-        return self._etcd.has_clients
+        return self.server.has_clients
 
     def submit(self, item: Input) -> None:
         self._replica_lock.submit(item)
 
     def run_queued(self) -> None:
-        self._etcd.run_queued()
+        self._flush_writes()
         self._replica_lock.run_queued()
 
     def count(self) -> Counts:
@@ -313,7 +273,7 @@ class RaftNode:
         return measure(self._replica, self._storage, self._commit_times, senders, self._checks.comparison)
 
     def examine(self) -> wire.Examination:
-        return examine(self._config, self._server, self._replica.machine, self._etcd.metrics.collect(), self.now())
+        return examine(self._config, self._listener, self._replica.machine, self.apis.metrics.collect(), self.now())
 
     def view(self, request: wire.ViewRequest) -> bytes:
         address = self.membership.address_of(self.member_id)
@@ -321,7 +281,7 @@ class RaftNode:
 
     def propose_settings(self) -> None:
         """Propose the settings that members of an earlier version can't decode, once there is no such member. etcd's
-        API needs these settings for its writes and watches, so it calls this regularly."""
+        API needs these settings for its writes and watches."""
         settings = self._full_settings
         limits = settings.max_history_changes, settings.max_history_bytes
         replica = self._replica
@@ -331,8 +291,6 @@ class RaftNode:
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_version(STATE_VERSION)), BlockingCaller()))
         if replica.machine.history_limits != limits and self._peers.all_apply(REQUESTS_VERSION):
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_settings(settings)), BlockingCaller()))
-
-    # ---- more for etcd's API (services.etcd.backend.Host) ------------------------------------------------------------
 
     @property
     def member_id(self) -> int:
@@ -397,8 +355,8 @@ class RaftNode:
             raise self._storage.mark_diverged(f"this member {error}, since another member has forgotten them") from None
         if now >= self._commit_times.due_at:
             self._commit_times.after_round(self._replica.raft, now, self.now())
-        self._etcd.applied(self._replica.machine.revision)
-        self._receiver.committed(self._replica.raft.log.committed_index, self._server.run_in_background)
+        self.server.applied()
+        self._receiver.committed(self._replica.raft.log.committed_index, self._listener.run_in_background)
         peers.follow_configuration()
         cluster_id = self._replica.machine.cluster_id
         if cluster_id and not peers.membership.cluster_id:
@@ -437,7 +395,7 @@ class RaftNode:
             self._replica_lock.submit(reply)
 
     def _announce(self, members: list[wire.Member]) -> None:
-        self._server.run_in_background(lambda: self._server.announce(members))
+        self._listener.run_in_background(lambda: self.apis.native.announce(members))
 
     def unreachable(self, peer: int) -> None:
         """Tell the replica that a request to the peer, or a snapshot for it, has failed. Safe from any thread."""

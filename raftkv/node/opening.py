@@ -12,12 +12,12 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from typing import Final
 
-from raftkv.api.listener import Server
+from raftkv.api.listener import Listener
 from raftkv.node.config import NodeConfig
 from raftkv.node.joining import CannotJoin, Place, find_place, find_repair, place_of_founder
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.node import Fail, RaftNode, recover
-from raftkv.node.settings import server_limits
+from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.tls.server import ServerTls
@@ -65,27 +65,27 @@ def locate(start: Start) -> Place:
 
 def build_node(
     start: Start, place: Place, fail: Fail, progress: Callable[[int, int], None]
-) -> tuple[RaftNode, Server, list[str]]:
-    """Return a node that has yet to be started, its server, and warnings for its log. `fail` is as for `RaftNode`, and
-    `progress` as for `recover`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
+) -> tuple[RaftNode, Listener, list[str]]:
+    """Return a node that has yet to be started, its listener, and warnings for its log. `fail` is as for `RaftNode`,
+    and `progress` as for `recover`. Raises ConfigError, CannotListen, StorageError or CannotJoin."""
     config, tls = start.config, start.tls
     if len(place.founders or ()) != 1:
         check_own_certificate(tls, place.address)
     with ExitStack() as undo:
-        server = Server(server_limits(config), len(place.founders or ()) - 1, fail, tls)
-        undo.callback(server.stop)
-        undo.callback(server.drain, 0)
-        server.listen(config.listen or place.address)
+        listener = Listener(listener_limits(config), len(place.founders or ()) - 1, fail, tls)
+        undo.callback(listener.stop)
+        undo.callback(listener.drain, 0)
+        listener.listen(config.listen or place.address)
         storage, machine = _open_or_clear(start, place, progress)
         undo.callback(storage.close)
         if start.known is None and place.joined and place.founders is not None:
             storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
         is_new = start.known is None and place.founders is not None
-        node = RaftNode(config, storage, machine, server, fail, is_placed=place.is_current, is_new=is_new)
+        node = RaftNode(config, storage, machine, listener, fail, is_placed=place.is_current, is_new=is_new)
         if tls is not None and tls.members is not None:
             tls.members.members = MemberAddresses(lambda: node.membership, place.others)
         undo.pop_all()
-    return node, server, storage.notes
+    return node, listener, storage.notes
 
 
 def _open_or_clear(start: Start, place: Place, progress: Callable[[int, int], None]) -> tuple[Storage, StateMachine]:

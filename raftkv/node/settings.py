@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from raftkv.api.listener import ServerLimits
+from raftkv.api.listener import ListenerLimits
 from raftkv.node.config import NodeConfig
 from raftkv.peers.sender import SLOWEST_LINK, SendingLimits
 from raftkv.raft.types import Config
@@ -91,9 +91,9 @@ def sending_limits(config: NodeConfig) -> SendingLimits:
     )
 
 
-def server_limits(config: NodeConfig) -> ServerLimits:
+def listener_limits(config: NodeConfig) -> ListenerLimits:
     """The limits for a node's incoming connections."""
-    return ServerLimits(
+    return ListenerLimits(
         config.client_threads,
         config.max_waiting_calls,
         config.max_client_streams,

@@ -1,10 +1,12 @@
-"""Carries out the reads and writes of etcd's API on any member.
+"""Proposes, forwards and reads: the only way from a request to the replica.
 
-The leader proposes writes itself. A follower forwards them to the leader (leader_link.py), and answers once it has
-applied the write itself, so that its client can read its own writes there.
+`propose` and `query` work at the leader only, and the native API uses them as they are: its clients find the leader,
+and send encoded batches. `write` and `read` work at any member:
 
-The leader serves a linearizable read itself (`replica.inputs.Query`). A follower asks for the leader's applied index,
-and reads its own state once it has applied the entry at this index.
+* The leader collects writes into batches. A follower forwards them to the leader (leader_link.py), and answers once it
+  has applied the write itself, so that its client can read its own writes there.
+* For a linearizable read, a follower asks for the leader's applied index, and reads its own state once it has applied
+  the entry at this index.
 """
 
 from __future__ import annotations
@@ -17,15 +19,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
-from raftkv.protocol.operations import Operation, encode_operations
+from raftkv.protocol.operations import Code, Operation, codes_of, encode_operations
 from raftkv.protocol.protobuf import field_head
 from raftkv.raft.types import EntryKind, Proposal
-from raftkv.replica.inputs import Applied, Input, LocalQuery, NotLeader, Outcome, Query, Served, Write
-from raftkv.replica.replica import Status
+from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Outcome, Query, Served, Write
+from raftkv.replica.inputs import Caller as Waiter
 from raftkv.server import failures
-from raftkv.server.access.revision import CHECKED
+from raftkv.server.access.callers import Caller
 from raftkv.server.failures import Failure
-from raftkv.state.auth.checked_batch import checked_batch
+from raftkv.server.host import Host
+from raftkv.state.auth.checked_batch import batch_with_increments, checked_batch
 from raftkv.state.machine import StateMachine
 from raftkv.wire.etcd.rpc_pb2 import ResponseHeader
 
@@ -38,7 +41,8 @@ Done = Callable[[Any], None]
 
 _Write = tuple[Operation, int, int]
 """An operation, the number of the call that waits for it, and the auth revision under which it was allowed
-(access/revision.py)."""
+(`Caller.revision`)."""
+_INCREMENT: Final = int(Code.INCREMENT)
 _MAX_OPERATIONS: Final = 500
 """The most operations in an entry. While the leader applies an entry, it can't send heartbeats."""
 _ENTRY_BYTES: Final = 1 << 18
@@ -47,40 +51,6 @@ _ENTRY_BYTES: Final = 1 << 18
 
 _REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
 """The tag of the field `revision` in an encoded header."""
-
-
-class Host(Protocol):
-    """The interface of the node for the services of etcd's API."""
-
-    @property
-    def member_id(self) -> int: ...
-    @property
-    def cluster_id(self) -> int:
-        """The cluster's id as etcd has it: a 64-bit number other than 0."""
-
-    @property
-    def term(self) -> int: ...
-    @property
-    def revision(self) -> int:
-        """The revision of this member's state."""
-
-    @property
-    def serves_requests(self) -> bool:
-        """Whether all members are known to have a version that can apply writes of etcd's API. In a new cluster, this
-        becomes true soon after the start."""
-
-    @property
-    def applies_checked(self) -> bool:
-        """Whether all members can apply entries of the kind CHECKED (batches with an auth revision), as far as the
-        leader knows."""
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this member leads, as far as it knows. Safe from any thread."""
-
-    def status(self) -> Status: ...
-    def enqueue(self, item: Input) -> None: ...
-    def run_queued(self) -> None: ...
 
 
 class Link(Protocol):
@@ -103,8 +73,6 @@ class Backend:
         self._timeout = timeout
         self._entry_bytes = min(_ENTRY_BYTES, max_batch_bytes // 2)  # leaves room for the encoding
         self._numbers = itertools.count(1)
-        self.first_number = 0
-        """Reads with lower numbers began before authentication was enabled, and fail."""
         self._open: dict[int, Done] = {}
         """Calls without an outcome. The thread that removes a call answers it. Removing is atomic, so no call is
         answered twice."""
@@ -113,8 +81,6 @@ class Backend:
         """Writes that arrived before `host.serves_requests` was true."""
         self._collected: deque[_Write] = deque()
         """Writes that `flush` passes on."""
-        self.auth_revision = 0
-        """The current auth revision; 0 while authentication is off."""
         self._header = -1, b"", b""
         """A term, and two parts of the encoded header in this term: the fields before the revision, and those after."""
 
@@ -123,9 +89,10 @@ class Backend:
         """Whether the backend is in use: a call has begun in the last `timeout` seconds."""
         return bool(self._deadlines)
 
-    def header(self, revision: int) -> ResponseHeader:
-        """`revision` is the state machine's, which counts from 0; etcd's counts from 1."""
+    def header(self, revision: int | None = None) -> ResponseHeader:
+        """`revision` is the state machine's, which counts from 0; etcd's counts from 1. None: the current one."""
         host = self.host
+        revision = host.revision if revision is None else revision
         return ResponseHeader(
             cluster_id=host.cluster_id, member_id=host.member_id, revision=revision + 1, raft_term=host.term
         )
@@ -144,18 +111,35 @@ class Backend:
                 self._header = current, start, end
         return start + field_head(_REVISION, revision + 1) + end
 
-    def write(self, operation: Operation, done: Done) -> None:
-        """Apply an operation once, and call `done` with its Result."""
-        self._collected.append((operation, self._begin(done), CHECKED.revision))
+    # ---- at the leader -----------------------------------------------------------------------------------------------
 
-    def write_as_server(self, operation: Operation, done: Done) -> None:
-        """Like `write`, but with the current auth revision: for calls such as `Lock`, which may write long after the
-        client's rights were checked."""
-        self._collected.append((operation, self._begin(done), self.auth_revision))
+    def propose(self, batch: bytes, auth_revision: int, waiter: Waiter, text: str = "") -> None:
+        """Propose an encoded batch that was allowed under this auth revision (`Caller.revision`). A client's batch has
+        passed `Server.check_batch`. `text`: the batch's only write as a command, which a dump of the log shows."""
+        if _INCREMENT in codes_of(batch):
+            proposal = batch_with_increments(batch, auth_revision)
+        elif auth_revision and self.host.applies_checked:
+            proposal = checked_batch(batch, auth_revision)
+        elif text:
+            proposal = Proposal(EntryKind.TEXT, text.encode())
+        else:
+            proposal = Proposal(EntryKind.BATCH, batch)
+        self.host.enqueue(Write(proposal, waiter))
+
+    def query(self, read: Callable[[StateMachine], Any], waiter: Waiter) -> None:
+        """Read linearizably, under the replica's lock."""
+        self.host.enqueue(Query(read, waiter))
+
+    # ---- at any member -----------------------------------------------------------------------------------------------
+
+    def write(self, operation: Operation, auth_revision: int, done: Done) -> None:
+        """Apply an operation once, and call `done` with its Result."""
+        self._collected.append((operation, self._begin(done), auth_revision))
 
     def write_in_term(self, operation: Operation, term: int, done: Done) -> None:
-        """Like `write_as_server`, but only if this member is the leader of `term`."""
-        self._propose_together([(operation, self._begin(done), self.auth_revision)], term)
+        """Write for this member itself, but only if it is the leader of `term`."""
+        auth = self.host.state.auth
+        self._propose_together([(operation, self._begin(done), auth.revision if auth.enabled else 0)], term)
 
     def _pass_on(self) -> None:
         """Propose the collected writes, or forward them to the leader."""
@@ -193,26 +177,26 @@ class Backend:
     def _propose_together(self, writes: list[_Write], term: int = 0) -> None:
         """All must have the same auth revision."""
         batch = encode_operations([write[0] for write in writes], 0, 0)
-        revision = writes[0][2]
-        is_checked = revision and self.host.applies_checked
-        proposal = checked_batch(batch, revision) if is_checked else Proposal(EntryKind.BATCH, batch)
-        self.host.enqueue(Write(proposal, _Writers(self, writes, term)))
+        self.propose(batch, writes[0][2], _Writers(self, writes, term))
 
-    def read(self, read: Callable[[StateMachine], T], done: Done, serializable: bool = False) -> None:
+    def read(
+        self, read: Callable[[StateMachine], T], done: Done, serializable: bool = False, caller: Caller | None = None
+    ) -> None:
         """Call `done` with what `read` returns. The state that `read` gets has every write that was acknowledged before
-        this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock."""
+        this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock. `caller`
+        has to be given if a client gets the result and would need a user for it."""
         number = self._begin(done)
-        guarded = _guarded(read)
+        guarded = _guarded(read, caller is not None and caller.is_unchecked)
         if serializable:
             self.host.enqueue(LocalQuery(guarded, _Reader(self, number)))
         elif self.host.is_leader:
-            self.host.enqueue(Query(guarded, _Reader(self, number, guarded)))
+            self.query(guarded, _Reader(self, number, guarded))
         else:
             self.read_later(guarded, number)
 
     def read_as_leader(self, read: Callable[[StateMachine], T], done: Done) -> None:
         """Like `read`, but only if this member is the leader. Otherwise `done` gets LEADER_CHANGED."""
-        self.host.enqueue(Query(_guarded(read), _Reader(self, self._begin(done))))
+        self.query(_guarded(read), _Reader(self, self._begin(done)))
 
     def read_after(self, index: int, read: Callable[[StateMachine], T], done: Done) -> None:
         """Read this member's own state once it has applied the entry at `index`. `done` is called before the state
@@ -244,10 +228,6 @@ class Backend:
                     self._collected.append(write)
             self.run()
 
-    def end_reads(self) -> None:
-        """Make all reads in progress fail, because authentication has been enabled."""
-        self.first_number = next(self._numbers)
-
     def fail_all(self, failure: Failure) -> None:
         """End all calls that have no outcome yet with this failure."""
         for number in list(self._open):
@@ -272,7 +252,7 @@ class Backend:
             except Exception:
                 # Under the replica's lock, the exception would stop the node, and then each node that the client tries
                 # next.
-                log.exception("a call of etcd's API has failed for a reason that is a bug")
+                log.exception("a call has failed for a reason that is a bug")
 
     def forward(self, write: _Write) -> None:
         operation, number, auth_revision = write
@@ -291,15 +271,17 @@ class Backend:
         self._link.read_index(go_on)
 
 
-def _guarded(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], T | Failure]:
+def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool = False) -> Callable[[StateMachine], T | Failure]:
     """Turn an exception into a Failure. An exception under the replica's lock would stop the node, and the client would
     repeat its request at the next node, which would stop too."""
 
     def attempt(machine: StateMachine) -> T | Failure:
+        if is_unchecked and machine.auth.enabled:
+            return failures.AUTH_ENABLED
         try:
             return read(machine)
         except Exception:
-            log.exception("a read of etcd's API has failed for a reason that is a bug")
+            log.exception("a read has failed for a reason that is a bug")
             return failures.INTERNAL
 
     return attempt
@@ -354,9 +336,7 @@ class _Reader:
         return self._backend.is_open(self._number)
 
     def answer(self, outcome: Outcome) -> None:
-        if self._number < self._backend.first_number:
-            self._backend.finish(self._number, failures.AUTH_ENABLED)
-        elif isinstance(outcome, Served):
+        if isinstance(outcome, Served):
             self._backend.finish(self._number, outcome.value)
         elif isinstance(outcome, NotLeader) and self._read is not None:
             self._backend.read_later(self._read, self._number)

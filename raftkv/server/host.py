@@ -1,4 +1,4 @@
-"""The interface of the node that the services use, and a way to wait for its answers."""
+"""The interface of the node that the server and the APIs use, and a way to wait for its answers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftkv.replica.comparison import HashRequest
 from raftkv.replica.inputs import Caller, Input, Outcome
 from raftkv.replica.replica import Status
 from raftkv.rpc.call import AnyCall
-from raftkv.server.access.callers import State
+from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
 from raftkv.storage.durations import Durations
 from raftkv.wire import raft_pb2 as wire
@@ -88,8 +88,25 @@ class Host(Protocol):
     def membership(self) -> Membership: ...
 
     @property
-    def state(self) -> State:
-        """The users and leases in this member's state."""
+    def state(self) -> StateMachine:
+        """Without the replica's lock, read only single attributes, such as `auth`."""
+
+    @property
+    def member_id(self) -> int: ...
+
+    @property
+    def cluster_id(self) -> int:
+        """The cluster's id as etcd has it: a 64-bit number other than 0."""
+
+    @property
+    def term(self) -> int: ...
+
+    @property
+    def revision(self) -> int: ...
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this member leads, as far as it knows."""
 
     @property
     def wants_commits(self) -> bool:

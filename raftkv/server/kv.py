@@ -1,27 +1,21 @@
-"""The service KV: reads and writes of keys."""
+"""Reads and writes keys, ranges and transactions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeVar, cast
 
-from google.protobuf.empty_pb2 import Empty
-from google.protobuf.message import DecodeError
-from google.protobuf.unknown_fields import UnknownFieldSet
-
 from raftkv.protocol import checks
-from raftkv.protocol.errors import ERRORS, RequestError, RequestFailed
+from raftkv.protocol.errors import ERRORS, RequestFailed
 from raftkv.protocol.operations import Operation, Result, Status
 from raftkv.protocol.protobuf import only_header
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
-from raftkv.rpc import StatusCode
-from raftkv.rpc.call import Refusal
+from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
-from raftkv.server.failures import AUTH_ENABLED, TOO_LARGE, Failure, failure_of, too_large_message
+from raftkv.server.failures import TOO_LARGE, Failure, failure_of, too_large_message
 from raftkv.server.host import RunInBackground
 from raftkv.server.methods import Reply
 from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, range_of_one_key, read_range, takes_long
-from raftkv.state.etcd.requests import usual_put
 from raftkv.state.etcd.transactions import transact
 from raftkv.state.machine import StateMachine
 from raftkv.state.sorting import Sorter
@@ -35,9 +29,6 @@ _ENCODING_BYTES: Final = 110
 the hash of a password: changes of user accounts are writes, too, and have it in the operation's field `expected`."""
 _MAX_MESSAGE_BYTES: Final = 2 << 20
 """In etcd, the gRPC library refuses larger messages, with an error of its own."""
-_DEEPEST: Final = 49
-"""How many levels of transactions may be inside the outermost one. protobuf decodes at most 100 levels of nested
-messages, and every transaction, the outermost one too, needs two: for its operations, and for their requests."""
 
 
 class Response(Protocol):
@@ -47,53 +38,6 @@ class Response(Protocol):
 
 R = TypeVar("R", bound=Response)
 T = TypeVar("T")
-
-
-class TransactionRequest:
-    """Decodes a TxnRequest. If it is nested too deep for protobuf, it is refused with the error for too many
-    operations. etcd has the same error for deep nesting, but allows more levels."""
-
-    DESCRIPTOR = rpc.TxnRequest.DESCRIPTOR
-
-    @staticmethod
-    def FromString(data: bytes) -> rpc.TxnRequest:  # noqa: N802 (protobuf's name)
-        try:
-            return rpc.TxnRequest.FromString(data)
-        except DecodeError:
-            if _is_nested_too_deep(data):
-                raise Refusal(StatusCode.INVALID_ARGUMENT, RequestError.TOO_MANY_OPERATIONS.text) from None
-            raise
-
-
-class PutRequest:
-    """Decodes a PutRequest. One that has only a short key and a short value is decoded to an Operation, in a third of
-    the time."""
-
-    DESCRIPTOR = rpc.PutRequest.DESCRIPTOR
-
-    @staticmethod
-    def FromString(data: bytes) -> rpc.PutRequest | Operation:  # noqa: N802 (protobuf's name)
-        return usual_put(data) or rpc.PutRequest.FromString(data)
-
-
-def _is_nested_too_deep(transaction: bytes) -> bool:
-    """Whether protobuf can't decode the transaction because it is nested too deep. May raise DecodeError if the
-    transaction is malformed."""
-    level = [transaction]
-    for _ in range(_DEEPEST + 1):
-        operations = [op for each in level for op in _parts(each, _BRANCHES)]
-        level = [nested for op in operations for nested in _parts(op, _NESTED)]
-    return bool(level)
-
-
-def _parts(message: bytes, numbers: tuple[int, ...]) -> list[bytes]:
-    """The encoded submessages of `message` in the fields with these numbers."""
-    fields: Any = UnknownFieldSet(Empty.FromString(message))
-    return [field.data for field in fields if field.field_number in numbers and isinstance(field.data, bytes)]
-
-
-_BRANCHES: Final = (rpc.TxnRequest.SUCCESS_FIELD_NUMBER, rpc.TxnRequest.FAILURE_FIELD_NUMBER)
-_NESTED: Final = (rpc.RequestOp.REQUEST_TXN_FIELD_NUMBER,)
 
 
 def _attempt(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], tuple[T, int] | Failure]:
@@ -109,7 +53,7 @@ def _attempt(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], tupl
 
 
 class KV:
-    """The methods for RPCs call `reply` once, from any thread, or raise RequestFailed."""
+    """The first methods are of the type `Method`."""
 
     def __init__(
         self,
@@ -118,13 +62,10 @@ class KV:
         run_in_background: RunInBackground,
         max_operations: int,
         max_batch_bytes: int = 2 * _MAX_REQUEST_BYTES,
-        is_for_server: bool = False,
     ) -> None:
         """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
-        `max_batch_bytes` is the size of the largest log entry. `is_for_server`: the requests come from this server,
-        which has checked the rights of its clients."""
+        `max_batch_bytes` is the size of the largest log entry."""
         self._backend = backend
-        self._apply = backend.write_as_server if is_for_server else backend.write
         self._sorter = sorter
         self._run_in_background = run_in_background
         self._max_operations = max_operations
@@ -133,59 +74,61 @@ class KV:
         """The number of writes for which the backend returned a Failure, for metrics. Errors of the state machine do
         not count. The number may be slightly too low, since threads change it without a lock."""
 
-    def range(self, request: rpc.RangeRequest, reply: Reply) -> None:
+    def range(self, request: rpc.RangeRequest, caller: Caller, reply: Reply) -> None:
         checks.check_range(request)
-        self._read_ranges([request], lambda store: read_range(store, request), reply, request.serializable)
+        self._read_ranges([request], lambda store: read_range(store, request), caller, reply, request.serializable)
 
-    def encoded_range(self, request: rpc.RangeRequest, reply: Reply) -> None:
+    def encoded_range(self, request: rpc.RangeRequest, caller: Caller, reply: Reply) -> None:
         """Like `range`, but faster for the usual read of one key, whose response it encodes itself."""
         key, is_serializable = request.key, request.serializable
         # Two bytes precede a key of less than 128 bytes, and `serializable` has two. A request with a longer key, or
         # with any other field, has more bytes.
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
-            self.range(request, reply)
+            self.range(request, caller, reply)
             return
         backend = self._backend
 
         def read(machine: StateMachine) -> bytes:
             return range_of_one_key(backend.encoded_header(machine.revision), key, machine.find(key))
 
-        backend.read(read, reply, is_serializable)
+        backend.read(read, reply, is_serializable, caller)
 
-    def put(self, request: rpc.PutRequest | Operation, reply: Reply) -> None:
+    def put(self, request: rpc.PutRequest | Operation, caller: Caller, reply: Reply) -> None:
         if isinstance(request, Operation):
             operation = request
         else:
             checks.check_put(request)
             operation = put_operation(request)
-        self.write(operation, rpc.PutResponse, reply)
+        self.write(operation, rpc.PutResponse, caller.revision, reply)
 
-    def delete_range(self, request: rpc.DeleteRangeRequest, reply: Reply) -> None:
+    def delete_range(self, request: rpc.DeleteRangeRequest, caller: Caller, reply: Reply) -> None:
         checks.check_delete_range(request)
-        self.write(request_operation(RequestKind.DELETE_RANGE, request), rpc.DeleteRangeResponse, reply)
+        self.write(
+            request_operation(RequestKind.DELETE_RANGE, request), rpc.DeleteRangeResponse, caller.revision, reply
+        )
 
-    def txn(self, request: rpc.TxnRequest, reply: Reply) -> None:
+    def txn(self, request: rpc.TxnRequest, caller: Caller, reply: Reply) -> None:
         checks.check_transaction(request, self._max_operations)
         ranges = [op.request_range for op in (*request.success, *request.failure) if op.HasField("request_range")]
         if len(ranges) == len(request.success) + len(request.failure):
             is_serializable = all(each.serializable for each in ranges) and bool(ranges)
             ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
             # A transaction without writes can also read from a RangeCopy instead of the store.
-            self._read_ranges(ranges, lambda store: transact(cast(Any, store), request), reply, is_serializable)
+            self._read_ranges(ranges, lambda store: transact(cast(Any, store), request), caller, reply, is_serializable)
         else:
-            self.write(request_operation(RequestKind.TXN, request), rpc.TxnResponse, reply)
+            self.write(request_operation(RequestKind.TXN, request), rpc.TxnResponse, caller.revision, reply)
 
-    def compact(self, request: rpc.CompactionRequest, reply: Reply) -> None:
-        self.write(request_operation(RequestKind.COMPACT, request), rpc.CompactionResponse, reply)
+    def compact(self, request: rpc.CompactionRequest, caller: Caller, reply: Reply) -> None:
+        self.write(request_operation(RequestKind.COMPACT, request), rpc.CompactionResponse, caller.revision, reply)
 
     def run(self) -> None:
-        """Process the requests that this thread has made with the methods above. For clients' calls, the server does
-        this itself (`Host.run_queued`)."""
+        """Process the requests that this thread has made with the methods above. For clients' calls, the listener
+        does this (`Host.run_queued`)."""
         self._backend.run()
 
     # ---- what the other services use too -----------------------------------------------------------------------------
 
-    def write(self, operation: Operation, response: Callable[[], R], reply: Reply) -> None:
+    def write(self, operation: Operation, response: Callable[[], R], auth_revision: int, reply: Reply) -> None:
         """Apply an operation and reply with its response. If it has none, reply with an empty one, `response()`."""
         size = len(operation.key) + len(operation.value)
         if size > self._max_request_bytes:
@@ -203,9 +146,9 @@ class KV:
             else:
                 self._reply(outcome.response or response(), outcome.revision, reply)
 
-        self._apply(operation, answer)
+        self._backend.write(operation, auth_revision, answer)
 
-    def read(self, read: Callable[[StateMachine], R], reply: Reply, is_serializable: bool = False) -> None:
+    def read(self, read: Callable[[StateMachine], R], caller: Caller, reply: Reply) -> None:
         """Reply with the result of `read`, which may raise RequestFailed."""
 
         def answer(outcome: tuple[R, int] | Failure) -> None:
@@ -214,12 +157,13 @@ class KV:
             else:
                 self._reply(*outcome, reply)
 
-        self._backend.read(_attempt(read), answer, is_serializable)
+        self._backend.read(_attempt(read), answer, caller=caller)
 
     def _read_ranges(
         self,
         ranges: list[rpc.RangeRequest],
         read: Callable[[Store | RangeCopy], R],
+        caller: Caller,
         reply: Reply,
         is_serializable: bool,
     ) -> None:
@@ -238,21 +182,13 @@ class KV:
                 return
             found, revision = outcome
             if found is None:
-                first_number = self._backend.first_number
-
-                def begin_again() -> None:
-                    if self._backend.first_number == first_number:
-                        self._read_ranges(ranges, read, reply, is_serializable)
-                    else:
-                        reply(AUTH_ENABLED)
-
-                self._sorter.run_when_sorted(begin_again)
+                self._sorter.run_when_sorted(lambda: self._read_ranges(ranges, read, caller, reply, is_serializable))
             elif isinstance(found, RangeCopy):
                 self._run_in_background(lambda: self._read_copy(found, read, reply))
             else:
                 self._reply(found, revision, reply)
 
-        self._backend.read(_attempt(attempt), answer, is_serializable)
+        self._backend.read(_attempt(attempt), answer, is_serializable, caller)
 
     def _read_copy(self, copy: RangeCopy, read: Callable[[RangeCopy], R], reply: Reply) -> None:
         try:

@@ -59,7 +59,7 @@ class _Write:
     done: Done
     deadline: float
     auth_revision: int
-    """The auth revision under which it was allowed (server/access/revision.py)."""
+    """The auth revision under which it was allowed (`Caller.revision`)."""
     times_sent: int = 0
 
 

@@ -1,6 +1,6 @@
-"""The services Lock and Election. The server does the same as the package `concurrency` of etcd's Go client.
+"""Locks and elections. The server does the same as the package `concurrency` of etcd's Go client.
 
-Each caller waits in a line (queue) with a key of its own, `<name>/<lease in hex>`. The caller whose key was created
+Each caller waits in a queue with a key of its own, `<name>/<lease in hex>`. The caller whose key was created
 first holds the lock, or has won the election. Each of the others waits until the key before its own is deleted. Clients
 that use the package `concurrency` create the same keys. So such a client and a caller of this service can't hold the
 same lock at once.
@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.server import failures
+from raftkv.server.access.callers import Caller, Callers
 from raftkv.server.failures import Failure
 from raftkv.server.kv import KV
 from raftkv.server.leases.service import Leases
@@ -31,20 +32,22 @@ _TTL_S: Final = 60
 _KEEP_ALIVE_S: Final = 20.0
 
 
-class Place(Pending):
-    """A caller's place in the queue for the lock or election `name`."""
+class Waiter(Pending):
+    """A caller in the queue for the lock or election `name`. This member makes its requests, since they may come long
+    after the check of the caller's permissions."""
 
     def __init__(
         self,
         kv: KV,
+        callers: Callers,
         leases: Leases,
         hub: WatchHub,
         name: bytes,
         value: bytes,
-        done: Callable[[Place | Failure], None],
+        done: Callable[[Waiter | Failure], None],
         call_later: Callable[[Callable[[], None]], None],
     ) -> None:
-        """`done` gets this object when the caller is the first in the line, or a Failure."""
+        """`done` gets this object when the caller is the first in the queue, or a Failure."""
         self.name = name
         self.lease = 0
         self.key = b""
@@ -56,6 +59,7 @@ class Place(Pending):
         self._has_granted_lease = False
         """`enter` has granted the lease, so no other call uses it."""
         self._kv = kv
+        self._callers = callers
         self._leases = leases
         self._hub = hub
         self._value = value
@@ -74,7 +78,9 @@ class Place(Pending):
             self._has_granted_lease = True
             self._keep_alive_at = time.monotonic() + _KEEP_ALIVE_S
             self._leases.grant(
-                rpc.LeaseGrantRequest(TTL=_TTL_S), self._then(lambda granted: self._write_key(granted.ID))
+                rpc.LeaseGrantRequest(TTL=_TTL_S),
+                self._callers.this_member(),
+                self._then(lambda granted: self._write_key(granted.ID)),
             )
             self._kv.run()
 
@@ -123,7 +129,7 @@ class Place(Pending):
             success=[rpc.RequestOp(request_put=rpc.PutRequest(key=self.key, value=self._value, lease=lease))],
             failure=[rpc.RequestOp(request_range=rpc.RangeRequest(key=self.key))],
         )
-        self._kv.txn(request, self._then(self._handle_written))
+        self._kv.txn(request, self._callers.this_member(), self._then(self._handle_written))
         self._kv.run()
 
     def _handle_written(self, response: rpc.TxnResponse) -> None:
@@ -148,7 +154,7 @@ class Place(Pending):
             max_create_revision=self.revision - 1,
             serializable=True,  # this member has applied the caller's key, and thus all earlier ones
         )
-        self._kv.range(request, self._then(self._await_or_confirm))
+        self._kv.range(request, self._callers.this_member(), self._then(self._await_or_confirm))
         self._kv.run()
 
     def _await_or_confirm(self, response: rpc.RangeResponse) -> None:
@@ -159,19 +165,19 @@ class Place(Pending):
             if self._is_given_up:
                 self._predecessor.cancel()
         else:
-            self._kv.range(rpc.RangeRequest(key=self.key), self._then(self._confirm))
+            self._kv.range(rpc.RangeRequest(key=self.key), self._callers.this_member(), self._then(self._confirm))
             self._kv.run()
 
     def _confirm(self, response: rpc.RangeResponse) -> None:
-        """Answer the caller. It is the first in the line, unless its lease has expired meanwhile. Then a client may
-        have granted the lease again, and created the key again, at the end of the line."""
+        """Answer the caller. It is the first in the queue, unless its lease has expired meanwhile. Then a client may
+        have granted the lease again, and created the key again, at the end of the queue."""
         if response.kvs and response.kvs[0].create_revision == self.revision:
             self.header = response.header
             self._finish(self)
         else:
             self._finish(failures.SESSION_EXPIRED)
 
-    def _finish(self, outcome: Place | Failure) -> None:
+    def _finish(self, outcome: Waiter | Failure) -> None:
         self._is_over = True
         self._done(outcome)
 
@@ -185,7 +191,7 @@ class Place(Pending):
             unchanged = rpc.Compare(key=self.key, target=rpc.Compare.MOD, mod_revision=self._written_revision)
             deletion = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=self.key))
             request = rpc.TxnRequest(compare=[] if self._has_granted_lease else [unchanged], success=[deletion])
-            self._kv.txn(request, self._handle_left)
+            self._kv.txn(request, self._callers.this_member(), self._handle_left)
             self._kv.run()
 
     def _handle_left(self, outcome: object) -> None:
@@ -202,9 +208,17 @@ class Observer:
     """Reports the leader of an election to a caller, at first and after each change. If there are several changes while
     the caller does not read, it gets only the last one."""
 
-    def __init__(self, kv: KV, hub: WatchHub, name: bytes, tell: Callable[[elections.LeaderResponse | Failure], None]):
+    def __init__(
+        self,
+        kv: KV,
+        callers: Callers,
+        hub: WatchHub,
+        name: bytes,
+        tell: Callable[[elections.LeaderResponse | Failure], None],
+    ):
         """`tell` sends a response, and calls `go_on` when there is room for the next one."""
         self._kv = kv
+        self._callers = callers
         self._hub = hub
         self._name = name
         self._tell = tell
@@ -217,7 +231,7 @@ class Observer:
         self._change: NextChange | None = None
 
     def begin(self) -> None:
-        self._kv.range(first_in_line(self._name), self._report_leader)
+        self._kv.range(first_in_queue(self._name), self._callers.this_member(), self._report_leader)
         self._kv.run()
 
     def go_on(self) -> None:
@@ -233,9 +247,9 @@ class Observer:
                 self._change.cancel()
 
     def _read_leader(self) -> None:
-        line = first_in_line(self._name)
-        line.serializable = True  # the change is in this member's state
-        self._kv.range(line, self._report_leader)
+        request = first_in_queue(self._name)
+        request.serializable = True  # the change is in this member's state
+        self._kv.range(request, self._callers.this_member(), self._report_leader)
         self._kv.run()
 
     def _report_leader(self, outcome: Any) -> None:
@@ -250,18 +264,19 @@ class Observer:
             self.go_on()
 
 
-class Concurrency:
-    """Has a method for each RPC. If the method returns a Place, the call may wait for long. Then `Place.give_up` has to
-    be called if the client cancels the call."""
+class Locks:
+    """The methods with a `reply` are of the type `Method`. If one returns a Waiter, `Waiter.give_up` has to be called
+    when the client cancels the call."""
 
-    def __init__(self, kv: KV, leases: Leases, hub: WatchHub, is_corrupt: Callable[[], bool]) -> None:
+    def __init__(self, kv: KV, callers: Callers, leases: Leases, hub: WatchHub, is_corrupt: Callable[[], bool]) -> None:
         """`is_corrupt` returns whether the alarm CORRUPT is raised."""
         self._kv = kv
+        self._callers = callers
         self._leases = leases
         self._hub = hub
         self._is_corrupt = is_corrupt
-        self._waiting: dict[Place, None] = {}
-        """The places of waiting callers. Needs no lock, since single operations on a dict are atomic."""
+        self._waiting: dict[Waiter, None] = {}
+        """Needs no lock, since single operations on a dict are atomic."""
         self._calls = deque[Callable[[], None]]()
         """What the next `tick` has to call."""
 
@@ -271,33 +286,34 @@ class Concurrency:
             for _ in range(len(self._calls)):  # those that fail again are left for the next time
                 self._calls.popleft()()
         now = time.monotonic()
-        for place in list(self._waiting):
-            if not place.tick(now):
-                self._waiting.pop(place, None)
+        for waiter in list(self._waiting):
+            if not waiter.tick(now):
+                self._waiting.pop(waiter, None)
 
     def fail_all(self, failure: Failure) -> None:
-        for place in list(self._waiting):
-            place.fail(failure)
+        for waiter in list(self._waiting):
+            waiter.fail(failure)
 
-    def lock(self, request: locks.LockRequest, reply: Reply) -> Place:
+    def lock(self, request: locks.LockRequest, caller: Caller, reply: Reply) -> Waiter:
         return self._enter(
             request.name, request.lease, b"", reply, lambda p: locks.LockResponse(header=p.header, key=p.key)
         )
 
-    def unlock(self, request: locks.UnlockRequest, reply: Reply) -> None:
+    def unlock(self, request: locks.UnlockRequest, caller: Caller, reply: Reply) -> None:
         answer = _with_header(locks.UnlockResponse, reply)
-        serve(self._kv.delete_range, rpc.DeleteRangeRequest(key=request.key), answer)
+        serve(self._kv.delete_range, rpc.DeleteRangeRequest(key=request.key), caller, answer)
 
-    def campaign(self, request: elections.CampaignRequest, reply: Reply) -> Place:
-        def answer(place: Place) -> elections.CampaignResponse:
-            leader = elections.LeaderKey(name=place.name, key=place.key, rev=place.revision, lease=place.lease)
-            return elections.CampaignResponse(header=place.header, leader=leader)
+    def campaign(self, request: elections.CampaignRequest, caller: Caller, reply: Reply) -> Waiter:
+        def answer(waiter: Waiter) -> elections.CampaignResponse:
+            leader = elections.LeaderKey(name=waiter.name, key=waiter.key, rev=waiter.revision, lease=waiter.lease)
+            return elections.CampaignResponse(header=waiter.header, leader=leader)
 
         return self._enter(request.name, request.lease, request.value, reply, answer)
 
-    def _enter(self, name: bytes, lease: int, value: bytes, reply: Reply, answer: Callable[[Place], object]) -> Place:
-        place = Place(
+    def _enter(self, name: bytes, lease: int, value: bytes, reply: Reply, answer: Callable[[Waiter], object]) -> Waiter:
+        waiter = Waiter(
             self._kv,
+            self._callers,
             self._leases,
             self._hub,
             name,
@@ -305,11 +321,11 @@ class Concurrency:
             lambda outcome: reply(outcome if isinstance(outcome, Failure) else answer(outcome)),
             self._calls.append,
         )
-        self._waiting[place] = None
-        place.enter(lease)
-        return place
+        self._waiting[waiter] = None
+        waiter.enter(lease)
+        return waiter
 
-    def proclaim(self, request: elections.ProclaimRequest, reply: Reply) -> None:
+    def proclaim(self, request: elections.ProclaimRequest, caller: Caller, reply: Reply) -> None:
         if not request.HasField("leader"):
             reply(failures.ELECTION_LEADER_MISSING)
             return
@@ -324,17 +340,17 @@ class Concurrency:
             else:
                 reply(failures.ELECTION_NOT_LEADER)
 
-        serve(self._kv.txn, _if_created(leader, rpc.RequestOp(request_put=put)), answer)
+        serve(self._kv.txn, _if_created(leader, rpc.RequestOp(request_put=put)), caller, answer)
 
-    def resign(self, request: elections.ResignRequest, reply: Reply) -> None:
+    def resign(self, request: elections.ResignRequest, caller: Caller, reply: Reply) -> None:
         if not request.HasField("leader"):
             reply(failures.ELECTION_LEADER_MISSING)
             return
         delete = rpc.DeleteRangeRequest(key=request.leader.key)
         resignation = _if_created(request.leader, rpc.RequestOp(request_delete_range=delete))
-        serve(self._kv.txn, resignation, _with_header(elections.ResignResponse, reply))
+        serve(self._kv.txn, resignation, caller, _with_header(elections.ResignResponse, reply))
 
-    def leader(self, request: elections.LeaderRequest, reply: Reply) -> None:
+    def leader(self, request: elections.LeaderRequest, caller: Caller, reply: Reply) -> None:
         def answer(outcome: Any) -> None:
             if isinstance(outcome, Failure):
                 reply(_as_unknown(outcome))
@@ -343,15 +359,15 @@ class Concurrency:
             else:
                 reply(failures.ELECTION_NO_LEADER)
 
-        self._kv.range(first_in_line(request.name), answer)
+        self._kv.range(first_in_queue(request.name), caller, answer)
 
     def observe(
         self, request: elections.LeaderRequest, tell: Callable[[elections.LeaderResponse | Failure], None]
     ) -> Observer:
-        return Observer(self._kv, self._hub, request.name, tell)
+        return Observer(self._kv, self._callers, self._hub, request.name, tell)
 
 
-def first_in_line(name: bytes) -> rpc.RangeRequest:
+def first_in_queue(name: bytes) -> rpc.RangeRequest:
     start, end = bounds(name)
     return rpc.RangeRequest(
         key=start,

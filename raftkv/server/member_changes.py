@@ -7,20 +7,17 @@ same change twice has the same effect as once.
 from __future__ import annotations
 
 import time
-from functools import partial
 from typing import Final
 
 from raftkv.protocol.addresses import canonical
-from raftkv.protocol.member_call import MemberCall
 from raftkv.raft.configuration import Add, Remove
 from raftkv.replica.inputs import Applied, ConfigurationChange, NotLeader, Outcome, Refused, Unknown
 from raftkv.rpc import StatusCode
-from raftkv.rpc.transports import stream_type
 from raftkv.server import failures
-from raftkv.server.access.callers import proof_of_membership
 from raftkv.server.backend import Backend
 from raftkv.server.failures import Failure
 from raftkv.server.host import BlockingCaller, Host, Slot
+from raftkv.server.member_calls import call_member
 from raftkv.wire import raft_pb2 as wire
 
 _PAUSE_S: Final = 0.05
@@ -105,10 +102,7 @@ class MemberChanges:
             else:
                 answer.answer(Unknown(details))
 
-        membership = self._host.membership
-        headers = (*membership.headers, *proof_of_membership(self._host.state.auth))
-        open_stream = partial(stream_type(membership.transport), tls=membership.tls, metadata=headers)
-        call = MemberCall(address, "ChangeMembership", request.SerializeToString(), done, open_stream=open_stream)
+        call = call_member(self._host, address, "ChangeMembership", request, done)
         outcome = answer.wait(seconds)
         if outcome is None:
             call.cancel()

@@ -7,13 +7,13 @@ from typing import Any
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.errors import RequestFailed
+from raftkv.server.access.callers import Caller
 from raftkv.server.failures import failure_of
 
 Reply = Callable[[object], None]
 """Takes the response (a message or its encoded bytes), or a Failure."""
-Method = Callable[[Any, Reply], object]
-"""Takes a request and a function `reply`. Calls `reply` with the response (a message or its encoded bytes) or with a
-Failure, or raises RequestFailed."""
+Method = Callable[[Any, Caller, Reply], object]
+"""Takes a request, its caller and a `Reply`. Replies once, from any thread, or raises RequestFailed."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -25,10 +25,10 @@ class Pending:
         raise NotImplementedError
 
 
-def serve(method: Method, request: Any, reply: Reply) -> object:
+def serve(method: Method, request: Any, caller: Caller, reply: Reply) -> object:
     """Call the method, and return its result. If it raises RequestFailed, reply with that error."""
     try:
-        return method(request, reply)
+        return method(request, caller, reply)
     except RequestFailed as failed:
         reply(failure_of(failed.error))
         return None

@@ -1,4 +1,4 @@
-"""The service Auth, which changes and shows users and roles, and exchanges passwords for tokens.
+"""Changes and shows users and roles, and exchanges passwords for tokens.
 
 Changes go through the log. Passwords are hashed before that, so the log contains only their hashes.
 """
@@ -14,8 +14,8 @@ from google.protobuf.message import Message
 
 from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.server.access.callers import Caller
 from raftkv.server.access.passwords import Passwords, decode_hash
-from raftkv.server.access.revision import CHECKED, checked_under
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
 from raftkv.server.failures import (
@@ -51,7 +51,7 @@ _CHANGES: Final = {
 
 
 class Users:
-    """Each method answers one RPC."""
+    """The public methods are of the type `Method`."""
 
     def __init__(
         self, kv: KV, backend: Backend, tokens: Tokens, passwords: Passwords, auth: Callable[[], Auth]
@@ -86,7 +86,7 @@ class Users:
 
     # ---- passwords and tokens ----------------------------------------------------------------------------------------
 
-    def authenticate(self, request: rpc.AuthenticateRequest, reply: Reply) -> None:
+    def authenticate(self, request: rpc.AuthenticateRequest, caller: Caller, reply: Reply) -> None:
         def take(auth: Auth | Failure) -> None:
             if isinstance(auth, Failure):
                 reply(auth)
@@ -104,25 +104,25 @@ class Users:
             elif not is_correct:
                 reply(WRONG_PASSWORD)
             else:
-                header = self._backend.header(self._backend.host.revision)
+                header = self._backend.header()
                 reply(rpc.AuthenticateResponse(header=header, token=self._tokens.make(request.name, auth)))
 
         self._backend.read(lambda machine: machine.auth, take)  # linearizable: another member may have added the user
 
-    def add_user(self, request: rpc.AuthUserAddRequest, reply: Reply) -> None:
+    def add_user(self, request: rpc.AuthUserAddRequest, caller: Caller, reply: Reply) -> None:
         kind, named = RequestKind.USER_ADD, rpc.AuthUserAddRequest(name=request.name, options=request.options)
         if request.options.no_password:
-            self._write(kind, rpc.AuthUserAddResponse, named, reply)
+            self._write(kind, rpc.AuthUserAddResponse, named, caller, reply)
             return
-        write = self._writer(kind, rpc.AuthUserAddResponse, named, reply)
+        write = self._writer(kind, rpc.AuthUserAddResponse, named, caller, reply)
         if request.hashedPassword and not request.password:  # of both, the password counts here, as in etcd
             write(decode_hash(request.hashedPassword))
         else:
             self._passwords.hash(request.password, write)
 
-    def change_password(self, request: rpc.AuthUserChangePasswordRequest, reply: Reply) -> None:
+    def change_password(self, request: rpc.AuthUserChangePasswordRequest, caller: Caller, reply: Reply) -> None:
         named = rpc.AuthUserChangePasswordRequest(name=request.name)
-        write = self._writer(RequestKind.USER_CHANGE_PASSWORD, rpc.AuthUserChangePasswordResponse, named, reply)
+        write = self._writer(RequestKind.USER_CHANGE_PASSWORD, rpc.AuthUserChangePasswordResponse, named, caller, reply)
         if request.hashedPassword:  # of both, the hash counts here, as in etcd
             write(decode_hash(request.hashedPassword))
         elif request.password:
@@ -130,78 +130,85 @@ class Users:
         else:
             reply(PASSWORD_MISSING)
 
-    def enable(self, request: rpc.AuthEnableRequest, reply: Reply) -> None:
-        self._write(RequestKind.AUTH_ENABLE, rpc.AuthEnableResponse, request, reply, os.urandom(_TOKEN_KEY_BYTES))
+    def enable(self, request: rpc.AuthEnableRequest, caller: Caller, reply: Reply) -> None:
+        self._write(
+            RequestKind.AUTH_ENABLE, rpc.AuthEnableResponse, request, caller, reply, os.urandom(_TOKEN_KEY_BYTES)
+        )
 
     # ---- reads -------------------------------------------------------------------------------------------------------
 
-    def status(self, _: rpc.AuthStatusRequest, reply: Reply) -> None:
+    def status(self, _: rpc.AuthStatusRequest, caller: Caller, reply: Reply) -> None:
         def read(machine: StateMachine) -> rpc.AuthStatusResponse:
             return rpc.AuthStatusResponse(enabled=machine.auth.enabled, authRevision=machine.auth.revision)
 
-        self._kv.read(read, reply)
+        self._kv.read(read, caller, reply)
 
-    def show_user(self, request: rpc.AuthUserGetRequest, reply: Reply) -> None:
+    def show_user(self, request: rpc.AuthUserGetRequest, caller: Caller, reply: Reply) -> None:
         def read(machine: StateMachine) -> rpc.AuthUserGetResponse:
             if request.name not in machine.auth.users:
                 raise RequestFailed(RequestError.USER_NOT_FOUND)
             return rpc.AuthUserGetResponse(roles=sorted(machine.auth.users[request.name].roles))
 
-        self._kv.read(read, reply)
+        self._kv.read(read, caller, reply)
 
-    def list_users(self, _: rpc.AuthUserListRequest, reply: Reply) -> None:
-        self._kv.read(lambda machine: rpc.AuthUserListResponse(users=sorted(machine.auth.users)), reply)
+    def list_users(self, _: rpc.AuthUserListRequest, caller: Caller, reply: Reply) -> None:
+        self._kv.read(lambda machine: rpc.AuthUserListResponse(users=sorted(machine.auth.users)), caller, reply)
 
-    def show_role(self, request: rpc.AuthRoleGetRequest, reply: Reply) -> None:
+    def show_role(self, request: rpc.AuthRoleGetRequest, caller: Caller, reply: Reply) -> None:
         def read(machine: StateMachine) -> rpc.AuthRoleGetResponse:
             if request.role not in machine.auth.roles:
                 raise RequestFailed(RequestError.ROLE_NOT_FOUND)
             granted = machine.auth.roles[request.role].permissions
             return rpc.AuthRoleGetResponse(perm=[_permission(*each) for each in sorted(granted.items())])
 
-        self._kv.read(read, reply)
+        self._kv.read(read, caller, reply)
 
-    def list_roles(self, _: rpc.AuthRoleListRequest, reply: Reply) -> None:
-        self._kv.read(lambda machine: rpc.AuthRoleListResponse(roles=sorted(machine.auth.roles)), reply)
+    def list_roles(self, _: rpc.AuthRoleListRequest, caller: Caller, reply: Reply) -> None:
+        self._kv.read(lambda machine: rpc.AuthRoleListResponse(roles=sorted(machine.auth.roles)), caller, reply)
 
     # ---- changes -----------------------------------------------------------------------------------------------------
 
     def _writer(
-        self, kind: RequestKind, response: Callable[..., Any], request: Message, reply: Reply
+        self, kind: RequestKind, response: Callable[..., Any], request: Message, caller: Caller, reply: Reply
     ) -> Callable[[bytes | Failure], None]:
         """Return a function that writes the request with the hash of a password. Any thread may call it later."""
-        checked_at = self._revision()
 
         def write(hashed: bytes | Failure) -> None:
             if isinstance(hashed, Failure):
                 reply(hashed)
                 return
-            with checked_under(checked_at):
-                self._write(kind, response, request, reply, hashed)
+            self._write(kind, response, request, caller, reply, hashed)
             self._kv.run()
 
         return write
 
     def _write(
-        self, kind: RequestKind, response: Callable[..., Any], request: Message, reply: Reply, secret: bytes = b""
+        self,
+        kind: RequestKind,
+        response: Callable[..., Any],
+        request: Message,
+        caller: Caller,
+        reply: Reply,
+        secret: bytes = b"",
     ) -> None:
         def answer(outcome: object) -> None:
             # While one member runs an earlier version, which does not know these requests, the result is MALFORMED on
             # all members. Tell the client the real reason.
             reply(NOT_CAPABLE if outcome == failure_of(RequestError.MALFORMED) else outcome)
 
-        revision = self._revision()
-
         def write() -> None:
-            with checked_under(revision):
-                self._kv.write(request_operation(kind, request, secret), response, answer)
+            # If authentication is enabled before an unchecked request is applied, the request must fail. So it gets the
+            # lowest revision, which the state machine refuses then. The current one would not do: enabling
+            # authentication does not change it.
+            revision = caller.revision or NO_AUTH.revision
+            self._kv.write(request_operation(kind, request, secret), response, revision, answer)
 
         def write_if_needed(auth: Auth | Failure) -> None:
             try:
                 if isinstance(auth, Failure):
                     reply(auth)
                 elif change(auth, request, secret) == auth:
-                    reply(response(header=self._backend.header(self._backend.host.revision)))
+                    reply(response(header=self._backend.header()))
                 else:
                     write()
                     self._kv.run()
@@ -214,15 +221,6 @@ class Users:
             self._backend.read(lambda machine: machine.auth, write_if_needed)
         else:
             write()
-
-    def _revision(self) -> int:
-        """The revision of `Auth` (users and roles) under which this thread's request was allowed.
-
-        While authentication is off, every request is allowed. But if authentication is enabled before the request is
-        applied, the request must fail. So it gets the lowest revision (that of NO_AUTH), which the state machine
-        refuses while authentication is enabled. The current revision would not do: enabling authentication does not
-        change it."""
-        return CHECKED.revision or NO_AUTH.revision
 
 
 def _permission(key_range: KeyRange, permission: int) -> auth_pb2.Permission:

@@ -5,16 +5,17 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant, Patch
 
 _GUARD = "api/guard.py"
+_AUTHORIZE = "server/access/authorize.py"
 _STREAMS = "api/native/checked_requests.py"
 _USES = "server/access/permissions.py"
 _WATCHES = "api/etcd/checked_watch_stream.py"
 _USERS = "server/users.py"
 _PASSWORDS = "server/access/passwords.py"
-_TEST_PASSWORDS = "tests/services/access/test_setting_passwords.py"
-_TEST_GUARD = "tests/services/access/test_guard.py"
-_TEST_RANDOM = "tests/services/access/test_random_requests.py"
-_TEST_RIGHTS = "tests/services/access/test_rights.py"
-_TEST_EVERY_CALL = "tests/services/access/test_every_call.py"
+_TEST_PASSWORDS = "tests/api/access/test_setting_passwords.py"
+_TEST_GUARD = "tests/api/access/test_guard.py"
+_TEST_RANDOM = "tests/api/access/test_random_requests.py"
+_TEST_RIGHTS = "tests/api/access/test_rights.py"
+_TEST_EVERY_CALL = "tests/api/access/test_every_call.py"
 
 
 def _mutant(name: str, module: str, place: str, old: str, new: str, test: str) -> Mutant:
@@ -22,6 +23,26 @@ def _mutant(name: str, module: str, place: str, old: str, new: str, test: str) -
 
 
 ACCESS = [
+    _mutant(
+        "a read of etcd's API that began without a user is answered after users have to log in",
+        *("server/backend.py", "_guarded", "if is_unchecked and", "if False and"),
+        _TEST_GUARD,
+    ),
+    _mutant(
+        "a call that began without a user goes on after users have to log in",
+        *("server/access/callers.py", "Caller.renewed", "raise Denied(AUTH_ENABLED)", "pass"),
+        _TEST_GUARD,
+    ),
+    _mutant(
+        "a lease is revoked with a key that was attached between the check and the digest",
+        *("server/leases/service.py", "Leases.revoke", "caller.require(permissions_of(request))", "pass"),
+        _TEST_GUARD,
+    ),
+    _mutant(
+        "a batch revokes a lease with a key that was attached between the check and the digest",
+        *("api/native/client_calls.py", "ClientCalls._serve_batch", "call.caller.require(", "list("),
+        _TEST_GUARD,
+    ),
     _mutant(
         "a transaction needs no rights for its second branch",
         *(_USES, "_of_transaction", "(*request.success, *request.failure)", "request.success"),
@@ -44,27 +65,27 @@ ACCESS = [
     ),
     _mutant(
         "a read shows what was written after its user had lost the right",
-        *(_GUARD, "_CheckedCall.respond", "if self._judge is not None:", "if False:"),
+        *(_AUTHORIZE, "serve_authorized", "elif authorization.is_read:", "elif False:"),
         _TEST_GUARD,
     ),
     _mutant(
         "a write fails because rights have changed since it was checked",
-        *(_GUARD, "_CheckedCall.finish", "if details != AUTH_CHANGED.text or", "if True or"),
+        *(_AUTHORIZE, "serve_authorized", "outcome.text == AUTH_CHANGED.text and", "False and"),
         _TEST_GUARD,
     ),
     _mutant(
         "a call goes on if its user loses the right while it begins",
-        *(_GUARD, "GuardedMethods.judge_again", "judge()  # users", "pass  # users"),
+        *(_GUARD, "Guard.keep_checking", "check()  # not earlier", "pass  # not earlier"),
         _TEST_GUARD,
     ),
     _mutant(
         "a user can use the session of another one",
-        *("server/access/session_ids.py", "SessionIds.__init__", 'b"session" + user.encode()', 'b"session"'),
-        "tests/services/access/test_session_ids.py",
+        *("api/native/session_ids.py", "SessionIds.__init__", 'b"session" + user.encode()', 'b"session"'),
+        "tests/api/access/test_session_ids.py",
     ),
     _mutant(
         "a read that began without a user is answered after users have to log in",
-        *("api/native/client_calls.py", "_WaitingCall._reply_to", "not self._is_checked and", "False and"),
+        *("api/native/client_calls.py", "_unless_enabled", "caller.is_unchecked and", "False and"),
         _TEST_GUARD,
     ),
     _mutant(
@@ -89,27 +110,32 @@ ACCESS = [
     ),
     _mutant(
         "a token in use expires at the other members",
-        *("api/etcd_api.py", "EtcdApi.tick", "self._token_exchange.tick()", "pass"),
-        "tests/services/access/test_token_exchange.py",
+        *("server/server.py", "Server.tick", "self._token_exchange.tick()", "pass"),
+        "tests/api/access/test_token_exchange.py",
     ),
     _mutant(
         "members keep a token valid for ever by reporting it to each other",
         *("server/access/tokens.py", "Tokens.add_uses", "now - age", "now"),
-        "tests/services/access/test_tokens.py",
+        "tests/api/access/test_tokens.py",
     ),
     _mutant(
         "any user learns which tokens are in use",
-        *("api/native/cluster_calls.py", "ClusterCalls._token_uses", " or not clients.callers.is_member(call)", ""),
-        "tests/services/access/test_token_exchange.py",
+        *(
+            "api/native/cluster_calls.py",
+            "ClusterCalls._token_uses",
+            " or not self._server.callers.is_member(call)",
+            "",
+        ),
+        "tests/api/access/test_token_exchange.py",
     ),
     _mutant(
         "a page of any site logs in with the browser's certificate",
         *("api/http/session.py", "HttpCaller.__init__", 'b"origin" in self._headers', "False"),
-        "tests/services/access/test_certificates.py",
+        "tests/api/access/test_certificates.py",
     ),
     _mutant(
         "a watch goes on after its user has lost the right",
-        *(_WATCHES, "CheckedWatchStream._judge", "self.end_watch(watcher, _print(denied.failure))", "pass"),
+        *(_WATCHES, "CheckedWatchStream._check", "self.end_watch(watcher, _print(denied.failure))", "pass"),
         _TEST_RIGHTS,
     ),
     Mutant(
@@ -118,10 +144,10 @@ ACCESS = [
             Patch(
                 "api/http/observation.py",
                 "Observation._admit",
-                "if self._callers.state.auth.enabled:",
-                "if False:",
+                "self._callers.identify(HttpCaller(request))",
+                "pass",
             ),
         ),
-        ("tests/services/http/test_observation.py::test_data_need_a_user_and_tls_where_clients_do",),
+        ("tests/api/http/test_observation.py::test_data_need_a_user_and_tls_where_clients_do",),
     ),
 ]

@@ -323,7 +323,7 @@ CLIENTS = [
                 "Refusal(StatusCode.RESOURCE_EXHAUSTED,",
             ),
         ),
-        ("tests/services/clients/test_client_calls.py",),
+        ("tests/api/native/test_client_calls.py",),
     ),
     # What can't be decoded
     Mutant(
@@ -349,11 +349,11 @@ CLIENTS = [
             Patch(
                 _CALLS,
                 "ClientCalls._serve_batch",
-                "for reason in self._limits.check_batch(data).values():\n    raise invalid(reason)",
-                "pass",
+                "self.context.server.check_batch(batch).values()",
+                "()",
             ),
         ),
-        ("tests/services/clients/test_client_calls.py",),
+        ("tests/api/native/test_client_calls.py",),
     ),
     # The stream and the pipeline: what is sent together, again, and in which order
     Mutant(
@@ -361,22 +361,22 @@ CLIENTS = [
         (
             Patch(
                 _STREAM,
-                "_Caller.answer",
+                "_Waiter.answer",
                 "requests.is_broken = requests.is_broken or self._is_write",
                 "pass",
             ),
         ),
-        ("tests/services/clients/test_client_stream.py",),
+        ("tests/api/native/test_client_stream.py",),
     ),
     Mutant(
         "a write is proposed although its caller has given up",
         (Patch(_REPLICA, "Replica._process_write", "if not write.caller.is_waiting():", "if False:"),),
-        ("tests/replica", "tests/services/clients/test_client_stream.py"),
+        ("tests/replica", "tests/api/native/test_client_stream.py"),
     ),
     Mutant(
         "a write is proposed although its deadline has passed",
         (Patch(_CALLS, "_WaitingCall.is_waiting", "return not self._answered.locked()", "return True"),),
-        ("tests/services/clients/test_client_calls.py",),
+        ("tests/api/native/test_client_calls.py",),
     ),
     Mutant(
         "a write that an expired session leaves in doubt is sent in the next one",
@@ -422,7 +422,7 @@ CLIENTS = [
     Mutant(
         "the status of a refused operation is at the wrong place in the answer",
         (Patch(_STREAM, "_results", "statuses.insert(position, REFUSED)", "statuses.append(REFUSED)"),),
-        ("tests/services/clients/test_client_stream.py",),
+        ("tests/api/native/test_client_stream.py",),
     ),
     Mutant(
         "a write overtakes one that the session's limit may have refused",
@@ -480,17 +480,17 @@ CLIENTS = [
     Mutant(
         "a new request overtakes those that wait on its stream",
         (Patch("api/native/client_stream.py", "ClientStream.received", "self._waiting or", ""),),
-        ("tests/services/test_budgets.py",),
+        ("tests/api/native/test_budgets.py",),
     ),
     Mutant(
         "a new request overtakes one that another thread is processing",
         (Patch("api/native/client_stream.py", "ClientStream.received", "self._is_catching_up or", ""),),
-        ("tests/services/test_budgets.py",),
+        ("tests/api/native/test_budgets.py",),
     ),
     Mutant(
         "a stream that the node closes still processes waiting requests",
         (Patch("api/native/client_stream.py", "ClientStream.close", "self._waiting.clear()", "pass"),),
-        ("tests/services/test_budgets.py",),
+        ("tests/api/native/test_budgets.py",),
     ),
     Mutant(
         "a client continues its stream after a member had no room for a write",

@@ -15,9 +15,9 @@ _HUB = "server/watches/hub.py"
 _STREAM = "api/etcd/watch_stream.py"
 _TEST_HISTORY = "tests/state/test_history.py"
 _TEST_TRANSACTIONS = "tests/state/etcd/test_transactions.py"
-_TEST_LINK = "tests/services/etcd/test_leader_link.py"
-_TEST_LEASES = "tests/services/etcd/leases/test_lessor.py"
-_TEST_WATCHES = "tests/services/etcd/watches/test_hub.py"
+_TEST_LINK = "tests/server/test_leader_link.py"
+_TEST_LEASES = "tests/server/leases/test_lessor.py"
+_TEST_WATCHES = "tests/server/watches/test_hub.py"
 
 
 def _mutant(
@@ -205,8 +205,8 @@ _OF_LEASES = [
     ),
     _mutant(
         "a lock is granted for a key that was created again",
-        *("server/locks.py", "Place._confirm", "response.kvs[0].create_revision == self.revision", "True"),
-        "tests/services/etcd/test_concurrency.py",
+        *("server/locks.py", "Waiter._confirm", "response.kvs[0].create_revision == self.revision", "True"),
+        "tests/server/test_locks.py",
     ),
     _mutant(
         "a deposed leader reports a lease as kept alive",
@@ -267,17 +267,17 @@ _SERVICES = [
     _mutant(
         "a website whose name resolves to a node can use the JSON gateway",
         *("api/http/origins.py", "Origins._is_own", "name in map(_name, self._addresses())", "True"),
-        "tests/services/http/test_origins.py",
+        "tests/api/http/test_origins.py",
     ),
     _mutant(
         "a read of one key does not ask the leader",
         *("server/kv.py", "KV.encoded_range", "read, reply, is_serializable", "read, reply, True"),
-        "tests/services/etcd/test_kv.py",
+        "tests/server/test_kv.py",
     ),
     _mutant(
         "a read of one key ignores a short option, such as its revision",
         *("server/kv.py", "KV.encoded_range", "!= len(key) + (4 if is_serializable else 2)", "> len(key) + 4"),
-        "tests/services/etcd/test_kv.py",
+        "tests/server/test_kv.py",
     ),
 ]
 

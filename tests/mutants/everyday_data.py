@@ -14,7 +14,7 @@ _TEST_FORKS = (
 EVERYDAY_DATA = [
     Mutant(
         "an increment needs no right to read",
-        (Patch("server/access/permissions.py", "uses_of_operation", " | Code.INCREMENT", ""),),
+        (Patch("server/access/permissions.py", "permissions_of_operation", " | Code.INCREMENT", ""),),
         _TEST_DATA,
     ),
     Mutant(

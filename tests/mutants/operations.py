@@ -24,7 +24,7 @@ OPERATIONS = [
     _mutant(
         "a backup lacks the latest writes",
         *(_BACKUP, "Backups._read_applied_index", "lambda machine: machine.applied_index", "lambda machine: 0"),
-        "tests/services/test_backup.py",
+        "tests/api/native/test_backup.py",
     ),
     _mutant(
         "a request gets a snapshot that is too old",

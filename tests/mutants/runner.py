@@ -26,7 +26,7 @@ _LAYERS: Final = (
     ("tests/raft/test_dissertation", "paper"),
     ("tests/storage/", "storage"),
     ("tests/node/", "node"),
-    ("tests/services/", "node"),
+    ("tests/api/", "node"),
     ("tests/peers/", "node"),
     ("tests/client/", "client"),
     ("tests/processes/", "processes"),

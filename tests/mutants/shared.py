@@ -15,12 +15,12 @@ SHARED = [
     Mutant(
         "later requests of a stream are not checked",
         (Patch(_PEER_CALLS, "PeerCalls.admit_append", "check_append_entries(request), leader", "request, leader"),),
-        ("tests/services/test_peer_calls.py",),
+        ("tests/api/test_peer_calls.py",),
     ),
     Mutant(
         "a stream's sender is not checked again after a membership change",
         (Patch(_PEER_CALLS, "PeerCalls.admit_append", "leader.membership is membership", "leader.membership"),),
-        ("tests/services/test_peer_calls.py",),
+        ("tests/api/test_peer_calls.py",),
     ),
     Mutant(
         "a member of an earlier version gets entries that it misunderstands",
@@ -70,7 +70,7 @@ SHARED = [
     Mutant(
         "the sender of a peer's request is not checked",
         (Patch(_PEER_CALLS, "PeerCalls._admit", "membership.admit(request)", "pass"),),
-        ("tests/services/test_peer_calls.py",),
+        ("tests/api/test_peer_calls.py",),
     ),
     Mutant(
         "another member's directory is opened",

@@ -190,8 +190,8 @@ STATE = [
     # What callers are told
     one_change(
         "a text command that was refused for want of space is reported as done",
-        *("server/text_form.py", "show_result", "if result.status is Status.NO_SPACE:", "if False:"),
-        "tests/services/clients/test_client_calls.py",
+        *("api/native/text_form.py", "show_result", "if result.status is Status.NO_SPACE:", "if False:"),
+        "tests/api/native/test_client_calls.py",
     ),
     one_change(
         "a client reports a write in doubt that was refused for want of space",

@@ -18,7 +18,7 @@ TLS = [
         "PeerCalls._require_member",
         "self._needs_proof and not call.is_member",
         "False",
-        by="services/test_peer_calls",
+        by="api/test_peer_calls",
     ),
     _mutant(
         "a client's certificate is accepted as a member's",

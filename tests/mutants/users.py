@@ -10,7 +10,7 @@ _RIGHTS = "state/auth/rights.py"
 _TOKENS = "server/access/tokens.py"
 _TEST_CHANGES = "tests/state/etcd/test_auth_changes.py"
 _TEST_RIGHTS = "tests/state/auth/test_rights.py"
-_TEST_TOKENS = "tests/services/access/test_tokens.py"
+_TEST_TOKENS = "tests/api/access/test_tokens.py"
 
 
 def _mutant(name: str, module: str, place: str, old: str, new: str, test: str) -> Mutant:

@@ -15,11 +15,11 @@ import grpc
 import pytest
 
 from raftkv import Client
-from raftkv.api.listener import Server
+from raftkv.api.listener import Listener
 from raftkv.cli.admin import main as admin
 from raftkv.node.joining import find_place
 from raftkv.node.node import RaftNode, recover
-from raftkv.node.settings import server_limits
+from raftkv.node.settings import listener_limits
 from raftkv.raft.messages import AppendEntries
 from raftkv.replica.inputs import Input
 from raftkv.storage import Storage
@@ -82,7 +82,7 @@ def join_a_copy(original: Members, copy: Members, directory: Path, last_index: i
     with Client([copy.addresses[1]]) as client:
         client.add_member(2, copy.addresses[2])
     place, fail = find_place(2, None, [copy.addresses[1]]), copy.failures[2].append
-    server = Server(server_limits(STEADY), 1, fail)
+    server = Listener(listener_limits(STEADY), 1, fail)
     server.listen(place.address)
     storage = Storage(
         directory / "copy/2",
@@ -123,7 +123,7 @@ def test_node_that_replaces_a_voter_forwards_writes_only_to_the_copy(
     remove_node_2(original)
     node = join_a_copy(original, copy, tmp_path, last_index)
     with Calls(copy.addresses[2]) as calls:
-        node._etcd._admission.tick()  # it looks at its log only ten times a second
+        node.apis.etcd.admission.tick()  # it looks at its log only ten times a second
         for call in (calls.Cluster.MemberList, lambda: calls.KV.Put(key=b"early", value=b"v")):
             with pytest.raises(grpc.RpcError) as refused:
                 call()

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.api.listener import Server
+from raftkv.api.listener import Listener
 from raftkv.client.client import Client
 from raftkv.node.joining import find_place
 from raftkv.node.node import RaftNode, recover
-from raftkv.node.settings import server_limits
+from raftkv.node.settings import listener_limits
 from raftkv.raft.member import Follower
 from raftkv.raft.messages import RequestVoteReply
 from raftkv.raft.types import EntryKind
@@ -80,7 +80,7 @@ def join(members: Members, id: int, directory: Path) -> None:
     """Start a node as `--join` does."""
     fail = members.failures[id].append
     place = find_place(id, read_identity(directory), members.addresses.values())
-    server = Server(server_limits(members.config), len(members.addresses) - 1, fail)
+    server = Listener(listener_limits(members.config), len(members.addresses) - 1, fail)
     server.listen(place.address)
     storage = Storage(
         directory, member_id=id, members=None, cluster_id=place.cluster_id, address=place.address, joined=place.joined

@@ -16,7 +16,7 @@ import pytest
 
 from raftkv.node.config import NodeConfig
 from raftkv.node.node import RaftNode, recover
-from raftkv.node.settings import server_limits
+from raftkv.node.settings import listener_limits
 from raftkv.peers.conversion import request_to_wire
 from raftkv.protocol.operations import Batch, Code, Operation, encode_batch, encode_operations
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
@@ -133,8 +133,8 @@ def test_bug_in_the_background_work_of_an_etcd_call_is_logged_and_counted_and_th
     members = Members(tmp_path, 1)
     members.start()
     node = members.nodes[1]
-    node._etcd._run_in_background(lambda: 1 / 0)  # type: ignore[arg-type, return-value]
-    wait_until(lambda: node._server.bugs == 1, "the bug is counted")
+    node.server.run_in_background(lambda: 1 / 0)  # type: ignore[arg-type, return-value]
+    wait_until(lambda: node._listener.bugs == 1, "the bug is counted")
     assert "a call has failed" in caplog.text  # as `doctor` says
     assert "ZeroDivisionError" in caplog.text
     assert members.failures[1] == []
@@ -146,7 +146,7 @@ def test_calls_of_etcds_api_time_out_while_the_disk_hangs(tmp_path: Path) -> Non
     members = Members(tmp_path, 1)
     members.start()
     node, outcomes = members.leader(), list[object]()
-    backend = node._etcd._backend
+    backend = node.server.backend
     backend._timeout = 0.5
     with node._replica_lock._lock:
         node._replica.machine.index.changed.append(b"k")
@@ -165,12 +165,12 @@ def test_watches_follow_new_changes_before_the_same_entry_compacts_them(
     members.start()
     node, outcomes, compacted = members.leader(), list[object](), list[int]()
     wait_until(lambda: node.serves_requests, "the history has begun")
-    monkeypatch.setattr(node._etcd._hub, "follow", lambda machine, _: compacted.append(machine.history.compacted))
-    backend, revision = node._etcd._backend, node.revision + 2
+    monkeypatch.setattr(node.server.watches, "follow", lambda machine, _: compacted.append(machine.history.compacted))
+    backend, revision = node.server.backend, node.revision + 2
     for _ in range(2):
-        backend.write(put_operation(rpc.PutRequest(key=b"k")), outcomes.append)
+        backend.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
     compaction = rpc.CompactionRequest(revision=revision + 1)
-    backend.write(request_operation(RequestKind.COMPACT, compaction), outcomes.append)
+    backend.write(request_operation(RequestKind.COMPACT, compaction), 0, outcomes.append)
     backend.run()
     wait_until(lambda: len(outcomes) == 3, "all are applied")
     members.close()
@@ -294,7 +294,7 @@ def test_entry_takes_at_most_ten_times_its_payload_on_the_wire() -> None:
 
 def test_message_limit_has_room_for_the_shortest_entries_and_one_batch() -> None:
     config = NodeConfig(max_append_bytes=1 << 24)
-    assert server_limits(config).max_message_bytes >= 10 * config.max_append_bytes + config.max_batch_bytes
+    assert listener_limits(config).max_message_bytes >= 10 * config.max_append_bytes + config.max_batch_bytes
 
 
 # ---- stopping --------------------------------------------------------------------------------------------------------
@@ -339,14 +339,14 @@ def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(tmp_
         done.wait(30)
 
     for _ in range(2):
-        leader._server.run_in_background(wait)
+        leader._listener.run_in_background(wait)
     change: Any = members.channel_to(leader).unary_unary(
         "/RaftNode/ChangeMembership",
         wire.ChangeMembershipRequest.SerializeToString,
         wire.ChangeMembershipReply.FromString,
     )
     calls = [change.future(wire.ChangeMembershipRequest(remove=3), timeout=30) for _ in range(4)]
-    wait_until(lambda: leader._server.calls.count == 4, "the calls wait for a thread")
+    wait_until(lambda: leader._listener.calls.count == 4, "the calls wait for a thread")
     abandon, enqueue = leader._replica.abandon, leader.enqueue
 
     def enqueue_late(item: Input) -> None:
@@ -355,7 +355,7 @@ def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(tmp_
 
     leader.enqueue = enqueue_late  # type: ignore[method-assign]
     calls.append(members.begin(leader, "SET k v", timeout=30))
-    wait_until(lambda: leader._server.calls.count == 5, "a write has arrived")
+    wait_until(lambda: leader._listener.calls.count == 5, "a write has arrived")
 
     def abandon_and_go_on(reason: str) -> None:
         abandon(reason)
@@ -371,12 +371,12 @@ def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(tmp_
 def test_read_without_a_quorum_is_answered_when_the_node_stops(steady: Members) -> None:
     leader = cut_off(steady)
     call = steady.begin(leader, "GET k", timeout=30)
-    wait_until(lambda: leader._server.calls.count == 1, "the read has arrived")
+    wait_until(lambda: leader._listener.calls.count == 1, "the read has arrived")
     begin = time.monotonic()
     steady.stop(leader.membership.me)
     assert time.monotonic() - begin < 3
     wait_until(call.done, "the answer", seconds=5)
-    wait_until(lambda: leader._server.calls.count == 0, "the call is over", seconds=5)
+    wait_until(lambda: leader._listener.calls.count == 0, "the call is over", seconds=5)
 
 
 def test_node_completes_writes_before_it_stops(steady: Members) -> None:
@@ -440,7 +440,7 @@ def test_open_streams_do_not_delay_a_stop(steady: Members) -> None:
     assert steady.ask(leader, "SET k v").success
     steady.wait_until_equal()
     followers = [node for node in steady.nodes.values() if node is not leader]
-    assert all(node._server._peer_streams for node in followers), "the leader's streams to them"
+    assert all(node.apis.peers.streams for node in followers), "the leader's streams to them"
     channel = grpc.insecure_channel(steady.addresses[1])
     begin: Any = channel.stream_stream("/RaftNode/ServeClientStream")
     requests: SimpleQueue[bytes | None] = SimpleQueue()

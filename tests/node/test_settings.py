@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.listener import ServerLimits
+from raftkv.api.listener import ListenerLimits
 from raftkv.node.config import NodeConfig
 from raftkv.node.settings import (
     core_config,
     full_settings,
+    listener_limits,
     sending_limits,
-    server_limits,
     service_limits,
     snapshot_policy,
 )
@@ -107,8 +107,8 @@ def test_senders_get_their_limits():
 
 
 def test_server_gets_its_limits():
-    made = server_limits(SET)
-    assert made == ServerLimits(
+    made = listener_limits(SET)
+    assert made == ListenerLimits(
         client_threads=10,
         max_waiting_calls=107,
         max_streams=108,
@@ -122,7 +122,7 @@ def test_snapshot_policy_follows_the_settings():
     assert snapshot_policy(SET) == SnapshotPolicy(log_bytes=10_013, log_entries=114, kept_log_bytes=10_015)
 
 
-@pytest.mark.parametrize("limits", [server_limits, sending_limits])
+@pytest.mark.parametrize("limits", [listener_limits, sending_limits])
 def test_highest_append_limit_allows_every_message(limits):
     """The length of a gRPC message has 32 bits."""
     assert limits(NodeConfig(max_append_bytes=1 << 30)).max_message_bytes >= (1 << 32) - 1
@@ -143,7 +143,7 @@ def test_every_limit_makes_a_difference(name: str):
             full_settings(config, CLUSTER),
             service_limits(config),
             sending_limits(config),
-            server_limits(config),
+            listener_limits(config),
             snapshot_policy(config),
         )
         for config in (SET, changed)

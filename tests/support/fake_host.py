@@ -7,16 +7,18 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import grpc
 
-from raftkv.api.listener import Server, ServerLimits
-from raftkv.api.native.backup import Backups
-from raftkv.api.native.client_calls import ClientCalls
-from raftkv.api.native.cluster_calls import ClusterCalls
+from raftkv.api.guard import Guard
+from raftkv.api.listener import Listener, ListenerLimits
 from raftkv.api.native.context import ClientContext
-from raftkv.api.peer_calls import PeerCalls
+from raftkv.api.native.service import NativeApi
+from raftkv.api.peer_calls import PeerApi, PeerCalls
+from raftkv.api.standard.health import register_health
+from raftkv.api.standard.reflection import register_reflection
 from raftkv.peers.conversion import Request
 from raftkv.peers.membership import Membership
 from raftkv.peers.snapshot_protocol import IncomingSnapshot
@@ -31,13 +33,17 @@ from raftkv.raft.messages import (
     RequestVoteReply,
     TimeoutNowReply,
 )
-from raftkv.raft.types import Entry
+from raftkv.raft.types import Configuration, Entry
 from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, SnapshotReceived, Write
 from raftkv.replica.replica import Status
 from raftkv.rpc import StatusCode
+from raftkv.rpc.counting.calls import Calls
+from raftkv.rpc.methods import Methods
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
+from raftkv.server.access.callers import Callers
 from raftkv.server.host import Counts
 from raftkv.server.limits import ServiceLimits
+from raftkv.server.server import Server
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
@@ -53,6 +59,22 @@ LIMITS = ServiceLimits(
     max_unsent_bytes=64 << 20,
     call_timeout=5.0,
 )
+
+UNCHECKED = Callers(StateMachine(), str).unchecked
+"""A caller while authentication is off."""
+
+
+def offline_listener(note_bug: Callable[[BaseException], None], run: Callable[[Callable[[], None]], None]) -> Any:
+    """Stands for a Listener without sockets, threads and limits. `run` gets the work of its pools."""
+    calls = Calls(1 << 30, "")
+    return SimpleNamespace(
+        **dict.fromkeys(("calls", "long_calls", "logins", "statuses"), calls),
+        **{"methods": Methods(note_bug), "client_loop": None, "has_tls": False, "run_in_background": run},
+        streams=SimpleNamespace(admit=lambda call: None),
+        pool=lambda name: run,
+        count_transfers=lambda: calls,
+    )
+
 
 SERVER_LIMITS = {"client_threads": 4, "max_waiting_calls": 100, "max_streams": 10, "max_message_bytes": 1 << 20}
 
@@ -80,6 +102,16 @@ class FakeHost:
         """Several threads may write."""
         self.applies_checked = True
         self.cluster_version = 5
+
+    member_id = cluster_id = 1
+
+    @property
+    def is_leader(self) -> bool:
+        return self.leader_id == 1
+
+    @property
+    def revision(self) -> int:
+        return self.machine.revision
 
     @property
     def state(self) -> StateMachine:
@@ -133,7 +165,8 @@ class FakeHost:
         return self.machine.find_each(keys) if self.has_lease else None
 
     def status(self) -> Status:
-        return Status("leader", self.term, self.leader_id, 1, 1, 1, serving=True)
+        voters = Configuration(frozenset(self.membership.addresses))
+        return Status("leader", self.term, self.leader_id, 1, 1, 1, serving=True, configuration=voters)
 
     def count(self) -> Counts:
         machine = self.machine
@@ -155,9 +188,11 @@ class FakeNode:
     """A fake host with a real server."""
 
     host: FakeHost
+    native: NativeApi
     clients: ClientContext
+    peers: PeerApi
     peer_calls: PeerCalls
-    server: Server
+    server: Listener
     channel: grpc.Channel
     bugs: list[BaseException]
     address: str
@@ -263,25 +298,32 @@ def fake_node(
     **server_limits: int,
 ) -> Iterator[FakeNode]:
     host, bugs, storage, notes = FakeHost(), list[BaseException](), MemoryStorage(), list[str]()
-    server = Server(
-        ServerLimits(**{**SERVER_LIMITS, **server_limits}),
+    server = Listener(
+        ListenerLimits(**{**SERVER_LIMITS, **server_limits}),
         peers=2,
         fail=bugs.append,
     )
     receiver = SnapshotReceiver(host, IncomingSnapshot(lambda: storage.begin_snapshot()), notes.append)
-    clients = ClientContext(host, limits, server.run_in_background)
     peer_calls = host.peer_calls = PeerCalls(host, 5.0, receiver)
+    peers, core = PeerApi(peer_calls, server), Server(host, limits, 1.0, server.run_call)
+    native = NativeApi(core, Guard(core.callers), server)
+    register_health(server.methods, server.client_loop)
+    register_reflection(server.methods, server.client_loop)
     address = f"127.0.0.1:{free_port()}"
     server.listen(address)
-    server.serve(ClientCalls(clients), peer_calls, ClusterCalls(host, limits.call_timeout), Backups(host, timeout=5.0))
-    clients.start()
+    server.serve(host.run_queued, limits.call_timeout)
+    native.context.start()
     channel = grpc.insecure_channel(address, options=[("grpc.use_local_subchannel_pool", 1)])
-    node = FakeNode(host, clients, peer_calls, server, channel, bugs, address, receiver, storage, notes)
+    node = FakeNode(
+        host, native, native.context, peers, peer_calls, server, channel, bugs, address, receiver, storage, notes
+    )
     yield node
     node.channel.close()
     receiver.close()
-    server.drain(0)
-    clients.stop()
+    server.drain(0, native.close_streams)
+    native.context.stop()
+    core.stop()
+    peers.close()
     server.stop()
     for connection in [*server._rpc._connections]:
         connection.close()  # its thread has ended with an exception

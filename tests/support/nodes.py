@@ -8,10 +8,10 @@ from typing import Any
 
 import grpc
 
-from raftkv.api.listener import Server
+from raftkv.api.listener import Listener
 from raftkv.node.config import NodeConfig
 from raftkv.node.node import RaftNode, recover
-from raftkv.node.settings import server_limits
+from raftkv.node.settings import listener_limits
 from raftkv.raft.member import Follower, PreCandidate
 from raftkv.replica.inputs import Unreachable
 from raftkv.storage import Storage
@@ -40,7 +40,7 @@ class Members:
     def open(self, id: int) -> RaftNode:
         """Create a node without starting it."""
         fail = self.failures[id].append
-        server = Server(server_limits(self.config), len(self.addresses) - 1, fail)
+        server = Listener(listener_limits(self.config), len(self.addresses) - 1, fail)
         server.listen(self.addresses[id])
         storage: LogStorage = Storage(self._directory / str(id), member_id=id, members=self.addresses)
         machine = recover(storage, lambda done, total: None)

@@ -13,13 +13,11 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftkv.api.etcd.methods import finish
 from raftkv.protocol.operations import Operation
 from raftkv.replica.replica import Status
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, Call, Receiver, Refusal, at_end
-from raftkv.server.failures import NO_CONNECTION, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Failure
-from raftkv.server.methods import Method, Reply
+from raftkv.server.failures import NO_CONNECTION, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, STATUSES, Failure
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _PATIENCE: Final = 3
@@ -66,10 +64,9 @@ class Admission:
             return SERVER_STOPPED
         return None if status.belongs and status.membership_of(self._member) == "voter" else NOT_FOR_LEARNERS
 
-    def admit(self, call: AnyCall) -> None:
-        """Raise Refusal if the call requires a leader, and none is known or expected."""
-        if _requires_leader(call) and not (status := self._status()).leader_id and not self._expects_leader(status):
-            raise refusal_with(NO_LEADER)
+    def _lacks_leader(self, call: AnyCall) -> bool:
+        """Whether the call requires a leader, and none is known or expected."""
+        return _requires_leader(call) and not (status := self._status()).leader_id and not self._expects_leader(status)
 
     def _expects_leader(self, status: Status) -> bool:
         if not self._led_term:
@@ -82,26 +79,14 @@ class Admission:
         self._is_stopped = True
         self.refusal = SERVER_STOPPED
 
-    def unary(self, method: Method) -> Method:
-        """Make a method refuse the requests that this member can't serve."""
-
-        def attempt(request: Any, reply: Reply) -> object:
-            refusal = self.refusal
-            if refusal is None or (refusal is NOT_FOR_LEARNERS and _is_for_learners(request)):
-                return method(request, reply)
-            reply(NO_CONNECTION if isinstance(request, _NOT_REPEATED) else refusal)
+    def refusal_of(self, request: object, call: AnyCall) -> Failure | None:
+        """Return why this member can't serve a unary call; None if it can."""
+        if self._lacks_leader(call):
+            return NO_LEADER
+        refusal = self.refusal
+        if refusal is None or (refusal is NOT_FOR_LEARNERS and _is_for_learners(request)):
             return None
-
-        return attempt
-
-    def require_leader(self, answer: Callable[[Any, AnyCall], None]) -> Callable[[Any, AnyCall], None]:
-        """Make a method refuse the calls that `admit` refuses."""
-
-        def answer_if_led(request: Any, call: AnyCall) -> None:
-            self.admit(call)
-            answer(request, call)
-
-        return answer_if_led
+        return NO_CONNECTION if isinstance(request, _NOT_REPEATED) else refusal
 
     def stream(self, begin: Callable[[Call], Receiver]) -> Callable[[Call], Receiver]:
         """Make a streaming method refuse calls that this member can't serve. If it can't serve an open call any more,
@@ -110,7 +95,8 @@ class Admission:
         def begin_if_served(call: Any) -> Receiver:
             if self.refusal is not None:
                 raise refusal_with(self.refusal)
-            self.admit(call)
+            if self._lacks_leader(call):
+                raise refusal_with(NO_LEADER)
             self._streams[call] = _requires_leader(call)
             at_end(call, lambda: self._forget(call))
             return begin(call)
@@ -143,6 +129,10 @@ def _requires_leader(call: AnyCall) -> bool:
 
 def _is_for_learners(request: object) -> bool:
     return isinstance(request, rpc.StatusRequest) or (isinstance(request, rpc.RangeRequest) and request.serializable)
+
+
+def finish(call: AnyCall, failure: Failure) -> None:
+    call.finish(STATUSES[failure.status], failure.text)
 
 
 def refusal_with(failure: Failure) -> Refusal:

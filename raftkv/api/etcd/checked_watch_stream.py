@@ -12,7 +12,7 @@ from collections.abc import Callable
 from raftkv.api.etcd.watch_stream import WatchStream
 from raftkv.rpc.call import Call
 from raftkv.server.access.callers import Caller, Callers, Denied
-from raftkv.server.access.permissions import Read, uses_of
+from raftkv.server.access.permissions import Read, permissions_of
 from raftkv.server.failures import STATUSES, Failure, go_name
 from raftkv.server.watches.hub import WatchHub
 from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest
@@ -25,30 +25,30 @@ class CheckedWatchStream(WatchStream):
         self._callers = callers
         self._caller: Caller | None = None
         """The user who made the call, and so created all its watches. None until a watch is checked."""
-        self._judged_under = callers.state.auth
+        self._checked_under = callers.state.auth
 
     @property
     def is_full(self) -> bool:
         """Also true after a change of users or roles, until the watches are checked again: a full stream gets no
         events."""
-        return self._judged_under is not self._callers.state.auth or super().is_full
+        return self._checked_under is not self._callers.state.auth or super().is_full
 
     def _create(self, request: WatchCreateRequest) -> None:
         try:
             if self._callers.state.auth.enabled:  # it may have been disabled since the call began
                 caller = self._callers.identify(self._client)
-                caller.require(uses_of(request))
+                caller.require(permissions_of(request))
                 self._caller = caller
         except Denied as denied:
             self._refuse(_print(denied.failure))
         else:
             super()._create(request)
 
-    def judge(self) -> None:
+    def check_soon(self) -> None:
         """Check the watches again, because users or roles have changed. Safe from any thread."""
-        self._hub.run_soon(self._judge)
+        self._hub.run_soon(self._check)
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         auth = self._callers.state.auth
         for watcher in [*self._watchers.values()] if auth.enabled else ():
             try:
@@ -57,7 +57,7 @@ class CheckedWatchStream(WatchStream):
                 self._caller.require([Read(watcher.start, watcher.end)])
             except Denied as denied:
                 self.end_watch(watcher, _print(denied.failure))
-        self._judged_under = auth
+        self._checked_under = auth
         self._hub.notify()
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 from raftkv.protocol.addresses import AddressError, check_address, is_wildcard, known_spelling
 from raftkv.raft.configuration import Add, Remove
 from raftkv.server import failures
+from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
 from raftkv.server.failures import Failure
 from raftkv.server.host import Host, RunInBackground
@@ -38,7 +39,7 @@ class Cluster:
         self._scheme = "https" if has_tls else "http"
         self._random = random.SystemRandom()
 
-    def member_list(self, request: rpc.MemberListRequest, reply: Reply) -> None:
+    def member_list(self, request: rpc.MemberListRequest, caller: Caller, reply: Reply) -> None:
         def answer(outcome: object) -> None:
             reply(outcome if isinstance(outcome, Failure) else rpc.MemberListResponse(**self._answer()))
 
@@ -47,7 +48,7 @@ class Cluster:
         else:
             answer(None)
 
-    def member_add(self, request: rpc.MemberAddRequest, reply: Reply) -> None:
+    def member_add(self, request: rpc.MemberAddRequest, caller: Caller, reply: Reply) -> None:
         """Add a member with a random id. It becomes a voter as soon as it has caught up; `isLearner` is ignored."""
         address = _address_in(request.peerURLs, self._host.membership.addresses)
         if address is None:
@@ -62,13 +63,13 @@ class Cluster:
 
             self._change(Add(id, address), answer, reply)
 
-    def member_remove(self, request: rpc.MemberRemoveRequest, reply: Reply) -> None:
+    def member_remove(self, request: rpc.MemberRemoveRequest, caller: Caller, reply: Reply) -> None:
         def remove() -> None:
             self._change(Remove(request.ID), lambda: rpc.MemberRemoveResponse(**self._answer()), reply)
 
         self._if_member(request.ID, remove, reply)
 
-    def member_update(self, request: rpc.MemberUpdateRequest, reply: Reply) -> None:
+    def member_update(self, request: rpc.MemberUpdateRequest, caller: Caller, reply: Reply) -> None:
         def update() -> None:
             address = _address_in(request.peerURLs, self._host.membership.addresses)
             if address is None:
@@ -79,7 +80,7 @@ class Cluster:
 
         self._if_member(request.ID, update, reply)
 
-    def member_promote(self, request: rpc.MemberPromoteRequest, reply: Reply) -> None:
+    def member_promote(self, request: rpc.MemberPromoteRequest, caller: Caller, reply: Reply) -> None:
         """Change nothing: a learner becomes a voter automatically as soon as it has caught up."""
         configuration = self._host.status().configuration
         if request.ID in configuration.learners:
@@ -109,7 +110,7 @@ class Cluster:
         self._run_in_background(lambda: reply(self._changes.carry_out(change, is_update) or answer()))
 
     def _answer(self) -> dict[str, Any]:
-        return {"header": self._backend.header(self._backend.host.revision), "members": self._members()}
+        return {"header": self._backend.header(), "members": self._members()}
 
     def _members(self) -> list[rpc.Member]:
         # The configuration may be newer than `membership`: after a change, the replica answers the waiting reads, such

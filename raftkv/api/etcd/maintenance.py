@@ -14,12 +14,14 @@ from raftkv.api.etcd.admission import refusal_with
 from raftkv.api.etcd.database.auth_buckets import auth_buckets
 from raftkv.api.etcd.database.bolt_file import write_database
 from raftkv.api.etcd.database.contents import Contents, changes_in, copy_at, encode_revision, hash_of
+from raftkv.api.etcd_names import VERSION, alarm_name
 from raftkv.protocol.errors import RequestFailed
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import NotTransferred, TransferOutcome, Transferred, TransferRequest, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.server import failures
+from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
 from raftkv.server.failures import Failure, failure_of
 from raftkv.server.host import Host, RunInBackground
@@ -29,11 +31,6 @@ from raftkv.state.etcd.leases import Lease
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Alarm
 from raftkv.wire.etcd import rpc_pb2 as rpc
-
-VERSION: Final = "3.5.21"
-"""The version of etcd that this server reports. Clients compare the three numbers, and some require at least 3.5.13.
-From 3.5.28 on, MemberList would have to need a login (access/needs.py), and Patroni before 4.1 could not connect."""
-CLUSTER_VERSION: Final = f"{VERSION.rpartition('.')[0]}.0"
 
 _BLOB_BYTES: Final = 32 << 10
 _EMPTY_BUCKETS: Final = (b"alarm", b"cluster", b"members", b"members_removed")
@@ -58,7 +55,7 @@ class Maintenance:
         self._run_in_background = run_in_background
         self._alarms = alarms
 
-    def status(self, _: rpc.StatusRequest, reply: Reply) -> None:
+    def status(self, _: rpc.StatusRequest, caller: Caller, reply: Reply) -> None:
         status, counts = self._host.status(), self._host.count()
         errors = [] if status.leader_id else [failures.NO_LEADER.text]
         errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in sorted(self._alarms())]
@@ -79,11 +76,11 @@ class Maintenance:
             )
         )
 
-    def defragment(self, _: rpc.DefragmentRequest, reply: Reply) -> None:
+    def defragment(self, _: rpc.DefragmentRequest, caller: Caller, reply: Reply) -> None:
         """There is nothing to do: the state is in memory, and snapshots have no gaps."""
-        reply(rpc.DefragmentResponse(header=self._backend.header(self._backend.host.revision)))
+        reply(rpc.DefragmentResponse(header=self._backend.header()))
 
-    def move_leader(self, request: rpc.MoveLeaderRequest, reply: Reply) -> None:
+    def move_leader(self, request: rpc.MoveLeaderRequest, caller: Caller, reply: Reply) -> None:
         if not self._backend.host.is_leader:
             reply(failures.NOT_LEADER)
             return
@@ -91,12 +88,12 @@ class Maintenance:
             reply(failures.BAD_TRANSFEREE)
             return
         if request.targetID == self._backend.host.member_id:  # the replica refuses this, but etcd does not
-            reply(rpc.MoveLeaderResponse(header=self._backend.header(self._backend.host.revision)))
+            reply(rpc.MoveLeaderResponse(header=self._backend.header()))
             return
 
         def answer(outcome: TransferOutcome) -> None:
             if isinstance(outcome, Transferred):
-                reply(rpc.MoveLeaderResponse(header=self._backend.header(self._backend.host.revision)))
+                reply(rpc.MoveLeaderResponse(header=self._backend.header()))
             elif isinstance(outcome, Unknown) or (isinstance(outcome, NotTransferred) and not outcome.was_refused):
                 reply(failures.TIMED_OUT)
             else:
@@ -104,12 +101,12 @@ class Maintenance:
 
         self._host.enqueue(TransferRequest(request.targetID, answer))
 
-    def downgrade(self, _: rpc.DowngradeRequest, reply: Reply) -> None:
+    def downgrade(self, _: rpc.DowngradeRequest, caller: Caller, reply: Reply) -> None:
         reply(failures.INVALID_DOWNGRADE)
 
-    def alarm(self, request: rpc.AlarmRequest, reply: Reply) -> None:
+    def alarm(self, request: rpc.AlarmRequest, caller: Caller, reply: Reply) -> None:
         if request.action != rpc.AlarmRequest.GET:
-            self._kv.write(request_operation(RequestKind.ALARM, request), rpc.AlarmResponse, reply)
+            self._kv.write(request_operation(RequestKind.ALARM, request), rpc.AlarmResponse, caller.revision, reply)
             return
 
         def read(machine: StateMachine) -> rpc.AlarmResponse:
@@ -120,22 +117,22 @@ class Maintenance:
             ]
             return rpc.AlarmResponse(alarms=wanted)
 
-        self._kv.read(read, reply)
+        self._kv.read(read, caller, reply)
 
     # ---- methods that read the whole state, in a thread of their own -------------------------------------------------
 
-    def hash(self, _: rpc.HashRequest, reply: Reply) -> None:
+    def hash(self, _: rpc.HashRequest, caller: Caller, reply: Reply) -> None:
         """etcd returns the hash of the whole database here. This server returns the same as for HashKV."""
-        self._hash(0, lambda contents, value: rpc.HashResponse(hash=value), reply)
+        self._hash(0, lambda contents, value: rpc.HashResponse(hash=value), caller, reply)
 
-    def hash_kv(self, request: rpc.HashKVRequest, reply: Reply) -> None:
+    def hash_kv(self, request: rpc.HashKVRequest, caller: Caller, reply: Reply) -> None:
         def answer(contents: Contents, value: int) -> rpc.HashKVResponse:
             compacted = contents.history.compacted
             return rpc.HashKVResponse(hash=value, compact_revision=compacted + 1, hash_revision=contents.revision + 1)
 
-        self._hash(request.revision, answer, reply)
+        self._hash(request.revision, answer, caller, reply)
 
-    def _hash(self, revision: int, answer: Callable[[Contents, int], Response], reply: Reply) -> None:
+    def _hash(self, revision: int, answer: Callable[[Contents, int], Response], caller: Caller, reply: Reply) -> None:
         def take(contents: object) -> None:
             if isinstance(contents, Failure):
                 reply(contents)
@@ -145,7 +142,7 @@ class Maintenance:
 
         def finish(contents: Contents) -> None:
             response = answer(contents, hash_of(contents))
-            response.header.CopyFrom(self._backend.header(self._backend.host.revision))
+            response.header.CopyFrom(self._backend.header())
             reply(response)
 
         def read(machine: StateMachine) -> Contents | Failure:
@@ -154,7 +151,7 @@ class Maintenance:
             except RequestFailed as failed:
                 return failure_of(failed.error)
 
-        self._backend.read(read, take, serializable=True)
+        self._backend.read(read, take, serializable=True, caller=caller)
 
     def snapshot(self, read: Callable[[Callable[[StateMachine], Contents]], Contents | None]) -> Iterator[Message]:
         """Yield the state as a database file of etcd, in pieces, and its checksum at the end. `read` calls a function
@@ -176,12 +173,6 @@ class Maintenance:
         except OSError as error:
             raise Refusal(StatusCode.UNKNOWN, f"the server needs a temporary file: {error.strerror}") from None
         yield rpc.SnapshotResponse(header=header, blob=digest.digest(), version=VERSION)
-
-
-def alarm_name(kind: int) -> str:
-    """Return the name of an alarm, or its number: clients may raise alarms that have no name."""
-    known: list[int] = rpc.AlarmType.values()
-    return rpc.AlarmType.Name(kind) if kind in known else str(kind)
 
 
 def _write_snapshot(file: BinaryIO, contents: Contents) -> None:

@@ -1,112 +1,88 @@
-"""Converts the methods of etcd's API to the forms that rpc.methods needs."""
+"""Answers the unary calls of etcd's API: checks the caller, calls the server's method, and sends its response."""
 
 from __future__ import annotations
 
-import threading
-from collections import deque
-from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from google.protobuf.message import DecodeError, Message
+from raftkv.api.etcd.admission import Admission, finish
+from raftkv.api.guard import Guard, refusal_of
+from raftkv.protocol.checks import check_request
+from raftkv.protocol.errors import RequestFailed
+from raftkv.rpc.call import AnyCall, Refusal, at_end
+from raftkv.server.access.authorize import Authorization, serve_authorized
+from raftkv.server.access.callers import Caller, Denied
+from raftkv.server.access.permissions import permissions_of
+from raftkv.server.failures import Failure, failure_of
+from raftkv.server.methods import Method, Pending, Reply, serve
+from raftkv.server.server import Server
 
-from raftkv.rpc.call import AnyCall, Receiver, at_end
-from raftkv.rpc.messages import HEAD_BYTES
-from raftkv.server import failures
-from raftkv.server.failures import STATUSES, Failure
-from raftkv.server.methods import Method, Pending, serve
 
+class UnaryMethod:
+    """Answers the calls of a method with one request and one response."""
 
-def finish(call: AnyCall, failure: Failure) -> None:
-    call.finish(STATUSES[failure.status], failure.text)
+    def __init__(
+        self,
+        path: str,
+        method: Method,
+        server: Server,
+        guard: Guard,
+        admission: Admission,
+        is_open: bool,
+        is_long: bool,
+    ) -> None:
+        """`is_open`: the method needs no user. `is_long`: a call may wait for other clients for ever."""
+        self._path = path
+        self._method = method
+        self._callers = server.callers
+        self._run_queued = server.backend.run
+        self._guard = guard
+        self._admission = admission
+        self._is_open = is_open
+        self._is_long = is_long
 
-
-def unary(method: Method) -> Callable[[Any, AnyCall], None]:
-    """Convert a method with one request and one response to the form that rpc.methods needs."""
-
-    def answer(request: Any, call: AnyCall) -> None:
+    def answer(self, request: Any, call: AnyCall) -> None:
         def reply(outcome: Any) -> None:
             if isinstance(outcome, bytes):
                 call.respond(outcome)
             elif isinstance(outcome, Failure):
                 finish(call, outcome)
+            elif isinstance(outcome, Exception):
+                refuse(self._path, call, outcome)
             else:
                 call.respond(outcome.SerializeToString())
 
-        pending = serve(method, request, reply)
+        if self._is_open or not self._callers.state.auth.enabled:
+            if self._is_long:
+                self._guard.keep_requiring(self._path, call, self._callers.unchecked)
+            self._begin(call, request, self._callers.unchecked, reply)
+        else:
+            self._begin_checked(call, request, reply)
+
+    def _begin_checked(self, call: AnyCall, request: Any, reply: Reply) -> None:
+        try:
+            check_request(request)  # first, as in etcd
+        except RequestFailed as failed:
+            reply(failure_of(failed.error))
+            return
+        caller = self._guard.identify(self._path, call)
+        if self._is_long:
+            self._guard.keep_requiring(self._path, call, caller, permissions_of(request))
+        authorization = Authorization(caller, permissions_of(request))
+        serve_authorized(partial(self._begin, call), request, authorization, reply, self._run_queued)
+
+    def _begin(self, call: AnyCall, request: Any, caller: Caller, reply: Reply) -> None:
+        refusal = self._admission.refusal_of(request, call)
+        if refusal is not None:
+            reply(refusal)
+            return
+        pending = serve(self._method, request, caller, reply)
         if isinstance(pending, Pending):
             at_end(call, pending.give_up)
 
-    return answer
 
-
-def one_by_one(request_type: type[Message], method: Method) -> Callable[[Any], Receiver]:
-    """Convert a method to a bidirectional gRPC method, which answers a stream of requests one by one, in order. The
-    call ends when the client has ended its side."""
-    return lambda call: _OneByOne(call, request_type, method)
-
-
-class _OneByOne:
-    """Processes one request at a time. The next one begins when the answer is sent, so unsent answers can't accumulate
-    if the client does not read."""
-
-    def __init__(self, call: AnyCall, request_type: type[Message], method: Method) -> None:
-        self._call = call
-        self._request_type = request_type
-        self._method = method
-        self._lock = threading.Lock()  # guards the rest
-        self._waiting: deque[bytes] = deque()
-        self._steps = 0
-        """The number of steps left of the current request. There are three, in any order: the method returns,
-        `Call.send` returns, and the answer has been sent. After the last one, the next request begins. So it begins
-        neither inside the method, where calls would nest ever deeper, nor inside `Call.send`, which may hold a lock."""
-        self._is_closed = False
-        self._has_ended = False
-
-    def received(self, data: bytes) -> None:
-        with self._lock:
-            self._waiting.append(data)
-            self._call.hold(len(data) + HEAD_BYTES)  # a client that sends too many requests has to wait
-        self._go_on()
-
-    def closed(self) -> None:
-        with self._lock:
-            self._is_closed = True
-        self._go_on()
-
-    def _go_on(self) -> None:
-        """Process the waiting requests, unless one is in progress."""
-        while (data := self._next()) is not None:
-            self._call.release(len(data) + HEAD_BYTES)
-            try:
-                serve(self._method, self._request_type.FromString(data), self._answered)
-            except DecodeError:
-                self._answered(failures.MALFORMED)
-            with self._lock:
-                self._steps -= 1  # the loop goes on if this was the last one
-
-    def _next(self) -> bytes | None:
-        with self._lock:
-            if self._steps or self._has_ended:
-                return None
-            if self._waiting:
-                self._steps = 3
-                return self._waiting.popleft()
-            self._has_ended = has_ended = self._is_closed
-        if has_ended:
-            self._call.finish()
-        return None
-
-    def _answered(self, outcome: object) -> None:
-        if isinstance(outcome, Failure):
-            with self._lock:
-                self._has_ended = True
-            finish(self._call, outcome)
-            return
-        assert isinstance(outcome, Message)
-        self._call.send(outcome.SerializeToString(), self._end_step)
-        self._end_step()
-
-    def _end_step(self) -> None:
-        with self._lock:
-            self._steps -= 1
-        self._go_on()
+def refuse(path: str, call: AnyCall, error: Exception) -> None:
+    """End a call for which `serve_authorized` has replied with an exception."""
+    refusal = refusal_of(path, error) if isinstance(error, Denied) else error
+    assert isinstance(refusal, Refusal)
+    call.finish(refusal.code, refusal.details)

@@ -13,14 +13,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftkv.api.etcd.maintenance import CLUSTER_VERSION, VERSION, alarm_name
+from raftkv.api.etcd_names import CLUSTER_VERSION, VERSION, alarm_name
 from raftkv.api.http.certificates import expiry_times
 from raftkv.api.http.exposition import Metric, Sample, counter, gauge, histogram, labels, page
 from raftkv.rpc import StatusCode
 from raftkv.rpc.counting.tally import Tally
-from raftkv.server.backend import Backend
 from raftkv.server.failures import go_name
-from raftkv.server.host import Host, Measurements, PeerLink
+from raftkv.server.host import Measurements, PeerLink
+from raftkv.server.server import Server
 from raftkv.storage.durations import FINE_LIMITS_S, Durations
 from raftkv.version import __version__
 
@@ -43,17 +43,19 @@ class ServerCounts(NamedTuple):
 
 class Metrics:
     def __init__(
-        self, host: Host, backend: Backend, count_watchers: Callable[[], int], count_failed_writes: Callable[[], int]
+        self,
+        server: Server,
+        tallies: Mapping[str, Tally],
+        count_calls: Callable[[], ServerCounts],
+        certificates: Mapping[str, Path],
     ) -> None:
-        self.tallies: Mapping[str, Tally] = {}
-        """Path of a gRPC method -> its tally."""
-        self.count_server: Callable[[], ServerCounts] = ServerCounts
-        self.certificates: Mapping[str, Path] = {}
-        """Name of a setting, such as TLS_CERT -> the file with certificates that it names."""
-        self._host = host
-        self._backend = backend
-        self._count_watchers = count_watchers
-        self._count_failed_writes = count_failed_writes
+        """`tallies`: path of a gRPC method -> its tally. `certificates`: name of a setting, such as TLS_CERT -> the
+        file with certificates that it names."""
+        self._server = server
+        self._host = server.host
+        self._tallies = tallies
+        self._count_calls = count_calls
+        self._certificates = certificates
         self._call_times: dict[str, Durations] = {}
         """Path of a unary method -> how long some of its calls took."""
         self._leader = 0
@@ -66,7 +68,7 @@ class Metrics:
         if leader not in (0, self._leader):
             self._leader = leader
             self._leader_changes += 1
-        for path, tally in self.tallies.items():
+        for path, tally in self._tallies.items():
             if tally.kind == "unary":
                 times = self._call_times.get(path) or self._call_times.setdefault(path, Durations(FINE_LIMITS_S))
                 tally.time_next = times.add
@@ -82,14 +84,14 @@ class Metrics:
         yield from _of_checks(measured)
         yield from _of_peers(measured)
         yield from _of_links(measured.links)
-        yield from self._of_clients(self.count_server())
+        yield from self._of_clients(self._count_calls())
         yield from self._of_calls()
-        yield _of_certificates(self.certificates)
+        yield _of_certificates(self._certificates)
         yield from _of_process(self._started_at)
 
     def _of_raft(self, measured: Measurements) -> Iterator[Metric]:
         status = self._host.status()
-        is_leader = status.leader_id == self._backend.host.member_id
+        is_leader = status.leader_id == self._host.member_id
         yield gauge("etcd_server_has_leader", int(status.leader_id != 0), "1 if this member knows a leader, else 0.")
         yield gauge("etcd_server_is_leader", int(is_leader), "1 if this member leads, else 0.")
         yield counter(
@@ -113,7 +115,7 @@ class Metrics:
         )
         yield counter(
             "etcd_server_proposals_failed_total",
-            self._count_failed_writes(),
+            self._server.kv.failed_writes,
             "Writes through etcd's API that have failed, or whose outcome is unknown.",
         )
         yield histogram(
@@ -142,7 +144,7 @@ class Metrics:
             "etcd_debugging_mvcc_watcher_total",
             "untyped",
             "The number of watches at this member.",
-            [Sample(self._count_watchers())],
+            [Sample(self._server.watches.count)],
         )
         yield gauge("raftkv_leases", measured.leases, "The number of leases.")
         yield gauge("raftkv_sessions", measured.sessions, "The number of client sessions. They outlive their clients.")
@@ -188,7 +190,7 @@ class Metrics:
         started: list[Sample] = []
         handled: list[Sample] = []
         measured: list[tuple[str, Durations]] = []
-        for path, tally in self.tallies.items():
+        for path, tally in self._tallies.items():
             _, service, method = path.split("/")
             names = {"grpc_service": service, "grpc_method": method, "grpc_type": tally.kind}
             started.append(Sample(tally.started, labels(**names)))

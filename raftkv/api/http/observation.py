@@ -9,31 +9,29 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from functools import cache
+from typing import Any, Final
 from urllib.parse import parse_qs
 
 from raftkv.api.http.session import HttpCaller, Request, Response
-from raftkv.protocol.member_call import Done, MemberCall
 from raftkv.rpc import StatusCode
-from raftkv.rpc.transports import stream_type
-from raftkv.server.access.callers import Callers, Denied, proof_of_membership
-from raftkv.server.host import Host, RunInBackground
+from raftkv.server.access.callers import Denied
+from raftkv.server.member_calls import call_member
+from raftkv.server.server import Server
 from raftkv.view.document import document, security_headers
 from raftkv.view.observer import Answer, Observer
 from raftkv.wire import raft_pb2 as wire
-
-if TYPE_CHECKING:
-    from raftkv.doctor.findings import Findings
 
 _NOT_KEPT: Final = (("Cache-Control", "no-store"), ("X-Content-Type-Options", "nosniff"))
 
 
 class Observation:
-    def __init__(self, host: Host, callers: Callers, run_in_background: RunInBackground) -> None:
-        self._host = host
-        self._callers = callers
-        self._run_in_background = run_in_background
+    def __init__(self, server: Server, diagnose: Callable[[], Future[dict[str, Any]]]) -> None:
+        """`diagnose` begins the checks of DOCTOR, whose report is JSON."""
+        self._host = host = server.host
+        self._callers = server.callers
+        self._run_in_background = server.run_in_background
+        self._diagnose = diagnose
         self._observer = Observer(lambda: host.membership.addresses, self._ask)
         self.close = self._observer.close
         self.pages = {"/": self._show_page, "/raft.json": self._show_moment, "/doctor.json": self._show_findings}
@@ -46,18 +44,11 @@ class Observation:
         """While authentication is enabled, the client must log in as a user, as for the RPC `Status`. Returns False if
         the request has been refused."""
         try:
-            if self._callers.state.auth.enabled:
-                self._callers.identify(HttpCaller(request))
+            self._callers.identify(HttpCaller(request))
         except Denied as denied:
             response.respond(401, json.dumps({"error": denied.failure.text}).encode(), headers=_NOT_KEPT)
             return False
         return True
-
-    @cached_property
-    def _findings(self) -> Findings:
-        from raftkv.doctor.findings import Findings  # here, because most nodes never show their page
-
-        return Findings(lambda: self._host.membership.addresses, self._call_status)
 
     def _show_findings(self, request: Request, response: Response) -> None:
         def answer(report: Future[dict[str, Any]]) -> None:
@@ -66,7 +57,7 @@ class Observation:
             response.respond(503 if error else 200, json.dumps(content).encode(), headers=_NOT_KEPT)
 
         if self._admit(request, response):
-            self._findings.report().add_done_callback(answer)
+            self._diagnose().add_done_callback(answer)
 
     def _show_moment(self, request: Request, response: Response) -> None:
         if not self._admit(request, response):
@@ -93,13 +84,7 @@ class Observation:
         def done(message: bytes, code: StatusCode, details: str) -> None:
             answer(wire.StatusReply.FromString(message) if code is StatusCode.OK else details or code.name)
 
-        return self._call_status(address, request, done)
-
-    def _call_status(self, address: str, request: wire.StatusRequest, done: Done) -> Callable[[], object]:
-        headers = proof_of_membership(self._host.state.auth)
-        membership = self._host.membership
-        open_stream = partial(stream_type(membership.transport), tls=membership.tls, metadata=headers)
-        return MemberCall(address, "Status", request.SerializeToString(), done, open_stream=open_stream).cancel
+        return call_member(self._host, address, "Status", request, done).cancel
 
 
 @cache

@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping
 from typing import Final
 from urllib.parse import parse_qs
 
-from raftkv.api.etcd.maintenance import CLUSTER_VERSION, VERSION, alarm_name
+from raftkv.api.etcd_names import CLUSTER_VERSION, VERSION, alarm_name
 from raftkv.api.http.metrics import Metrics
 from raftkv.api.http.probes import Probes
-from raftkv.api.http.session import Request, Response
+from raftkv.api.http.session import Handle, Request, Response
 from raftkv.server.backend import Backend
 from raftkv.server.failures import NO_LEADER, SERVER_STOPPED, Failure
 from raftkv.server.host import Host
@@ -19,21 +19,27 @@ _TEXT: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Pages:
-    def __init__(self, host: Host, backend: Backend, metrics: Metrics, refusal: Callable[[], Failure | None]) -> None:
-        """`refusal` returns the reason why this member refuses calls, or None if it serves them."""
+    def __init__(
+        self,
+        host: Host,
+        backend: Backend,
+        metrics: Metrics,
+        refusal: Callable[[], Failure | None],
+        more: Mapping[str, Handle],
+    ) -> None:
+        """`refusal` returns the reason why this member refuses calls, or None if it serves them. `more`: path ->
+        a further page."""
         self._host = host
         self._backend = backend
         self._metrics = metrics
         self._refusal = refusal
-        self._pages: dict[str, Callable[[Request, Response], None]] = {
+        self._pages: dict[str, Handle] = {
             "/version": self._show_version,
             "/health": self._show_health,
             "/metrics": self._show_metrics,
             **Probes(host, backend, refusal).pages,
+            **more,
         }
-
-    def add(self, pages: Mapping[str, Callable[[Request, Response], None]]) -> None:
-        self._pages.update(pages)
 
     def handle(self, request: Request, response: Response) -> None:
         page = self._pages.get(request.path)

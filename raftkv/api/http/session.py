@@ -47,7 +47,7 @@ class Request(NamedTuple):
 
 
 class HttpCaller:
-    """The part of a request that identifies the user (implements services.access.callers.Call): the token in the
+    """The part of a request that identifies the user (implements server.access.callers.Call): the token in the
     header `Authorization`, or else the client's certificate."""
 
     is_member = False

@@ -1,1 +1,1 @@
-"""Answers the RPCs ServeClient and ServeClientStream, with which clients read and write."""
+"""The project's own API (raft.proto), which the client library uses. Only the leader serves reads and writes."""

@@ -21,17 +21,18 @@ the client then sent the write once more, it would be applied after them. So the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import is_not
 from typing import Final
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 
 from raftkv.api.guard import refusal_of
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.stream_requests import AnswerStream, StreamRequests
+from raftkv.api.native.session_ids import SessionIds
+from raftkv.api.native.stream_requests import PATH, AnswerStream, StreamRequests
 from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import (
     ASK_AGAIN,
@@ -47,19 +48,20 @@ from raftkv.protocol.operations import (
 )
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
+from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller, Denied
-from raftkv.server.access.permissions import Administer, Read, Use, uses_of, uses_of_keys, uses_of_operation
-from raftkv.server.access.revision import checked_under, revoked_lease, with_digest
-from raftkv.server.access.session_ids import SessionIds
-from raftkv.server.failures import AUTH_CHANGED, PERMISSION_DENIED
+from raftkv.server.access.permissions import (
+    Permission,
+    Read,
+    permissions_of_operation,
+    permissions_of_prefix,
+)
+from raftkv.server.access.revocations import with_digest
+from raftkv.server.failures import PERMISSION_DENIED
 from raftkv.server.limits import invalid
 from raftkv.wire import raft_pb2 as wire
-from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_PATH: Final = "/RaftNode/ServeClientStream"
 _PLAIN_WRITES: Final = bytes([Code.SET, Code.DELETE])
-_ATTEMPTS: Final = 5
-"""How often a call of etcd's API is carried out if users or roles keep changing meanwhile."""
 _EXPLAINED: Final = 100
 """A reply names user and key for at most this many refusals. Otherwise a small request could cause a huge reply."""
 
@@ -70,24 +72,23 @@ class _OpenRequest:
 
     request: wire.ClientRequest
     is_write: bool
-    uses: Sequence[Use] = ()
-    """What a read accesses, such as keys. The caller's rights to it are checked again before the answer."""
+    read: Authorization | None = None
+    """Set for a read of keys, which is checked again before the answer."""
     denied: dict[int, str] = field(default_factory=dict)
     """Position -> reason, for the operations or keys that the user has no right to, in order."""
     opens_session: bool = False
-    attempts: int = 1
 
 
 class CheckedRequests:
     """Takes the place of `StreamRequests` while authentication is on."""
 
-    def __init__(self, caller: Caller, context: ClientContext, stream: AnswerStream) -> None:
+    def __init__(self, context: ClientContext, stream: AnswerStream, caller: Caller) -> None:
         self._context = context
         self._stream = stream
         self.account = stream.account
         self._caller = caller
         self._session_ids = SessionIds(caller.auth.token_key, caller.name)
-        self._requests = StreamRequests(context, self)
+        self._requests = StreamRequests(context, self, caller)
         self._open: dict[int, _OpenRequest] = {}
         """Id -> request. Single operations on a dict are atomic."""
         self._restricted_at = 0
@@ -111,19 +112,15 @@ class CheckedRequests:
             self.is_broken = True  # it may have been a write, and then no later one may be applied
             self._refuse(0, invalid("not a ClientRequest"))
             return
-        self._begin(_OpenRequest(request, is_write=bool(request.batch)))
-
-    def _begin(self, new: _OpenRequest) -> None:
-        request = new.request
+        new = _OpenRequest(request, is_write=bool(request.batch))
         try:
             if request.id in self._open:
                 raise invalid(f"request {request.id} is not answered yet")
             caller = self._caller = self._caller.renewed()
-            lease = revoked_lease(_decode_call(request), caller.state.leases)
             if not caller.is_member:
                 self._check(new, caller)
         except (Denied, Refusal) as error:
-            refusal = refusal_of(_PATH, error) if isinstance(error, Denied) else error
+            refusal = refusal_of(PATH, error) if isinstance(error, Denied) else error
             self.is_broken = self.is_broken or new.is_write
             self._refuse(request.id, refusal)
             return
@@ -131,14 +128,12 @@ class CheckedRequests:
         if new.denied and not (request.batch or request.get):
             self.answer(wire.ClientReply(id=request.id))  # every operation or key was refused
             return
-        revision = request.auth_revision if caller.is_member else caller.revision
-        with checked_under(revision, lease):
-            self._requests.take(request.SerializeToString())
+        self._requests.serve(request, len(data), caller)
 
     def _refuse(self, id: int, refusal: Refusal) -> None:
         """Refuse a request that is not in `_open`. The refusal must not pass through `answer`: if an open request has
         the same id, `answer` would forget it, and its answer would be sent without the second check."""
-        StreamRequests(self._context, self._stream).refuse(id, refusal.code, refusal.details)
+        StreamRequests(self._context, self._stream, self._caller).refuse(id, refusal.code, refusal.details)
 
     def _check(self, new: _OpenRequest, caller: Caller) -> None:
         """Remove the operations and keys that the caller may not use. Raises Denied if it may not make the request at
@@ -146,12 +141,10 @@ class CheckedRequests:
         request = new.request
         if request.read_index or request.keep_alive or request.time_to_live or request.statuses_only:
             raise Denied(PERMISSION_DENIED)  # only members ask for these
-        uses: list[Use] = []
+        permissions: list[Permission] = []
         if request.HasField("keys"):
-            uses += uses_of_keys(request.keys)
-        if request.call:
-            uses += _uses_of_call(request)
-        caller.require(uses)
+            permissions += permissions_of_prefix(request.keys)
+        caller.require(permissions)
         if request.batch:
             self._check_batch(new, caller)
         if request.get:
@@ -160,12 +153,12 @@ class CheckedRequests:
             keys, may_read = [*request.get], caller.rights.may_read
             new.denied = {at: caller.denial([Read(key)]) for at, key in enumerate(keys) if not may_read(key)}
             allowed = [key for at, key in enumerate(keys) if at not in new.denied] if new.denied else keys
-            uses += map(Read, allowed)
+            permissions += map(Read, allowed)
             if new.denied:
                 request.ClearField("get")
                 request.get.extend(allowed)
-        if all(use.is_read for use in uses):
-            new.uses = uses
+        if permissions:
+            new.read = Authorization(caller, permissions)
 
     def _check_batch(self, new: _OpenRequest, caller: Caller) -> None:
         self._context.limits.check_batch_size(new.request.batch)  # first, as in `_check`
@@ -184,7 +177,7 @@ class CheckedRequests:
         if new.opens_session and len(operations) > 1:
             raise invalid("while authentication is on, a session is opened by a request of its own")
         session = self._session_ids.decrypt(batch.session) if batch.session else 0
-        reasons = (caller.denial(uses_of_operation(each)) for each in operations)
+        reasons = (caller.denial(permissions_of_operation(each)) for each in operations)
         new.denied = {at: reason for at, reason in enumerate(reasons) if reason}
         if new.denied or any(map(is_not, operations, batch.operations)):
             rest = [operation for at, operation in enumerate(operations) if at not in new.denied]
@@ -194,8 +187,8 @@ class CheckedRequests:
 
     def _allows_plain_writes(self, request: wire.ClientRequest, caller: Caller) -> bool:
         """Whether the batch only sets and deletes keys, and the caller may do all of that. If so, this method also
-        decrypts the batch's session id. This is the usual case. The general check, which creates a `Use` for each key,
-        takes several times as long."""
+        decrypts the batch's session id. This is the usual case. The general check, which creates an object for each
+        key, takes several times as long."""
         try:
             session, _, codes, operations = decode_fields(request.batch)
         except Malformed:
@@ -227,13 +220,11 @@ class CheckedRequests:
             self.is_broken = True
         done = self._open.pop(reply.id, None)
         if done is not None and not reply.code:
-            if done.request.call and reply.details == AUTH_CHANGED.text and done.attempts < _ATTEMPTS:
-                done.attempts += 1
-                self._begin(done)
-                self._context.host.run_queued()
-                return
-            refusal = self._judge_again(done.uses)
-            if refusal is not None:
+            try:
+                if done.read is not None:
+                    done.read.check()
+            except Denied as denied:
+                refusal = refusal_of(PATH, denied)
                 if reply.found:  # the client asks again, and then each key is checked separately
                     reply = wire.ClientReply(id=reply.id, found=bytes([ASK_AGAIN]) * len(reply.found))
                 else:
@@ -244,45 +235,6 @@ class CheckedRequests:
             if done.denied:
                 _add_denied(reply, done.denied, done.is_write)
         self._stream.answer(reply, reserved)
-
-    def _judge_again(self, uses: Sequence[Use]) -> Refusal | None:
-        """Return why the caller may no longer see the answer to a read; None if it may. The answer could show what was
-        written after the caller had lost its rights. A changed password is also a reason: the client then logs in and
-        asks again."""
-        if uses:
-            try:
-                self._caller = self._caller.renewed()
-                self._caller.require(uses)
-            except Denied as denied:
-                return refusal_of(_PATH, denied)
-        return None
-
-
-def _uses_of_call(request: wire.ClientRequest) -> Iterable[Use]:
-    """Return the actions of a call of etcd's API that need a right. An unknown method needs the role `root`."""
-    if request.call not in _CALLS:
-        return [Administer()]
-    call = _decode_call(request)
-    return [] if call is None else uses_of(call)  # an invalid request is refused later
-
-
-def _decode_call(request: wire.ClientRequest) -> Message | None:
-    """Return the request to etcd's API in this request; None if there is none that can be decoded."""
-    request_type = _CALLS.get(request.call)
-    try:
-        return request_type.FromString(request.message) if request_type else None
-    except DecodeError:
-        return None
-
-
-_CALLS: Final[Mapping[str, type[Message]]] = {
-    "Range": rpc.RangeRequest,
-    "LeaseGrant": rpc.LeaseGrantRequest,
-    "LeaseRevoke": rpc.LeaseRevokeRequest,
-    "LeaseKeepAlive": rpc.LeaseKeepAliveRequest,
-    "LeaseTimeToLive": rpc.LeaseTimeToLiveRequest,
-    "LeaseLeases": rpc.LeaseLeasesRequest,
-}
 
 
 def _has_outdated_write(reply: wire.ClientReply) -> bool:

@@ -11,51 +11,55 @@ No thread waits for a result: the replica passes it to `_WaitingCall.answer`, wh
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
-from raftkv.api.native.budgets import size_of_list
+from raftkv.api.guard import refusal_of
+from raftkv.api.native import text_form
+from raftkv.api.native.budgets import AnswerBudget, size_of_list
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.increments import refused_increments
 from raftkv.protocol.errors import ERRORS, RequestError
-from raftkv.protocol.operations import OUTDATED, Code, Operation, Result, Status, codes_of, encode_operations
-from raftkv.raft.types import EntryKind, Proposal
-from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Refused, Served, Unknown, Write
+from raftkv.protocol.operations import (
+    OUTDATED,
+    Code,
+    Malformed,
+    Operation,
+    Result,
+    Status,
+    codes_of,
+    decode_batch,
+    encode_operations,
+)
+from raftkv.replica.inputs import Applied, NotLeader, Outcome, Refused, Served, Unknown
 from raftkv.rpc import StatusCode
-from raftkv.rpc.call import Call, Refusal
-from raftkv.rpc.sockets.accounts import Account
-from raftkv.server import text_form
-from raftkv.server.access.revision import CHECKED
+from raftkv.rpc.call import Call, Refusal, at_end
+from raftkv.server.access.authorize import Authorization, serve_authorized
+from raftkv.server.access.callers import Caller, Denied
+from raftkv.server.access.permissions import Permission, Read, permissions_of_operation, permissions_of_prefix
+from raftkv.server.access.revocations import with_digests
+from raftkv.server.failures import STATUSES, UNAUTHENTICATED, Failure
 from raftkv.server.host import remaining_time
 from raftkv.server.limits import invalid
-from raftkv.state.auth.checked_batch import batch_with_increments, checked_batch
+from raftkv.server.methods import Reply
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found, keys_with_prefix
 from raftkv.wire import raft_pb2 as wire
 
 
-class Response(Protocol):
-    """Answers a call. Any thread may call the methods, and they never block."""
-
-    account: Account
-
-    def reserve(self, size: int) -> None:
-        """Reserve memory for `size` bytes before they are copied for the answer. Raises Refusal if there is no room."""
-
-    def respond(self, outcome: wire.ServeClientReply | Refusal) -> None:
-        """Send the answer. Called once."""
-
-
 class _NewCall(NamedTuple):
     """A call that has not been passed to the replica yet."""
 
-    response: Response
+    response: _Response
+    caller: Caller
+    reply: Reply
     has_deadline: bool
 
 
 Finish = Callable[[Any], wire.ServeClientReply]
 """Creates the reply from the results of a write or a read. May raise Refusal."""
 
+PATH: Final = "/RaftNode/ServeClient"
 _FAILED: Final = Status.FAILED  # a constant, because reading a member of an Enum calls a function
 _WRITE_UNKNOWN: Final = "whether the write was or will be applied is unknown"
 _NOTHING_READ: Final = "nothing was read"
@@ -66,17 +70,30 @@ class ClientCalls:
         self.context = context
         self._host = context.host
         self._limits = context.limits
+        self._backend = context.server.backend
 
-    def serve(self, request: wire.ServeClientRequest, call: Call, response: Response) -> None:
-        """Begin to process a request. Either raises Refusal, or passes the answer to `response`, at once or later."""
+    def serve(self, request: wire.ServeClientRequest, call: Call, caller: Caller) -> None:
+        """Begin to process a request. Either raises Refusal, or answers the call, at once or later."""
+        response, has_deadline = _Response(call, self.context.answers), remaining_time(call) is not None
+
+        def begin(request: wire.ServeClientRequest, caller: Caller, reply: Reply) -> None:
+            self._begin(request, _NewCall(response, caller, reply, has_deadline))
+
+        if caller.is_unchecked:
+            begin(request, caller, response.respond)
+        else:
+            self._limits.check_batch_size(request.batch)  # checking the rights to millions of keys would take long
+            authorization = Authorization(caller, permissions_of_call(request))
+            serve_authorized(begin, request, authorization, response.respond, self._backend.run)
+
+    def _begin(self, request: wire.ServeClientRequest, new: _NewCall) -> None:
         forms = [bool(request.request), bool(request.batch), request.HasField("get"), request.HasField("keys")]
         if sum(forms) != 1:
             raise invalid(
                 "a request has exactly one of the fields request, batch, get and keys; request and batch are not empty"
             )
-        new = _NewCall(response, has_deadline=remaining_time(call) is not None)
         if request.batch:
-            self._serve_batch(request.batch, new)
+            self._serve_batch(request, new)
         elif request.HasField("get"):
             self._read_key(request.get, new, lambda value: self._done(values=[] if value is None else [value]))
         elif request.HasField("keys"):
@@ -84,17 +101,14 @@ class ClientCalls:
         else:
             self._serve_text(request.request, new)
 
-    def _serve_batch(self, data: bytes, call: _NewCall) -> None:
-        for reason in self._limits.check_batch(data).values():
-            raise invalid(reason)
-        revision = CHECKED.revision
-        if Code.INCREMENT not in codes_of(data):
-            proposal = checked_batch(data, revision) if revision else Proposal(EntryKind.BATCH, data)
-        elif refused_increments(data, self._host):
-            raise Refusal(StatusCode.FAILED_PRECONDITION, OUTDATED)
-        else:
-            proposal = batch_with_increments(data, revision)
-        self._write(proposal, call, self._show_results)
+    def _serve_batch(self, request: wire.ServeClientRequest, call: _NewCall) -> None:
+        batch = request.batch
+        for reason in self.context.server.check_batch(batch).values():
+            raise Refusal(StatusCode.FAILED_PRECONDITION, reason) if reason == OUTDATED else invalid(reason)
+        if call.caller.revision and Code.REQUEST in codes_of(batch):
+            batch = with_digests(batch, call.caller.state.leases)
+            call.caller.require(permissions_of_call(request))  # again, for the keys in the digests
+        self._write(batch, call, self._show_results)
 
     def _show_results(self, results: Sequence[Result]) -> wire.ServeClientReply:
         return self._done(results=[wire.OperationResult(status=r.status, value=r.value) for r in results])
@@ -106,7 +120,7 @@ class ClientCalls:
             case text_form.Get(text_form.RESERVED_WORD):
                 reply = self.redirect(self._host.status().leader_id)
                 reply.success, reply.data = bool(reply.leader_id), reply.leader_address
-                call.response.respond(reply)
+                call.reply(reply)
             case text_form.Get(key):
                 self._read_key(key.encode(), call, lambda value: self._done(data=text_form.show_value(key, value)))
             case text_form.Keys(prefix):
@@ -118,16 +132,14 @@ class ClientCalls:
         # session, and all members store the results of a session's writes, even refusals.
         if self._host.lacks_room_for(operation):
             raise text_form.no_space()
-        if CHECKED.revision:
-            proposal = checked_batch(encode_operations([operation], 0, 0), CHECKED.revision)
-        else:
-            proposal = Proposal(EntryKind.TEXT, text.encode())
-        self._write(proposal, call, lambda results: self._done(data=text_form.show_result(operation, results[0])))
+        batch = encode_operations([operation], 0, 0)
+        self._write(batch, call, lambda results: self._done(data=text_form.show_result(operation, results[0])), text)
 
     # ---- through the replica -----------------------------------------------------------------------------------------
 
-    def _write(self, proposal: Proposal, call: _NewCall, finish: Finish) -> None:
-        self._host.enqueue(Write(proposal, self._wait(len(proposal.payload), call, finish, _WRITE_UNKNOWN)))
+    def _write(self, batch: bytes, call: _NewCall, finish: Finish, text: str = "") -> None:
+        waiting = self._wait(len(text.encode() or batch), call, finish, _WRITE_UNKNOWN)
+        self._backend.propose(batch, call.caller.revision, waiting, text)
 
     def _read_key(self, key: bytes, call: _NewCall, finish: Finish) -> None:
         def finish_found(found: Found) -> wire.ServeClientReply:
@@ -137,7 +149,7 @@ class ClientCalls:
         self._limits.check_key(key)
         found = self._host.read_under_lease([key])
         if found is not None:
-            call.response.respond(finish_found(found))
+            call.reply(_unless_enabled(call.caller) or finish_found(found))
         else:
             self._query(lambda machine: machine.find_each([key]), call, finish_found)
 
@@ -154,13 +166,13 @@ class ClientCalls:
     def _query(
         self, read: Callable[[StateMachine], Any], call: _NewCall, finish: Finish, in_background: bool = False
     ) -> None:
-        self._host.enqueue(Query(read, self._wait(0, call, finish, _NOTHING_READ, in_background)))
+        self._backend.query(read, self._wait(0, call, finish, _NOTHING_READ, in_background))
 
     def _wait(
         self, payload_bytes: int, call: _NewCall, finish: Finish, unanswered: str, in_background: bool = False
     ) -> _WaitingCall:
         size = self.context.requests.reserve(payload_bytes, call.response.account)
-        waiting = _WaitingCall(self, self.context, size, call.response, finish, unanswered, in_background)
+        waiting = _WaitingCall(self, self.context, size, call, finish, unanswered, in_background)
         if not call.has_deadline:
             self.context.expire_later(waiting)
         return waiting
@@ -193,11 +205,11 @@ class _WaitingCall:
     __slots__ = (
         "_account",
         "_answered",
+        "_caller",
         "_calls",
         "_context",
         "_finish",
         "_in_background",
-        "_is_checked",
         "_respond",
         "_size",
         "_unanswered",
@@ -208,7 +220,7 @@ class _WaitingCall:
         calls: ClientCalls,
         context: ClientContext,
         size: int,
-        response: Response,
+        call: _NewCall,
         finish: Finish,
         unanswered: str,
         in_background: bool,
@@ -217,12 +229,12 @@ class _WaitingCall:
         self._calls = calls
         self._context = context
         self._size = size
-        self._respond = response.respond
-        self._account = response.account
+        self._respond = call.reply
+        self._account = call.response.account
         self._finish = finish
         self._unanswered = unanswered
         self._in_background = in_background
-        self._is_checked = CHECKED.revision > 0
+        self._caller = call.caller
         self._answered = threading.Lock()
         """The first thread that answers acquires this, and never releases it."""
 
@@ -246,15 +258,14 @@ class _WaitingCall:
             details = f"no answer from a quorum in time; {self._unanswered}"
             self._respond(Refusal(StatusCode.DEADLINE_EXCEEDED, details))
 
-    def _reply_to(self, outcome: Outcome) -> wire.ServeClientReply | Refusal:
+    def _reply_to(self, outcome: Outcome) -> wire.ServeClientReply | Refusal | Failure:
         if isinstance(outcome, Unknown):
             return Refusal(StatusCode.UNAVAILABLE, f"{outcome.reason}; {self._unanswered}")
         if isinstance(outcome, NotLeader):
             return self._calls.redirect(outcome.leader_id)
         assert not isinstance(outcome, Refused), "only changes of the configuration are refused"
-        if isinstance(outcome, Served) and not self._is_checked and self._context.callers.state.auth.enabled:
-            # Authentication was enabled after the call had begun.
-            return Refusal(StatusCode.UNAUTHENTICATED, RequestError.USER_EMPTY.text)
+        if isinstance(outcome, Served) and (refusal := _unless_enabled(self._caller)):
+            return refusal
         if (
             isinstance(outcome, Applied)
             and outcome.results[0].status is _FAILED
@@ -265,8 +276,83 @@ class _WaitingCall:
         ):
             error = ERRORS[outcome.results[0].value]
             if error in (RequestError.OLD_AUTH_REVISION, RequestError.USER_EMPTY):
-                return Refusal(StatusCode.UNAUTHENTICATED, error.text)
+                return Failure(UNAUTHENTICATED, error.text)
         try:
             return self._finish(outcome.results if isinstance(outcome, Applied) else outcome.value)
-        except Refusal as refusal:
-            return refusal
+        except Refusal as refused:
+            return refused
+
+
+class _Response:
+    """Sends the answer to a client's call. At the end of the call, it releases the room that it has reserved in the
+    budget."""
+
+    __slots__ = ("_budget", "_call", "_since", "_taken", "account")
+
+    def __init__(self, call: Call, budget: AnswerBudget) -> None:
+        self._call = call
+        self.account = call.account
+        self._budget = budget
+        self._taken = 0
+        self._since = 0.0
+        """When the room was reserved."""
+
+    def reserve(self, size: int) -> None:
+        """Reserve room for `size` bytes of the answer before they are copied. Called at most once. Raises Refusal."""
+        if size:
+            self._budget.reserve(size, self.account)
+            self._taken, self._since = size, time.monotonic()
+            self._budget.watch(self)
+            at_end(self._call, self._over)
+
+    def _over(self) -> None:
+        self._budget.forget(self)
+        self._budget.release(self._taken, self.account)
+
+    def unsent(self) -> tuple[int, float]:
+        return self._taken, self._since
+
+    def disconnect(self) -> None:
+        self._call.cancel()
+
+    def respond(self, outcome: Any) -> None:
+        """Send the answer. Called once. Does nothing if the call has ended."""
+        if isinstance(outcome, Denied):
+            outcome = refusal_of(PATH, outcome)
+        if isinstance(outcome, Refusal):
+            self._call.finish(outcome.code, outcome.details)
+        elif isinstance(outcome, Failure):
+            self._call.finish(STATUSES[outcome.status], outcome.text)
+        else:
+            self._call.respond(outcome.SerializeToString())
+
+
+def _unless_enabled(caller: Caller) -> Refusal | None:
+    """Refuse the answer to a read that began before authentication was enabled."""
+    is_late = caller.is_unchecked and caller.state.auth.enabled
+    return Refusal(StatusCode.UNAUTHENTICATED, RequestError.USER_EMPTY.text) if is_late else None
+
+
+def permissions_of_call(request: wire.ServeClientRequest) -> Iterator[Permission]:
+    """Raises Refusal if the request is invalid."""
+    if request.batch:
+        try:
+            batch = decode_batch(request.batch)
+        except Malformed as error:
+            raise invalid(str(error)) from None
+        if batch.session:  # users get encrypted session ids (session_ids.py), and only streams decrypt them
+            raise invalid("while authentication is on, only ServeClientStream takes the writes of a session")
+        for operation in batch.operations:
+            yield from permissions_of_operation(operation)
+    if request.HasField("get"):
+        yield Read(request.get)
+    if request.HasField("keys"):
+        yield from permissions_of_prefix(request.keys)
+    if request.request:
+        match text_form.parse_request(request.request):
+            case Operation() as operation:
+                yield from permissions_of_operation(operation)
+            case text_form.Get(key) if key != text_form.RESERVED_WORD:
+                yield Read(key.encode())
+            case text_form.Keys(prefix):
+                yield from permissions_of_prefix(prefix.encode())

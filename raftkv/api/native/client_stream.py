@@ -11,45 +11,33 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from raftkv.api.native.budgets import MAX_UNSENT_OF_STREAM, SMALL_ANSWER_BYTES
+from raftkv.api.native.checked_requests import CheckedRequests
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.stream_requests import AnswerStream, StreamRequests
+from raftkv.api.native.stream_requests import StreamRequests
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, at_end
 from raftkv.rpc.messages import HEAD_BYTES
+from raftkv.server.access.callers import Caller
 from raftkv.wire import raft_pb2 as wire
 
 MAX_UNANSWERED_REQUESTS: Final = 64
 """The most unanswered requests of a stream. A client needs few, since it sends many operations in one request."""
 
 
-class Requests(Protocol):
-    """Processes the requests of a stream (stream_requests.py)."""
-
-    is_broken: bool
-
-    def take(self, data: bytes) -> None: ...
-
-
 class ClientStream:
     """One stream. The server calls `received` and `closed` (rpc.call.Receiver)."""
 
-    def __init__(
-        self,
-        context: ClientContext,
-        call: Call,
-        process: Callable[[ClientContext, AnswerStream], Requests] = StreamRequests,
-    ) -> None:
-        """`process` creates the object that processes the requests."""
+    def __init__(self, context: ClientContext, call: Call, caller: Caller) -> None:
         self._context = context
         self._call = call
         self.takes = call.takes
         self.account = call.account
-        self._requests = process(context, self)
+        self._requests = (StreamRequests if caller.is_unchecked else CheckedRequests)(context, self, caller)
         self._lock = threading.Lock()  # guards the rest
         self._waiting: deque[bytes] = deque()
         """Requests that have arrived and are not processed yet."""

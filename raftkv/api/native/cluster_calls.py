@@ -12,7 +12,6 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-from raftkv.api.native.context import ClientContext
 from raftkv.peers.membership import MisdirectedRequest, members_to_wire
 from raftkv.protocol.addresses import AddressError, check_reachable, known_spelling, parse_members
 from raftkv.raft.configuration import Add, Change, Remove
@@ -31,6 +30,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Refusal
 from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.server.limits import invalid
+from raftkv.server.server import Server
 from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
 
@@ -40,11 +40,10 @@ _UNKNOWN: Final = "the change may have been made: look at the list of members"
 class ClusterCalls:
     """Each method answers one call. It may block the calling thread, and raises Refusal if the call fails."""
 
-    def __init__(self, host: Host, timeout: float, clients: ClientContext | None = None) -> None:
-        """`timeout`: the longest time that a call waits, in seconds. `clients` knows which tokens are in use."""
-        self._clients = clients
-        self._host = host
-        self._timeout = timeout
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._host = server.host
+        self._timeout = server.limits.call_timeout
 
     def status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
         """Return the status of this member, and the cluster's members."""
@@ -78,10 +77,9 @@ class ClusterCalls:
         )
 
     def _token_uses(self, within_ms: int, call: Call) -> list[wire.TokenUse]:
-        clients = self._clients
-        if not within_ms or clients is None or not clients.callers.is_member(call):
+        if not within_ms or not self._server.callers.is_member(call):
             return []
-        uses = clients.tokens.uses(within_ms / 1000)
+        uses = self._server.tokens.uses(within_ms / 1000)
         return [wire.TokenUse(digest=digest, age_ms=math.ceil(1000 * age)) for digest, age in uses.items()]
 
     def transfer_leadership(self, request: wire.TransferLeadershipRequest, call: Call) -> wire.TransferLeadershipReply:

@@ -1,33 +1,16 @@
-"""The objects that the calls of all clients share: node, limits, budgets, and the thread that ends overdue calls."""
+"""What the calls of the native API share: the server, the budgets, and the thread that ends overdue calls."""
 
 from __future__ import annotations
 
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable
 from typing import Protocol
 
 from raftkv.api.native.budgets import AnswerBudget, RequestBudget
 from raftkv.rpc import StatusCode
-from raftkv.server.access.callers import Callers
-from raftkv.server.access.tokens import Tokens
-from raftkv.server.host import Host, RunInBackground
-from raftkv.server.limits import ServiceLimits
-from raftkv.wire import raft_pb2 as wire
-
-ServeMember = Callable[[wire.ClientRequest, Callable[[int | None], None]], None]
-"""Takes another member's request (`read_index`, `keep_alive` or `time_to_live`), and a function that gets the answer,
-or None if this member does not lead or the request fails."""
-
-
-ServeCall = Callable[[str, bytes, Callable[[bytes, int, str], None]], bool]
-"""Calls a method of etcd's API. Takes its name, the request, and a function that gets the response, the gRPC status and
-the error text. Returns False if this member does not lead."""
-
-
-def _serves_no_member(_: wire.ClientRequest, answer: Callable[[int | None], None]) -> None:
-    answer(None)
+from raftkv.server.host import RunInBackground
+from raftkv.server.server import Server
 
 
 class PendingCall(Protocol):
@@ -40,23 +23,16 @@ class PendingCall(Protocol):
 
 
 class ClientContext:
-    def __init__(self, host: Host, limits: ServiceLimits, run_in_background: RunInBackground) -> None:
+    def __init__(self, server: Server, run_in_background: RunInBackground) -> None:
         """`run_in_background` gets work that would hold the replica's lock, or block a connection's thread, for too
         long."""
-        self.host = host
-        self.limits = limits
-        self.tokens = Tokens(lambda: host.state.auth)
-        self.callers = Callers(host.state, self.tokens.user_of)
+        self.server = server
+        self.host = server.host
+        self.limits = limits = server.limits
         share = max(int(limits.max_waiting_bytes * limits.share_per_address), limits.max_batch_bytes)
         self.requests = RequestBudget(limits.max_waiting_bytes, share)
         self.answers = AnswerBudget(limits.max_unsent_bytes, limits.share_per_address)
         self.run_in_background = run_in_background
-        self.needs_proof = False
-        """Whether a request that a member sends for its clients needs a member's certificate. Set by the node."""
-        self.serve_member: ServeMember = _serves_no_member
-        """Answers requests that other members send for their clients of etcd's API. Set by the node."""
-        self.serve_call: ServeCall = lambda method, request, answer: False
-        """Calls a method of etcd's API for a client of the project's own protocol. Set by the node."""
         self.refused: Counter[StatusCode] = Counter()
         """How many requests in streams were refused, by status. If two threads count at once, one count may be lost,
         which does no harm."""

@@ -1,5 +1,5 @@
-"""Processes the requests of a client's stream: writes in batches, reads of keys, lists of keys, and calls of
-etcd's API.
+"""Processes the requests of a client's stream: writes in batches, reads of keys, lists of keys, and calls for
+ranges and leases.
 
 Writes are proposed in the order in which they were sent, and none may overtake an earlier one. So if a write fails
 (another member leads, or too many requests wait already), the stream accepts no more writes, and refuses those that are
@@ -16,11 +16,12 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
+from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError, Message
 
+from raftkv.api.guard import refusal_of
 from raftkv.api.native.budgets import size_of_list
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.increments import refused_increments
 from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import (
     ASK_AGAIN,
@@ -35,18 +36,22 @@ from raftkv.protocol.operations import (
     decode_batch,
     encode_operations,
 )
-from raftkv.raft.types import EntryKind, Proposal
-from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Served, Unknown, Write
+from raftkv.replica.inputs import Applied, NotLeader, Outcome, Served, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.rpc.sockets.accounts import Account
-from raftkv.server.access.revision import CHECKED
+from raftkv.server.access.authorize import Authorization, serve_authorized
+from raftkv.server.access.callers import Caller, Denied
+from raftkv.server.access.permissions import permissions_of
+from raftkv.server.failures import MALFORMED, UNKNOWN_METHOD, Failure
 from raftkv.server.host import RunInBackground
 from raftkv.server.limits import ONLY_MEMBERS, invalid
-from raftkv.state.auth.checked_batch import batch_with_increments, checked_batch
+from raftkv.server.methods import Method
+from raftkv.server.server import Server
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found, keys_with_prefix
 from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _UNCHECKED: Final = Result(Status.FAILED, RequestError.USER_EMPTY.number)
 """Authentication has been enabled since the write was proposed, so it was not applied."""
@@ -58,9 +63,21 @@ _INCREMENT: Final = int(Code.INCREMENT)
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
+PATH: Final = "/RaftNode/ServeClientStream"
+_NOT_LEADER: Final = "does not lead any more"
+CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
+    "Range": (rpc.RangeRequest, lambda server: server.kv.range),
+    "LeaseGrant": (rpc.LeaseGrantRequest, lambda server: server.leases.grant),
+    "LeaseRevoke": (rpc.LeaseRevokeRequest, lambda server: server.leases.revoke),
+    "LeaseKeepAlive": (rpc.LeaseKeepAliveRequest, lambda server: server.leases.keep_alive),
+    "LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, lambda server: server.leases.time_to_live),
+    "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
+}
+"""What `ClientRequest.call` can name -> (type of the request, the server's method)."""
+_UNKNOWN_CALL: Final = Empty, lambda server: lambda request, caller, reply: reply(UNKNOWN_METHOD)
 _CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive")
-"""The methods that change something, of those that `ClientRequest.call` can name. Their answers are short, and are sent
-even if the memory for answers is full: a refusal would wrongly say that nothing has been done."""
+"""The calls that change something. Their answers are short, and are sent even if the memory for answers is full: a
+refusal would wrongly say that nothing has been done."""
 
 
 class AnswerStream(Protocol):
@@ -85,7 +102,9 @@ class AnswerStream(Protocol):
 
 
 class StreamRequests:
-    def __init__(self, context: ClientContext, stream: AnswerStream) -> None:
+    def __init__(self, context: ClientContext, stream: AnswerStream, caller: Caller) -> None:
+        self._caller = caller
+        self._server = context.server
         self.is_broken = False
         """Whether a write has failed, so that no later one may be applied. It is never reset."""
         self._context = context
@@ -99,15 +118,24 @@ class StreamRequests:
         request = wire.ClientRequest()
         try:
             request.ParseFromString(data)
+        except DecodeError:
+            self.is_broken = True  # it may have been a write
+            self.refuse(0, StatusCode.INVALID_ARGUMENT, "not a ClientRequest")
+        else:
+            self.serve(request, len(data), self._caller)
+
+    def serve(self, request: wire.ClientRequest, size: int, caller: Caller) -> None:
+        """Like `take`, for a decoded request of `size` bytes whose operations and keys the caller may use."""
+        try:
             # To save time, the usual requests are not checked for the fields that only other requests have.
             batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
             if batch and not keys and not has_prefix:
                 is_forwarded = request.statuses_only
                 if is_forwarded:
                     self._require_member()
-                self._write(request.id, batch, is_forwarded, request.auth_revision if is_forwarded else 0)
+                self._write(request.id, batch, is_forwarded, request.auth_revision if is_forwarded else caller.revision)
             elif keys and not batch and not has_prefix:
-                self._read_keys(request.id, keys, len(data))
+                self._read_keys(request.id, keys, size)
             elif has_prefix and not batch and not keys:
                 self._list_keys(request.id, request.keys)
             elif batch or keys or has_prefix:
@@ -115,65 +143,76 @@ class StreamRequests:
             elif request.read_index or request.keep_alive or request.time_to_live:
                 self._serve_member(request)
             elif request.call:
-                self._call(request)
+                self._call(request, caller)
             else:
                 raise invalid(_ONE_FIELD)
-        except DecodeError:
-            self.is_broken = True  # it may have been a write
-            self.refuse(0, StatusCode.INVALID_ARGUMENT, "not a ClientRequest")
         except Refusal as refusal:
             self.is_broken = self.is_broken or bool(request.batch)
             self.refuse(request.id, refusal.code, refusal.details)
 
     def _serve_member(self, request: wire.ClientRequest) -> None:
-        """Answer a request that another member sends for its clients of etcd's API."""
+        """Answer what a follower asks the leader for its own clients (server/leader_link.py)."""
 
-        def answer(number: int | None) -> None:
-            if number is None:
-                self.refuse(request.id, StatusCode.FAILED_PRECONDITION, "does not lead any more")
-            else:
+        def answer(number: object) -> None:
+            if isinstance(number, int):
                 self._stream.answer(wire.ClientReply(id=request.id, number=number))
+            else:
+                self.refuse(request.id, StatusCode.FAILED_PRECONDITION, _NOT_LEADER)
 
         self._require_member()
-        self._context.serve_member(request, answer)
+        server = self._server
+        if not server.host.is_leader:
+            answer(None)
+        elif request.read_index:
+            server.backend.read(lambda machine: machine.applied_index, answer)
+        elif request.keep_alive:
+            server.leases.renew(request.keep_alive, answer)
+        else:
+            server.leases.remaining(request.time_to_live, answer)
 
     def _require_member(self) -> None:
-        if self._context.needs_proof and not self._stream.is_member:
+        if self._server.callers.needs_proof and not self._stream.is_member:
             raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
 
-    def _call(self, request: wire.ClientRequest) -> None:
-        """Call a method of etcd's API for the client."""
+    def _call(self, request: wire.ClientRequest, caller: Caller) -> None:
+        """Call one of the server's methods for ranges and leases."""
+        server, answer = self._server, partial(self._answer_call, request)
+        if not server.host.is_leader:
+            raise Refusal(StatusCode.FAILED_PRECONDITION, _NOT_LEADER)
+        request_type, method_of = CALLS.get(request.call, _UNKNOWN_CALL)
+        try:
+            message = request_type.FromString(request.message)
+        except DecodeError:
+            answer(MALFORMED)
+            return
+        authorization = Authorization(caller, permissions_of(message))
+        serve_authorized(method_of(server), message, authorization, answer, server.backend.run)
 
-        def answer(response: bytes, status: int, text: str) -> None:
+    def _answer_call(self, request: wire.ClientRequest, outcome: Any) -> None:
+        try:
+            if isinstance(outcome, Exception):
+                raise refusal_of(PATH, outcome) if isinstance(outcome, Denied) else outcome
+            status, text = outcome if isinstance(outcome, Failure) else (0, "")
             if status == StatusCode.UNAVAILABLE.value[0]:  # the client repeats it
-                self.refuse(request.id, StatusCode.UNAVAILABLE, text)
-                return
+                raise Refusal(StatusCode.UNAVAILABLE, text)
+            response = b"" if status else outcome.SerializeToString()
             reserved = 0 if request.call in _CHANGES else len(response)
-            try:
-                self._context.answers.reserve(reserved, self.account)
-            except Refusal as refusal:
-                self.refuse(request.id, refusal.code, refusal.details)
-                return
+            self._context.answers.reserve(reserved, self.account)
+        except Refusal as refusal:
+            self.refuse(request.id, refusal.code, refusal.details)
+        else:
             result = wire.OperationResult(status=status, response=response)
             self._stream.answer(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
 
-        if not self._context.serve_call(request.call, request.message, answer):
-            self.refuse(request.id, StatusCode.FAILED_PRECONDITION, "does not lead any more")
-
-    def _write(self, id: int, batch: bytes, statuses_only: bool, auth_revision: int) -> None:
+    def _write(self, id: int, batch: bytes, statuses_only: bool, revision: int) -> None:
         """`statuses_only`: another member has checked and forwarded the batch, and needs only the statuses.
-        `auth_revision`: the revision of the users and roles under which that member allowed the batch. While
-        authentication is off, it is 1 for a change of users or roles, which needs a revision, and else 0."""
+        `revision`: the auth revision under which the batch was allowed, here or by that member."""
         if self.is_broken:
             raise Refusal(StatusCode.FAILED_PRECONDITION, "an earlier write of this stream was not carried out")
-        refused = self._context.limits.check_batch(batch, statuses_only)
-        has_increments = _INCREMENT in codes_of(batch)
-        if has_increments and (outdated := refused_increments(batch, self._context.host)):
-            refused, has_increments = dict(sorted({**outdated, **refused}.items())), False
+        refused = self._server.check_batch(batch, statuses_only)
         if refused:
             batch = _without(batch, refused)
-
-        revision = CHECKED.revision or auth_revision
+        has_increments = bool(batch) and _INCREMENT in codes_of(batch)
 
         def finish(results: Sequence[Result]) -> None:
             if not revision and _UNCHECKED in results:
@@ -182,14 +221,8 @@ class StreamRequests:
             self._stream.answer(_results(id, results, refused, statuses_only, has_increments))
 
         if batch:
-            caller = _Caller(self, id, self._context.requests.reserve(len(batch), self.account), finish, is_write=True)
-            host = self._context.host
-            is_checked = revision and host.applies_checked
-            if has_increments:
-                proposal = batch_with_increments(batch, revision)
-            else:
-                proposal = checked_batch(batch, revision) if is_checked else Proposal(EntryKind.BATCH, batch)
-            host.enqueue(Write(proposal, caller))
+            waiter = _Waiter(self, id, self._context.requests.reserve(len(batch), self.account), finish, is_write=True)
+            self._server.backend.propose(batch, revision, waiter)
         else:
             finish([])
 
@@ -230,15 +263,15 @@ class StreamRequests:
         size: int,
         run: RunInBackground | None = None,
     ) -> None:
-        caller = _Caller(self, id, self._context.requests.reserve(size, self.account), finish, run=run)
-        self._context.host.enqueue(Query(read, caller))
+        waiter = _Waiter(self, id, self._context.requests.reserve(size, self.account), finish, run=run)
+        self._server.backend.query(read, waiter)
 
     def refuse(self, id: int, code: StatusCode, details: str) -> None:
         self._context.refused[code] += 1
         self._stream.answer(wire.ClientReply(id=id, code=code.value[0], details=details))
 
 
-class _Caller:
+class _Waiter:
     """Receives the outcome of a write or a read (inputs.Caller)."""
 
     __slots__ = ("_finish", "_id", "_is_write", "_requests", "_run", "_size")
@@ -285,7 +318,7 @@ def _why_not(outcome: Outcome) -> tuple[StatusCode, str]:
     if isinstance(outcome, Unknown):
         return StatusCode.UNAVAILABLE, outcome.reason
     assert isinstance(outcome, NotLeader), "a write or read has no other outcome"
-    return StatusCode.FAILED_PRECONDITION, "does not lead any more"
+    return StatusCode.FAILED_PRECONDITION, _NOT_LEADER
 
 
 # ---- batches and answers ---------------------------------------------------------------------------------------------

@@ -13,9 +13,9 @@ from typing import Final, Protocol
 from raftkv.peers.membership import JOINING, MEMBER_HEADER
 from raftkv.protocol.key_ranges import quoted
 from raftkv.protocol.operations import DENIED
-from raftkv.server.access.permissions import Use
-from raftkv.server.failures import INVALID_TOKEN, NO_USER, PERMISSION_DENIED, Failure
-from raftkv.state.auth.auth import Auth
+from raftkv.server.access.permissions import Permission
+from raftkv.server.failures import AUTH_ENABLED, INVALID_TOKEN, NO_USER, PERMISSION_DENIED, Failure
+from raftkv.state.auth.auth import NO_AUTH, Auth
 from raftkv.state.auth.rights import Rights
 from raftkv.state.etcd.leases import Leases
 
@@ -59,13 +59,15 @@ class State(Protocol):
 @dataclass(frozen=True, slots=True)
 class Caller:
     name: str
-    """Empty: another member, which has checked the rights of its clients."""
+    """Empty: no user, but a member, or an unchecked client."""
     rights: Rights
     auth: Auth
     """The users and roles from which `rights` was determined."""
     state: State
     password: bytes | None = field(default=None, repr=False)
     """The hash of the user's password when its token was checked; None: the caller was not identified by a token."""
+    is_unchecked: bool = False
+    """The call began while authentication was off. It may do anything, but only until authentication is enabled."""
 
     @property
     def roles(self) -> frozenset[str]:
@@ -74,14 +76,17 @@ class Caller:
 
     @property
     def revision(self) -> int:
-        """The auth revision with which the caller's writes enter the log; 0 while authentication is off."""
+        """The auth revision with which the caller's writes enter the log; 0 while authentication is off. Rights may
+        change before a write is applied, so the state machine refuses it if any user has lost a right since."""
         return self.auth.revision if self.auth.enabled else 0
 
     def renewed(self) -> Caller:
-        """Return the same user with its current rights. Raises Denied if the user has been deleted since this object
-        was created, or if its token is no longer valid because its password has changed."""
+        """Return the same user with its current rights. Raises Denied if the user has been deleted, if its token is no
+        longer valid because its password has changed, or if an unchecked client needs a user now."""
         auth = self.state.auth
-        if auth is self.auth:
+        if self.is_unchecked and auth.enabled:
+            raise Denied(AUTH_ENABLED)
+        if self.is_unchecked or auth is self.auth:
             return self
         if not self.name or not auth.enabled:
             return replace(self, rights=_ALL, auth=auth)
@@ -92,37 +97,42 @@ class Caller:
 
     @property
     def is_member(self) -> bool:
-        return not self.name
+        return not (self.name or self.is_unchecked)
 
     def keys_of_lease(self, lease: int) -> tuple[bytes, ...]:
         found = self.state.leases.get(lease)
         return () if found is None else tuple(found.keys)  # this copy is atomic
 
-    def denial(self, uses: Iterable[Use]) -> str:
-        """Name the first use to which the user has no right; empty if it has all rights."""
-        for use in () if self.rights.is_root else uses:
-            if not use.is_allowed_to(self):
-                return f"{DENIED}: user {quoted(self.name.encode())} may not {use.describe()}"
+    def denial(self, permissions: Iterable[Permission]) -> str:
+        """Name the first of the permissions that the user lacks; empty if it has all."""
+        for permission in () if self.rights.is_root else permissions:
+            if not permission.is_allowed_to(self):
+                return f"{DENIED}: user {quoted(self.name.encode())} may not {permission.describe()}"
         return ""
 
-    def require(self, uses: Iterable[Use]) -> None:
-        """Raise Denied unless the user has the right to each use, such as reading or writing a key."""
-        if reason := self.denial(uses):
+    def require(self, permissions: Iterable[Permission]) -> None:
+        """Raise Denied unless the user has all these permissions."""
+        if reason := self.denial(permissions):
             raise Denied(PERMISSION_DENIED, reason)
 
 
 class Callers:
-    def __init__(self, state: State, user_of: Callable[[str], str | Failure] = lambda _: INVALID_TOKEN) -> None:
+    def __init__(self, state: State, user_of: Callable[[str], str | Failure], needs_proof: bool = False) -> None:
         """`user_of` returns the user of a token, or why it is not valid."""
         self.state = state
         self._user_of = user_of
-        self.needs_proof = False
+        self.needs_proof = needs_proof
         """Whether members must prove by certificates that they are members. Otherwise a header proves it (`_prove`).
         This is less secure: anyone who has a backup can compute the header."""
+        self.unchecked = Caller("", _ALL, NO_AUTH, state, is_unchecked=True)
+
+    def this_member(self) -> Caller:
+        """The caller of the requests that this member makes itself, under the current auth revision."""
+        return Caller("", _ALL, self.state.auth, self.state)
 
     def is_joining(self, call: Call) -> bool:
         """Whether a header says that the call comes from a node that is about to join the cluster. Any client can send
-        this header, so it permits only requests whose answers show no data (guard.py). It is ignored if members have
+        this header, so it permits only requests whose answers show no data. It is ignored if members have
         certificates: then the node is known by its certificate."""
         return not self.needs_proof and call.metadata(MEMBER_HEADER) == JOINING
 
@@ -135,6 +145,8 @@ class Callers:
     def identify(self, call: Call) -> Caller:
         """Return the user who calls, with its current rights. Raises Denied."""
         auth = self.state.auth
+        if not auth.enabled:
+            return self.unchecked
         if self.is_member(call):
             return Caller("", _ALL, auth, self.state)
         token = call.metadata("token") or call.metadata("authorization")

@@ -1,7 +1,7 @@
-"""Lists the *uses* of a request: those of its actions that need a right (permission), mostly reads and writes of keys.
+"""Lists the permissions that a request needs, mostly to read and write keys.
 
-The uses of a transaction are those of its comparisons and of both branches. So whether it is refused does not depend on
-the values of keys, and reveals nothing about them.
+A transaction needs those of its comparisons and of both branches. So whether it is refused does not depend on the
+values of keys, and reveals nothing about them.
 """
 
 from __future__ import annotations
@@ -13,12 +13,9 @@ from google.protobuf.message import Message
 
 from raftkv.protocol.key_ranges import describe_keys, prefix_range
 from raftkv.protocol.lock_keys import bounds, key_of
-from raftkv.protocol.operations import Code, Malformed, Operation, decode_batch
+from raftkv.protocol.operations import Code, Malformed, Operation
 from raftkv.protocol.requests import decode_request, lease_of_put
-from raftkv.server import text_form
-from raftkv.server.limits import invalid
 from raftkv.state.auth.rights import Rights
-from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -37,7 +34,7 @@ class User(Protocol):
     def keys_of_lease(self, lease: int) -> tuple[bytes, ...]: ...
 
 
-class Use(Protocol):
+class Permission(Protocol):
     @property
     def is_read(self) -> bool: ...
 
@@ -135,17 +132,17 @@ class Administer(NamedTuple):
         return "do this without the role root"
 
 
-def uses_of(request: Message | Operation) -> Iterator[Use]:
-    """The uses of a request. An unknown type needs the role `root`. May raise Refusal if the request is invalid."""
-    find = _USES.get(type(request))
+def permissions_of(request: Message | Operation) -> Iterator[Permission]:
+    """The permissions of a request. An unknown type needs the role `root`."""
+    find = _PERMISSIONS.get(type(request))
     return iter([Administer()]) if find is None else find(request)
 
 
-def _of_range(request: rpc.RangeRequest) -> Iterator[Use]:
+def _of_range(request: rpc.RangeRequest) -> Iterator[Permission]:
     yield Read(request.key, request.range_end)
 
 
-def _of_put(request: rpc.PutRequest) -> Iterator[Use]:
+def _of_put(request: rpc.PutRequest) -> Iterator[Permission]:
     yield Write(request.key)
     if request.prev_kv:
         yield Read(request.key)
@@ -153,26 +150,26 @@ def _of_put(request: rpc.PutRequest) -> Iterator[Use]:
         yield WriteLease(request.lease)
 
 
-def _of_deletion(request: rpc.DeleteRangeRequest) -> Iterator[Use]:
+def _of_deletion(request: rpc.DeleteRangeRequest) -> Iterator[Permission]:
     yield Write(request.key, request.range_end)
     if request.prev_kv:
         yield Read(request.key, request.range_end)
 
 
-def _of_transaction(request: rpc.TxnRequest) -> Iterator[Use]:
+def _of_transaction(request: rpc.TxnRequest) -> Iterator[Permission]:
     for compare in request.compare:
         yield Read(compare.key, compare.range_end)
     for op in (*request.success, *request.failure):
         kind = op.WhichOneof("request")
         if kind is not None:
-            yield from uses_of(getattr(op, kind))
+            yield from permissions_of(getattr(op, kind))
 
 
-def _of_watch(request: rpc.WatchCreateRequest) -> Iterator[Use]:
+def _of_watch(request: rpc.WatchCreateRequest) -> Iterator[Permission]:
     yield Read(request.key or b"\0", request.range_end)
 
 
-def _of_place(request: locks.LockRequest | elections.CampaignRequest) -> Iterator[Use]:
+def _of_waiter(request: locks.LockRequest | elections.CampaignRequest) -> Iterator[Permission]:
     """Each caller who wants the lock, or wants to win the election, writes the key `name/<lease>`, and waits until the
     keys of earlier callers are gone. If the request has no lease, the server creates one later. The key is not known
     yet, so the caller needs the right to write all such keys."""
@@ -184,11 +181,11 @@ def _of_place(request: locks.LockRequest | elections.CampaignRequest) -> Iterato
         yield Write(*bounds(request.name))
 
 
-def _of_leader(request: elections.LeaderRequest) -> Iterator[Use]:
+def _of_leader(request: elections.LeaderRequest) -> Iterator[Permission]:
     yield Read(*bounds(request.name))
 
 
-def _of_own_place(request: elections.ProclaimRequest | elections.ResignRequest) -> Iterator[Use]:
+def _of_winner(request: elections.ProclaimRequest | elections.ResignRequest) -> Iterator[Permission]:
     if request.HasField("leader"):  # else the request is invalid, and is refused later
         yield Read(request.leader.key)
         yield Write(request.leader.key)
@@ -196,25 +193,24 @@ def _of_own_place(request: elections.ProclaimRequest | elections.ResignRequest) 
             yield WriteLease(request.leader.lease)
 
 
-def _of_alarm(request: rpc.AlarmRequest) -> Iterator[Use]:
+def _of_alarm(request: rpc.AlarmRequest) -> Iterator[Permission]:
     if request.action != rpc.AlarmRequest.GET:
         yield Administer()
 
 
-def _of_listed_lease(request: rpc.LeaseTimeToLiveRequest) -> Iterator[Use]:
+def _of_listed_lease(request: rpc.LeaseTimeToLiveRequest) -> Iterator[Permission]:
     if request.keys:
         yield ReadLease(request.ID)
 
 
-def uses_of_operation(operation: Operation) -> Iterator[Use]:
-    """The uses of an operation in a batch. An operation with a condition also reads its key: the result tells whether
-    the key exists, or has a given value."""
+def permissions_of_operation(operation: Operation) -> Iterator[Permission]:
+    """An operation with a condition also reads its key: the result tells whether it exists, or has a given value."""
     try:
         match operation.code:
             case Code.OPEN_SESSION | Code.CLOSE_SESSION:
                 return
             case Code.REQUEST:
-                yield from uses_of(decode_request(operation))
+                yield from permissions_of(decode_request(operation))
                 return
             case Code.SET_IF_ABSENT | Code.COMPARE_AND_SET | Code.INCREMENT:
                 yield Read(operation.key)
@@ -225,43 +221,18 @@ def uses_of_operation(operation: Operation) -> Iterator[Use]:
         yield Administer()
 
 
-def uses_of_keys(prefix: bytes) -> Iterator[Use]:
-    """The uses of a request that lists the keys with a prefix."""
+def permissions_of_prefix(prefix: bytes) -> Iterator[Permission]:
+    """The permissions of a request that lists the keys with a prefix."""
     yield Read(*prefix_range(prefix))
 
 
-def _of_serve_client(request: wire.ServeClientRequest) -> Iterator[Use]:
-    if request.batch:
-        try:
-            batch = decode_batch(request.batch)
-        except Malformed as error:
-            raise invalid(str(error)) from None
-        if batch.session:  # users get encrypted session ids (session_ids.py), and only streams decrypt them
-            raise invalid("while authentication is on, only ServeClientStream takes the writes of a session")
-        for operation in batch.operations:
-            yield from uses_of_operation(operation)
-    if request.HasField("get"):
-        yield Read(request.get)
-    if request.HasField("keys"):
-        yield from uses_of_keys(request.keys)
-    if request.request:
-        match text_form.parse_request(request.request):
-            case Operation() as operation:
-                yield from uses_of_operation(operation)
-            case text_form.Get(key) if key != text_form.RESERVED_WORD:
-                yield Read(key.encode())
-            case text_form.Keys(prefix):
-                yield from uses_of_keys(prefix.encode())
-
-
-_USES: Final[Mapping[type[Message | Operation], Callable[[Any], Iterator[Use]]]] = {
-    Operation: uses_of_operation,
-    wire.ServeClientRequest: _of_serve_client,
+_PERMISSIONS: Final[Mapping[type[Message | Operation], Callable[[Any], Iterator[Permission]]]] = {
+    Operation: permissions_of_operation,
+    rpc.StatusRequest: lambda _: iter(()),
     rpc.RangeRequest: _of_range,
     rpc.PutRequest: _of_put,
     rpc.DeleteRangeRequest: _of_deletion,
     rpc.TxnRequest: _of_transaction,
-    rpc.CompactionRequest: lambda _: iter([Administer()]),
     rpc.WatchCreateRequest: _of_watch,
     rpc.LeaseGrantRequest: lambda _: iter(()),
     rpc.LeaseRevokeRequest: lambda request: iter([WriteLease(request.ID)]),
@@ -271,10 +242,10 @@ _USES: Final[Mapping[type[Message | Operation], Callable[[Any], Iterator[Use]]]]
     rpc.AlarmRequest: _of_alarm,
     rpc.AuthUserGetRequest: lambda request: iter([Administer(own_user=request.name)]),
     rpc.AuthRoleGetRequest: lambda request: iter([Administer(own_role=request.role)]),
-    locks.LockRequest: _of_place,
+    locks.LockRequest: _of_waiter,
     locks.UnlockRequest: lambda request: iter([Write(request.key)]),
-    elections.CampaignRequest: _of_place,
-    elections.ProclaimRequest: _of_own_place,
-    elections.ResignRequest: _of_own_place,
+    elections.CampaignRequest: _of_waiter,
+    elections.ProclaimRequest: _of_winner,
+    elections.ResignRequest: _of_winner,
     elections.LeaderRequest: _of_leader,
 }

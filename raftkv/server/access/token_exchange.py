@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
-from raftkv.rpc.transports import stream_type
-from raftkv.server.access.callers import proof_of_membership
 from raftkv.server.access.tokens import TTL_S, Tokens
 from raftkv.server.host import Host
+from raftkv.server.member_calls import call_member
 from raftkv.wire import raft_pb2 as wire
 
 INTERVAL_S: Final = 5.0
@@ -39,11 +37,8 @@ class TokenExchange:
         self._asked_at = now
         self.cancel()
         membership = self._host.membership
-        open_stream = partial(stream_type(membership.transport), tls=membership.tls, metadata=proof_of_membership(auth))
         self._calls = [
-            MemberCall(
-                address, "Status", self._question(member, now), self._taker(member, now), open_stream=open_stream
-            )
+            call_member(self._host, address, "Status", self._question(member, now), self._taker(member, now))
             for member, address in membership.addresses.items()
             if member != membership.me
         ]
@@ -52,10 +47,10 @@ class TokenExchange:
         for call in self._calls:
             call.cancel()
 
-    def _question(self, member: int, now: float) -> bytes:
+    def _question(self, member: int, now: float) -> wire.StatusRequest:
         # The question may take up to INTERVAL_S to arrive, and the member counts back from then.
         seconds = min(TTL_S, now - self._known_until.get(member, float("-inf")) + INTERVAL_S)
-        return wire.StatusRequest(tokens_used_within_ms=int(1000 * seconds)).SerializeToString()
+        return wire.StatusRequest(tokens_used_within_ms=int(1000 * seconds))
 
     def _taker(self, member: int, asked_at: float) -> Callable[[bytes, StatusCode, str], None]:
         def take(message: bytes, code: StatusCode, _: str) -> None:

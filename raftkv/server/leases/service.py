@@ -1,4 +1,4 @@
-"""Implements the gRPC service Lease of etcd's API."""
+"""Grants, renews and revokes leases."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from typing import Final, Protocol
 from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.server import failures
-from raftkv.server.access.revision import CHECKED
+from raftkv.server.access.callers import Caller
+from raftkv.server.access.permissions import permissions_of
+from raftkv.server.access.revocations import with_digest
 from raftkv.server.backend import Backend
 from raftkv.server.failures import Failure
 from raftkv.server.kv import KV
 from raftkv.server.leases.lessor import Lessor
 from raftkv.server.methods import Reply
 from raftkv.state.etcd.leases import Lease
-from raftkv.state.etcd.requests import checked_revocation
 from raftkv.state.machine import StateMachine
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -29,14 +30,14 @@ Done = Callable[[int | Failure], None]
 
 
 class Leader(Protocol):
-    """Asks the leader, since only it knows when leases expire (etcd/leader_link.py)."""
+    """Asks the leader, since only it knows when leases expire (leader_link.py)."""
 
     def keep_alive(self, lease: int, done: Done) -> None: ...
     def time_to_live(self, lease: int, done: Done) -> None: ...
 
 
 class Leases:
-    """The methods with a `reply` answer one RPC, or one message of the stream LeaseKeepAlive."""
+    """The methods with a `reply` are of the type `Method`."""
 
     def __init__(self, backend: Backend, kv: KV, leader: Leader, lessor: Lessor, election_timeout: float) -> None:
         self._backend = backend
@@ -46,7 +47,7 @@ class Leases:
         self._min_ttl = math.ceil(1.5 * election_timeout)
         self._random = random.SystemRandom()
 
-    def grant(self, request: rpc.LeaseGrantRequest, reply: Reply) -> None:
+    def grant(self, request: rpc.LeaseGrantRequest, caller: Caller, reply: Reply) -> None:
         if request.TTL > _MAX_TTL_S:
             raise RequestFailed(RequestError.LEASE_TTL_TOO_LARGE)
         # Some clients use only the low bits of an id, so these must differ from lease to lease. In etcd they contain a
@@ -54,16 +55,18 @@ class Leases:
         # decimal form from a hexadecimal id, which has at most 16 (cli/commands/options.py).
         id = request.ID or self._random.randrange(10**16, 1 << 63)
         granted = rpc.LeaseGrantRequest(ID=id, TTL=max(request.TTL, self._min_ttl))
-        self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted), rpc.LeaseGrantResponse, reply)
+        self._kv.write(
+            request_operation(RequestKind.LEASE_GRANT, granted), rpc.LeaseGrantResponse, caller.revision, reply
+        )
 
-    def revoke(self, request: rpc.LeaseRevokeRequest, reply: Reply) -> None:
-        if CHECKED.revision:
-            operation = checked_revocation(request, CHECKED.leases)
-        else:
-            operation = request_operation(RequestKind.LEASE_REVOKE, request)
-        self._kv.write(operation, rpc.LeaseRevokeResponse, reply)
+    def revoke(self, request: rpc.LeaseRevokeRequest, caller: Caller, reply: Reply) -> None:
+        operation = request_operation(RequestKind.LEASE_REVOKE, request)
+        if caller.revision:
+            operation = with_digest(operation, caller.state.leases)
+            caller.require(permissions_of(request))  # again, for the keys in the digest
+        self._kv.write(operation, rpc.LeaseRevokeResponse, caller.revision, reply)
 
-    def keep_alive(self, request: rpc.LeaseKeepAliveRequest, reply: Reply) -> None:
+    def keep_alive(self, request: rpc.LeaseKeepAliveRequest, caller: Caller, reply: Reply) -> None:
         """The answer has the TTL 0 if the lease does not exist. An error would end the stream, which many leases
         share."""
 
@@ -71,18 +74,18 @@ class Leases:
             if isinstance(ttl, Failure):
                 reply(ttl)
             else:
-                header = self._backend.header(self._backend.host.revision)
+                header = self._backend.header()
                 reply(rpc.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl))
 
         self.renew(request.ID, answer)
 
-    def leases(self, _: rpc.LeaseLeasesRequest, reply: Reply) -> None:
+    def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller, reply: Reply) -> None:
         def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:
             return rpc.LeaseLeasesResponse(leases=[rpc.LeaseStatus(ID=id) for id in machine.leases])
 
-        self._kv.read(read, reply)
+        self._kv.read(read, caller, reply)
 
-    def time_to_live(self, request: rpc.LeaseTimeToLiveRequest, reply: Reply) -> None:
+    def time_to_live(self, request: rpc.LeaseTimeToLiveRequest, caller: Caller, reply: Reply) -> None:
         def read(machine: StateMachine) -> rpc.LeaseTimeToLiveResponse:
             lease = machine.leases.get(request.ID)
             if lease is None:
@@ -100,7 +103,7 @@ class Leases:
             else:
                 self.remaining(request.ID, lambda seconds: reply(_with_ttl(response, seconds)))
 
-        self._kv.read(read, answer)
+        self._kv.read(read, caller, answer)
 
     # ---- renewal and expiry ------------------------------------------------------------------------------------------
 

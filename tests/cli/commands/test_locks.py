@@ -13,7 +13,7 @@ import pytest
 from raftkv.cli.client import main
 from raftkv.cli.commands.locks import elect
 from raftkv.cli.words import Mistake
-from tests.services.access.members import members_with_users
+from tests.api.access.members import members_with_users
 from tests.support.processes import ROOT, free_port, wait_until
 from tests.support.programs import printed, run_main, run_until_ctrl_c
 from tests.support.terminal import CTRL_C, ENTER, Terminal

@@ -1,6 +1,6 @@
 """The services of etcd's API at a simulated member: the real ones, without their threads.
 
-What their threads would do happens in events: the regular work of `EtcdApi.tick`, the rounds of the watches and the
+What their threads would do happens in events: the regular work of `Server.tick`, the rounds of the watches and the
 look at the leases. All of them take the time from the world's true clock.
 """
 
@@ -15,31 +15,27 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from raftkv.api import etcd_api
 from raftkv.api.etcd import watch_stream as stream
-from raftkv.api.guard import GuardedMethods
-from raftkv.api.native.client_stream import ClientStream
-from raftkv.api.native.cluster_calls import ClusterCalls
-from raftkv.api.native.context import ClientContext
+from raftkv.api.etcd.service import EtcdApi
+from raftkv.api.guard import Guard
+from raftkv.api.native.service import NativeApi
 from raftkv.peers.membership import Membership
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Input, Write
 from raftkv.replica.replica import Status
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Receiver, Refusal
-from raftkv.rpc.counting.calls import Calls
 from raftkv.server import leader_link
-from raftkv.server.access.tokens import Tokens
 from raftkv.server.host import BlockingCaller, Counts
-from raftkv.server.leases import lessor
 from raftkv.server.limits import ServiceLimits
+from raftkv.server.server import TICK_S, Server
 from raftkv.server.watches import hub
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
 from raftkv.state.term_settings import TermSettings, encode_settings
-from raftkv.wire import raft_pb2 as wire
 from tests.simulation.etcd.connections import Action, ClientCall, Connections, ServerCall
 from tests.simulation.world import Violation, World, replaced
+from tests.support.fake_host import offline_listener
 
 if TYPE_CHECKING:
     from tests.simulation.member import Member
@@ -96,29 +92,14 @@ def serve_etcd(connections: Connections, members: Mapping[int, Member], plan: Pl
         member.serve = lambda member: Service(member, connections, connections.world, settings)
 
 
-class _Api(etcd_api.EtcdApi):
+class _Server(Server):
     """Reaches other members, and reads its own, without threads."""
 
-    def __init__(self, service: Service, machine: StateMachine, election_timeout: float, background: Any) -> None:
-        self._service = service
-        tokens = Tokens(lambda: machine.auth)
-        super().__init__(service, machine, election_timeout, background, service.propose_settings, _LIMITS, tokens)
-
     def read_locally(self, read: Callable[[StateMachine], T]) -> T | None:
-        return read(self._machine)
+        return read(self.host.state)
 
-    def _connect(  # type: ignore[override]
-        self, address: str, received: Callable[[bytes], None], ended: Callable[[StatusCode, str], None]
-    ) -> ClientCall:
-        return self._service.connect(address, received, ended)
-
-    @property
-    def hub(self) -> hub.WatchHub:
-        return self._hub
-
-    @property
-    def lessor(self) -> lessor.Lessor:
-        return self._lessor
+    def _connect(self, address, received, ended):
+        return self.host.connect(address, received, ended)
 
 
 class Service:
@@ -135,22 +116,15 @@ class Service:
         self._settings = settings
         self._rng = connections.rng
         self._is_hub_due = False
-        machine = self._replica.machine
-        self._api = _Api(self, machine, member.config.election_timeout, self._later)
-        self._clients = ClientContext(self, _LIMITS, self._later)
-        self._clients.serve_member, self._clients.serve_call = self._api.serve_member, self._api.serve_call
-        self._methods = GuardedMethods(self._note_bug)
-        self._methods.callers = self._clients.callers
-        loop: Any = None
-        calls = Calls(1 << 30, "")
-        self._api.register(self._methods, loop, calls, calls, calls, self._later, lambda: (0, 0))
-        begin: Any = lambda call: ClientStream(self._clients, call)  # noqa: E731
-        self._methods.bidirectional(leader_link.METHOD, begin, begin_checked=begin)
-        cluster = ClusterCalls(self, timeout=0.0)
-        self._methods.unary("/RaftNode/Status", wire.StatusRequest, cluster.status, self._later, calls, loop)
+        self._server = server = _Server(self, _LIMITS, member.config.election_timeout, self._later)
+        listener = offline_listener(self._note_bug, self._later)
+        self._methods = listener.methods
+        guard = Guard(server.callers)
+        NativeApi(server, guard, listener)
+        self._admission = EtcdApi(server, guard, listener).admission
         connections.servers[self.name] = self
-        self._repeat(etcd_api.TICK_S, self._tick)
-        self._repeat(LOOK_S, self._api.lessor.check)
+        self._repeat(TICK_S, self._tick)
+        self._repeat(LOOK_S, self._server.lessor.check)
 
     def end(self) -> None:
         """The process has ended."""
@@ -160,7 +134,7 @@ class Service:
 
     def applied(self) -> None:
         """After each round of the replica."""
-        self._api.applied(self.revision)
+        self._server.applied()
         self._wake_hub()
 
     def _note_bug(self, error: BaseException) -> None:
@@ -197,8 +171,10 @@ class Service:
     # ---- in the place of threads -------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
-        self._api.sort()
-        self._api.tick()
+        self._server.sort()
+        self.propose_settings()
+        self._admission.tick()
+        self._server.tick()
         if self._replica.raft.is_serving and self.term > self._connections.leadership[0]:
             self._connections.leadership = self.term, self._world.now
 
@@ -217,15 +193,15 @@ class Service:
         self._repeat(seconds, action)
 
     def _wake_hub(self) -> None:
-        if self._api.hub.has_work and not self._is_hub_due and not self.is_over:
+        if self._server.watches.has_work and not self._is_hub_due and not self.is_over:
             self._is_hub_due = True
             self._later(self._run_hub)
 
     def _run_hub(self) -> None:
         self._is_hub_due = False
-        self._api.hub.run_round()
+        self._server.watches.run_round()
 
-    # ---- as the services' host (services.host.Host, services.etcd.backend.Host) --------------------------------------
+    # ---- as the server's host (server.host.Host) ---------------------------------------------------------------------
 
     @property
     def membership(self) -> Membership:
@@ -239,7 +215,7 @@ class Service:
 
     @property
     def wants_commits(self) -> bool:
-        return self._api.has_clients
+        return self._server.has_clients
 
     def submit(self, item: Input) -> None:
         self._member.bring(item)
@@ -247,7 +223,7 @@ class Service:
     delegate = enqueue = submit
 
     def run_queued(self) -> None:
-        self._api.run_queued()
+        self._server.backend.flush()
 
     def read_under_lease(self, keys: Any) -> Found | None:
         return None

@@ -1,0 +1,172 @@
+"""Registers the methods of etcd's API. Every member serves them."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, Final, cast
+
+from google.protobuf.message import DecodeError, Message
+
+from raftkv.api.etcd.admission import Admission, finish, refusal_with
+from raftkv.api.etcd.checked_watch_stream import CheckedWatchStream
+from raftkv.api.etcd.cluster import Cluster
+from raftkv.api.etcd.decoding import PutRequest, TransactionRequest
+from raftkv.api.etcd.maintenance import Maintenance
+from raftkv.api.etcd.methods import UnaryMethod
+from raftkv.api.etcd.watch_stream import WatchStream
+from raftkv.api.guard import Guard
+from raftkv.api.listener import Listener
+from raftkv.api.one_by_one import OneByOne
+from raftkv.rpc.call import Call, Receiver, Refusal, at_end
+from raftkv.server import failures
+from raftkv.server.access.authorize import Authorization
+from raftkv.server.access.callers import Denied
+from raftkv.server.access.permissions import Administer, permissions_of
+from raftkv.server.methods import Method, Reply
+from raftkv.server.server import Server
+from raftkv.wire.etcd import election_pb2 as elections
+from raftkv.wire.etcd import lock_pb2 as locks
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_LOGIN: Final = "/etcdserverpb.Auth/Authenticate"
+_OPEN: Final = (_LOGIN, "/etcdserverpb.Cluster/MemberList")
+"""These need no user, as in the version of etcd that a node reports."""
+_LONG: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
+"""Calls of these methods wait for other clients. They have a limit of their own: otherwise they could use up the
+limit of concurrent calls, and an Unlock would have to wait for them."""
+_KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
+_OBSERVE: Final = "/v3electionpb.Election/Observe"
+_SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
+_WATCH: Final = "/etcdserverpb.Watch/Watch"
+
+
+class EtcdApi:
+    def __init__(self, server: Server, guard: Guard, listener: Listener) -> None:
+        self._server = server
+        self._guard = guard
+        self._listener = listener
+        host, backend, background = server.host, server.backend, server.run_in_background
+        self._cluster = Cluster(host, backend, server.member_changes, background, listener.has_tls)
+        self._maintenance = Maintenance(host, backend, server.kv, background, lambda: list(host.state.alarms))
+        self.admission = Admission(host.status, host.member_id, server.election_timeout, server.timeout)
+
+        methods, loop, admit = listener.methods, listener.client_loop, self.admission.stream
+        for name, (request_type, method) in self._unary_methods().items():
+            path = f"/{name}"
+            unary = UnaryMethod(path, method, server, guard, self.admission, path in _OPEN, path in _LONG)
+            calls = listener.logins if path == _LOGIN else listener.long_calls if path in _LONG else listener.calls
+            methods.unary(path, request_type, unary.answer, None, calls, loop)
+        methods.bidirectional(_KEEP_ALIVE, admit(self._begin_keep_alive), loop)
+        methods.bidirectional(_OBSERVE, admit(lambda call: _Observation(server, guard, call)), loop)
+        methods.bidirectional(_WATCH, admit(self._begin_watch), loop)
+        run = listener.pool("backup")
+        methods.streaming(_SNAPSHOT, rpc.SnapshotRequest, self._snapshot, run, self._admit_snapshot, loop)
+
+    def _unary_methods(self) -> dict[str, tuple[type[Message], Method]]:
+        """Path -> (type of the request, method), for methods with one request and one response."""
+        server, cluster, maintenance = self._server, self._cluster, self._maintenance
+        kv, leases = server.kv, server.leases
+        return {
+            "etcdserverpb.KV/Range": (rpc.RangeRequest, kv.encoded_range),
+            "etcdserverpb.KV/Put": (cast(type[Message], PutRequest), kv.put),
+            "etcdserverpb.KV/DeleteRange": (rpc.DeleteRangeRequest, kv.delete_range),
+            "etcdserverpb.KV/Txn": (cast(type[Message], TransactionRequest), kv.txn),
+            "etcdserverpb.KV/Compact": (rpc.CompactionRequest, kv.compact),
+            "etcdserverpb.Lease/LeaseGrant": (rpc.LeaseGrantRequest, leases.grant),
+            "etcdserverpb.Lease/LeaseRevoke": (rpc.LeaseRevokeRequest, leases.revoke),
+            "etcdserverpb.Lease/LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, leases.time_to_live),
+            "etcdserverpb.Lease/LeaseLeases": (rpc.LeaseLeasesRequest, leases.leases),
+            "etcdserverpb.Cluster/MemberList": (rpc.MemberListRequest, cluster.member_list),
+            "etcdserverpb.Cluster/MemberAdd": (rpc.MemberAddRequest, cluster.member_add),
+            "etcdserverpb.Cluster/MemberRemove": (rpc.MemberRemoveRequest, cluster.member_remove),
+            "etcdserverpb.Cluster/MemberUpdate": (rpc.MemberUpdateRequest, cluster.member_update),
+            "etcdserverpb.Cluster/MemberPromote": (rpc.MemberPromoteRequest, cluster.member_promote),
+            "etcdserverpb.Maintenance/Status": (rpc.StatusRequest, maintenance.status),
+            "etcdserverpb.Maintenance/Alarm": (rpc.AlarmRequest, maintenance.alarm),
+            "etcdserverpb.Maintenance/Defragment": (rpc.DefragmentRequest, maintenance.defragment),
+            "etcdserverpb.Maintenance/Hash": (rpc.HashRequest, maintenance.hash),
+            "etcdserverpb.Maintenance/HashKV": (rpc.HashKVRequest, maintenance.hash_kv),
+            "etcdserverpb.Maintenance/MoveLeader": (rpc.MoveLeaderRequest, maintenance.move_leader),
+            "etcdserverpb.Maintenance/Downgrade": (rpc.DowngradeRequest, maintenance.downgrade),
+            **{f"etcdserverpb.Auth/{name}": method for name, method in server.users.methods().items()},
+            "v3lockpb.Lock/Lock": (locks.LockRequest, server.locks.lock),
+            "v3lockpb.Lock/Unlock": (locks.UnlockRequest, server.locks.unlock),
+            "v3electionpb.Election/Campaign": (elections.CampaignRequest, server.locks.campaign),
+            "v3electionpb.Election/Proclaim": (elections.ProclaimRequest, server.locks.proclaim),
+            "v3electionpb.Election/Leader": (elections.LeaderRequest, server.locks.leader),
+            "v3electionpb.Election/Resign": (elections.ResignRequest, server.locks.resign),
+        }
+
+    def _begin_keep_alive(self, call: Call) -> Receiver:
+        caller = self._guard.identify(_KEEP_ALIVE, call)
+        if caller.is_unchecked:
+            self._guard.keep_requiring(_KEEP_ALIVE, call, caller)
+
+        def renew(request: rpc.LeaseKeepAliveRequest, reply: Reply) -> None:
+            try:
+                allowed = Authorization(caller, permissions_of(request)).check()
+            except Denied as denied:
+                reply(denied.failure)
+            else:
+                self._server.leases.keep_alive(request, allowed, reply)
+
+        return OneByOne(call, rpc.LeaseKeepAliveRequest, renew)
+
+    def _begin_watch(self, call: Call) -> Receiver:
+        hub, header, callers = self._server.watches, self._server.backend.header, self._server.callers
+        stream: WatchStream
+        if callers.state.auth.enabled:
+            stream = checked = CheckedWatchStream(hub, header, call, callers)
+            self._guard.keep_checking(call, checked.check_soon)
+        else:
+            stream = WatchStream(hub, header, call)
+            self._guard.keep_requiring(_WATCH, call, callers.unchecked)
+        at_end(call, stream.over)
+        return stream
+
+    def _admit_snapshot(self, call: Call) -> None:
+        self._guard.keep_requiring(_SNAPSHOT, call, self._guard.identify(_SNAPSHOT, call), [Administer()])
+        self._listener.long_calls.admit(call)
+
+    def _snapshot(self, *_: Any) -> Generator[Message, None, None]:
+        if self.admission.refusal is failures.SERVER_STOPPED:
+            raise refusal_with(failures.SERVER_STOPPED)
+        yield from self._maintenance.snapshot(self._server.read_locally)
+
+
+class _Observation:
+    """A call of Election.Observe: one request, and responses until the client ends the call."""
+
+    def __init__(self, server: Server, guard: Guard, call: Call) -> None:
+        self._locks = server.locks
+        self._guard = guard
+        self._caller = guard.identify(_OBSERVE, call)
+        self._call = call
+        self._has_request = False
+
+    def received(self, data: bytes) -> None:
+        def tell(outcome: elections.LeaderResponse | failures.Failure) -> None:
+            if isinstance(outcome, failures.Failure):
+                finish(self._call, outcome)
+            else:
+                self._call.send(outcome.SerializeToString(), observer.go_on)
+
+        if self._has_request:
+            return  # a further request would replace the permissions that the guard checks
+        self._has_request = True
+        try:
+            request = elections.LeaderRequest.FromString(data)
+            self._guard.keep_requiring(_OBSERVE, self._call, self._caller, permissions_of(request))
+        except DecodeError:
+            finish(self._call, failures.MALFORMED)
+            return
+        except Refusal as refusal:
+            self._call.finish(refusal.code, refusal.details)
+            return
+        observer = self._locks.observe(request, tell)
+        if self._call.add_callback(observer.stop):
+            observer.begin()
+
+    def closed(self) -> None:
+        if not self._has_request:
+            self._call.finish()

@@ -1,0 +1,105 @@
+"""Registers the methods of the native API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from raftkv.api.guard import Guard
+from raftkv.api.listener import Listener
+from raftkv.api.native import client_calls, stream_requests
+from raftkv.api.native.backup import Backups
+from raftkv.api.native.client_stream import ClientStream
+from raftkv.api.native.cluster_calls import ClusterCalls, check_cluster
+from raftkv.api.native.context import ClientContext
+from raftkv.peers.membership import JOINING_KEY
+from raftkv.rpc.call import Call, Receiver, at_end
+from raftkv.rpc.methods import Conversation
+from raftkv.server.access.callers import Caller
+from raftkv.server.access.permissions import Administer
+from raftkv.server.server import Server
+from raftkv.wire import raft_pb2 as wire
+
+_BACKUP: Final = "/RaftNode/Backup"
+_STATUS: Final = "/RaftNode/Status"
+_OF_JOINING: Final = (wire.StatusRequest(), wire.ServeClientRequest(get=JOINING_KEY))
+"""A node that is about to join needs no user for these requests, because their answers show no data. The first asks for
+a member's status, which lists the members. The second reads a key that does not exist, to find out whether the leader
+can serve reads."""
+
+
+class NativeApi:
+    def __init__(self, server: Server, guard: Guard, listener: Listener) -> None:
+        self.context = ClientContext(server, listener.run_in_background)
+        self.streams: set[ClientStream] = set()
+        self._callers = server.callers
+        self._guard = guard
+        self._listener = listener
+        self._calls = client_calls.ClientCalls(self.context)
+        self._cluster = cluster = ClusterCalls(server)
+        self._backups = Backups(server.host, server.limits.call_timeout)
+        self._backup_count = listener.count_transfers()
+
+        methods, loop, calls = listener.methods, listener.client_loop, listener.calls
+        methods.unary(client_calls.PATH, wire.ServeClientRequest, self._serve_client, None, calls, loop)
+        methods.bidirectional(stream_requests.PATH, self._begin_stream, loop)
+        methods.unary(_STATUS, wire.StatusRequest, self._status, listener.pool("aside"), listener.statuses, loop)
+        self._register_for_root("TransferLeadership", wire.TransferLeadershipRequest, cluster.transfer_leadership)
+        self._register_for_root("ChangeMembership", wire.ChangeMembershipRequest, cluster.change_membership)
+        methods.streaming(_BACKUP, wire.BackupRequest, self._back_up, listener.pool("backup"), self._admit_backup, loop)
+
+    def announce(self, members: Sequence[wire.Member]) -> None:
+        """Tell all clients that have a stream which members there are now, and at which addresses."""
+        for stream in [*self.streams]:
+            stream.announce(members)
+
+    def close_streams(self) -> None:
+        """End each stream once its requests are answered."""
+        for stream in [*self.streams]:
+            stream.close()
+
+    def _register_for_root(
+        self, name: str, request_type: type[Message], answer: Callable[[Any, Call], Message]
+    ) -> None:
+        path, guard, listener = f"/RaftNode/{name}", self._guard, self._listener
+
+        def answer_root(request: Message, call: Call) -> Message:
+            guard.require(path, guard.identify(path, call), [Administer()])
+            return answer(request, call)
+
+        run = listener.pool("client")
+        listener.methods.unary(path, request_type, answer_root, run, listener.calls, listener.client_loop)
+
+    def _identify(self, path: str, request: Message, call: Call) -> Caller:
+        if self._callers.is_joining(call) and request in _OF_JOINING:
+            return self._callers.this_member()
+        return self._guard.identify(path, call)
+
+    def _serve_client(self, request: wire.ServeClientRequest, call: Call) -> None:
+        self._calls.serve(request, call, self._identify(client_calls.PATH, request, call))
+
+    def _status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
+        self._identify(_STATUS, request, call)
+        return self._cluster.status(request, call)
+
+    def _begin_stream(self, call: Call) -> Receiver:
+        caller = self._guard.identify(stream_requests.PATH, call)
+        check_cluster(self.context.host, call)
+        self._listener.streams.admit(call)
+        if caller.is_unchecked:
+            self._guard.keep_requiring(stream_requests.PATH, call, caller)
+        stream = ClientStream(self.context, call, caller)
+        self.streams.add(stream)
+        at_end(call, lambda: self.streams.discard(stream))
+        return stream
+
+    def _admit_backup(self, call: Call) -> None:
+        self._guard.keep_requiring(_BACKUP, call, self._guard.identify(_BACKUP, call), [Administer()])
+        self._backup_count.admit(call)
+
+    def _back_up(self, requests: Conversation, _: Call) -> Generator[Message, None, None]:
+        wire.BackupRequest.FromString(next(requests, b""))
+        with self._backups.serve() as replies:
+            yield from replies

@@ -1,0 +1,94 @@
+"""Puts all APIs of a node on its server and its listener."""
+
+from __future__ import annotations
+
+import logging
+from concurrent.futures import Future
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from raftkv.api.etcd.service import EtcdApi
+from raftkv.api.guard import Guard
+from raftkv.api.http.metrics import Metrics, ServerCounts
+from raftkv.api.http.observation import Observation
+from raftkv.api.http.pages import Pages
+from raftkv.api.http.service import HttpApi
+from raftkv.api.listener import Listener
+from raftkv.api.native.service import NativeApi
+from raftkv.api.peer_calls import PeerApi, PeerCalls
+from raftkv.api.standard.health import register_health
+from raftkv.api.standard.reflection import register_reflection
+from raftkv.node.config import NodeConfig
+from raftkv.node.measurements import certificate_files
+from raftkv.server.member_calls import call_member
+from raftkv.server.server import Server
+
+if TYPE_CHECKING:
+    from raftkv.doctor.findings import Findings
+
+log = logging.getLogger("raftkv")
+
+
+class Apis:
+    def __init__(self, config: NodeConfig, server: Server, listener: Listener, peer_calls: PeerCalls) -> None:
+        self._server = server
+        self._listener = listener
+        self._guard = Guard(server.callers)
+        self._has_users = False
+        self.peers = PeerApi(peer_calls, listener)
+        self.native = NativeApi(server, self._guard, listener)
+        self.etcd = EtcdApi(server, self._guard, listener)
+        register_health(listener.methods, listener.client_loop)
+        register_reflection(listener.methods, listener.client_loop)
+        self.metrics = Metrics(server, listener.methods.tallies, self._count_calls, certificate_files(config))
+        self._observation = Observation(server, self._diagnose)
+        web_page = self._observation.pages if config.web_page else {}
+        self.pages = Pages(server.host, server.backend, self.metrics, lambda: self.etcd.admission.refusal, web_page)
+        self._http = HttpApi(server, listener.methods, self.pages, config.cors)
+
+    def start(self) -> None:
+        self.native.context.start()
+        self.follow_auth()
+        server, http = self._server, self._http
+        self._listener.serve(server.host.run_queued, server.limits.call_timeout, http.begin_http1, http.begin_http2)
+
+    def tick(self) -> None:
+        self.metrics.tick()
+        self.etcd.admission.tick()
+
+    def drain(self, seconds: float) -> None:
+        self._listener.drain(seconds, self.native.close_streams)
+
+    def stop(self) -> None:
+        """Refuse all further calls."""
+        self.native.context.stop()
+        self.etcd.admission.stop()
+        self._observation.close()
+        self.peers.close()
+
+    def follow_auth(self) -> None:
+        """Users or roles have changed. The replica's lock is held, and no client knows of the change yet."""
+        self._guard.follow_auth()
+        had_users, self._has_users = self._has_users, self._server.host.state.auth.enabled
+        if self._has_users and not had_users and not self._listener.needs_proof:
+            log.warning(
+                "users have to log in now, but TLS between members is off or optional (PEER_TLS_CA, PLAIN), so "
+                "anyone who reaches this port can act as a member"
+            )
+
+    def _count_calls(self) -> ServerCounts:
+        listener = self._listener
+        return ServerCounts(*listener.traffic(), listener.streams.count, self.native.context.refused, listener.bugs)
+
+    def _diagnose(self) -> Future[dict[str, Any]]:
+        return self._findings.report()
+
+    @cached_property
+    def _findings(self) -> Findings:
+        from raftkv.doctor.findings import Findings  # here, because most nodes never show their page
+
+        host = self._server.host
+        return Findings(
+            lambda: host.membership.addresses,
+            lambda address, request, done: call_member(host, address, "Status", request, done).cancel,
+        )

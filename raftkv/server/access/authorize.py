@@ -1,0 +1,69 @@
+"""Carries out a request if its caller has the permissions for it. All APIs use this.
+
+Rights may change between the check and the answer. So a read is checked again just before its answer, and shows nothing
+that was written after the caller had lost its rights. A write enters the log with the auth revision of its check. If
+any user loses a right before it is applied, the state machine refuses it, and it begins again with a new check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from raftkv.rpc.call import Refusal
+from raftkv.server.access.callers import Caller, Denied
+from raftkv.server.access.permissions import Permission
+from raftkv.server.failures import AUTH_CHANGED, Failure
+from raftkv.server.methods import Method, Reply, serve
+
+_ATTEMPTS: Final = 5
+"""How often a write is checked and proposed if users or roles keep changing meanwhile."""
+
+
+class Authorization:
+    """A caller, and the permissions that its request needs."""
+
+    def __init__(self, caller: Caller, permissions: Iterable[Permission] = ()) -> None:
+        self._caller = caller
+        self._permissions = [*permissions]
+
+    @property
+    def is_read(self) -> bool:
+        """False also without any permission: LeaseGrant needs none, and an error would say that there is no lease."""
+        return bool(self._permissions) and all(permission.is_read for permission in self._permissions)
+
+    def check(self) -> Caller:
+        """Return the caller with its current rights. Raises Denied unless they suffice."""
+        caller = self._caller = self._caller.renewed()
+        caller.require(self._permissions)
+        return caller
+
+
+def serve_authorized(
+    method: Method, request: Any, authorization: Authorization, reply: Reply, run_queued: Callable[[], None]
+) -> None:
+    """Like `serve`, but `reply` may also get a Denied or a Refusal. `run_queued` is that of the `Host`."""
+    attempts = 0
+
+    def begin() -> None:
+        nonlocal attempts
+        attempts += 1
+        try:
+            serve(method, request, authorization.check(), answer)
+        except (Denied, Refusal) as error:
+            reply(error)
+
+    def answer(outcome: object) -> None:
+        if isinstance(outcome, Failure):
+            if outcome.text == AUTH_CHANGED.text and attempts < _ATTEMPTS:  # locks report it with another status
+                begin()
+                run_queued()
+                return
+        elif authorization.is_read:
+            try:
+                authorization.check()
+            except Denied as denied:
+                outcome = denied
+        reply(outcome)
+
+    begin()

@@ -1,0 +1,193 @@
+"""What a member does for its callers. All APIs (raftkv/api) call this one object."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from raftkv.peers.conversion import INCREMENTS_VERSION
+from raftkv.protocol.checks import MAX_OPERATIONS
+from raftkv.protocol.operations import OUTDATED, Code, codes_of
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.replica.inputs import LocalQuery, Served
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.rpc.transports import OpenedStream
+from raftkv.server.access.callers import Callers
+from raftkv.server.access.passwords import Passwords
+from raftkv.server.access.token_exchange import TokenExchange
+from raftkv.server.access.tokens import Tokens
+from raftkv.server.backend import Backend
+from raftkv.server.failures import SERVER_STOPPED, Failure
+from raftkv.server.host import BlockingCaller, Host, RunInBackground
+from raftkv.server.kv import KV
+from raftkv.server.leader_link import METHOD, LeaderLink
+from raftkv.server.leases.lessor import LeaseTable, Lessor
+from raftkv.server.leases.service import Leases
+from raftkv.server.limits import ServiceLimits
+from raftkv.server.locks import Locks
+from raftkv.server.member_calls import member_streams
+from raftkv.server.member_changes import MemberChanges
+from raftkv.server.users import Users
+from raftkv.server.watches.hub import WatchHub
+from raftkv.server.watches.responses import Encoder
+from raftkv.state.machine import StateMachine
+from raftkv.state.sorting import Sorter
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+T = TypeVar("T")
+
+TICK_S: Final = 0.1
+_INCREMENT: Final = int(Code.INCREMENT)
+
+
+class Server:
+    def __init__(
+        self,
+        host: Host,
+        limits: ServiceLimits,
+        election_timeout: float,
+        run_in_background: RunInBackground,
+        needs_proof: bool = False,
+    ) -> None:
+        """`needs_proof`: members prove by certificates that they are members."""
+        self.host = host
+        self.limits = limits
+        self.election_timeout = election_timeout
+        self.timeout = timeout = 5.0 + 2 * election_timeout
+        """Seconds after which a request fails that any member serves."""
+        self.run_in_background = run_in_background
+        machine = self._machine = host.state
+        self.tokens = Tokens(lambda: machine.auth)
+        self.callers = Callers(machine, self.tokens.user_of, needs_proof)
+        self._link = LeaderLink(
+            lambda: host.membership.all_addresses_of(host.status().leader_id),
+            self._connect,
+            self._observe,
+            lambda: machine.max_unanswered,
+            timeout,
+            limits.max_batch_bytes,
+            limits.max_batch_operations,
+        )
+        self.backend = Backend(host, self._link, timeout, limits.max_batch_bytes)
+        self._sorter = Sorter(machine, self.read_locally)
+        self.kv = KV(self.backend, self._sorter, run_in_background, MAX_OPERATIONS, limits.max_batch_bytes)
+        self.watches = WatchHub(self.read_locally, Encoder(self.backend.header))
+        self.lessor = Lessor(
+            self._read_leases, lambda ended, term: self.leases.end_expired(ended, term), election_timeout
+        )
+        self.leases: Leases = Leases(self.backend, self.kv, self._link, self.lessor, election_timeout)
+        self.locks = Locks(self.kv, self.callers, self.leases, self.watches, self._is_corrupt)
+        self._passwords = Passwords(limits.bcrypt_cost)
+        self._token_exchange = TokenExchange(host, self.tokens)
+        self.users = Users(self.kv, self.backend, self.tokens, self._passwords, lambda: machine.auth)
+        self.member_changes = MemberChanges(host, self.backend, timeout)
+        self._revision = -1
+        """The last revision for which the watches were notified."""
+        machine.before_compaction = self.applied
+        self._stopping = threading.Event()
+
+    def start(self) -> None:
+        self.watches.start()
+        self.lessor.start()
+        threading.Thread(target=self._run_sorter, name="sorter", daemon=True).start()
+
+    def stop(self) -> None:
+        """The replica has stopped, so no call can succeed any more: answer those that are left."""
+        self._stopping.set()
+        self._fail_all(SERVER_STOPPED)
+        self.watches.stop()
+        self.lessor.stop()
+        self._link.close()
+        self._passwords.stop()
+        self._token_exchange.cancel()
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether there are watches, or there have been calls recently that any member serves."""
+        return self.watches.is_needed or self.backend.is_needed
+
+    def check_batch(self, batch: bytes, is_forwarded: bool = False) -> dict[int, str]:
+        """Like `ServiceLimits.check_batch`, but also refuses increments unless every member can apply them."""
+        refused = self.limits.check_batch(batch, is_forwarded)
+        codes = codes_of(batch)
+        if _INCREMENT not in codes or (version := self.host.cluster_version) >= INCREMENTS_VERSION:
+            return refused
+        if not version:  # the client sends the batch again
+            text = "it is not known yet whether all members support INCR: each has to answer a leader once"
+            raise Refusal(StatusCode.FAILED_PRECONDITION, text)
+        outdated = {position: OUTDATED for position, code in enumerate(codes) if code == _INCREMENT}
+        return dict(sorted({**outdated, **refused}.items()))
+
+    def read_locally(self, read: Callable[[StateMachine], T]) -> T | None:
+        """Read this member's state, and wait for the result. Returns None if the node is stopping, or if the replica
+        has not answered within a minute, for example because the disk hangs."""
+        caller = BlockingCaller()
+        self.host.submit(LocalQuery(read, caller))
+        outcome = caller.wait(60.0)
+        return outcome.value if isinstance(outcome, Served) else None
+
+    def raise_corrupt_alarm(self) -> None:
+        """Propose the alarm, unless it is raised. As in etcd, member 0 stands for an unknown one. May fail silently."""
+        if not self._is_corrupt():
+            request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
+            operation = request_operation(RequestKind.ALARM, request)
+            self.backend.write(operation, self.callers.this_member().revision, lambda _: None)
+            self.backend.run()
+
+    # ---- regular work ------------------------------------------------------------------------------------------------
+
+    def applied(self) -> None:
+        """Notify the watches if the state has changed. Called under the replica's lock, after each of its rounds, and
+        before the history drops changes, because the watches may not have received them yet."""
+        revision = self._machine.revision
+        if revision != self._revision:
+            self.watches.follow(self._machine, self._revision)
+            self._revision = revision
+
+    def tick(self) -> None:
+        """Repeat what has failed, and end what has timed out. Called every TICK_S seconds."""
+        self.backend.run()
+        self.backend.tick()
+        self.locks.tick()
+        self._link.tick()
+        self._token_exchange.tick()
+        if self.host.status().is_removed:
+            self._fail_all(SERVER_STOPPED)
+
+    def sort(self) -> None:
+        """Merge changed keys into the sorted index, and begin the reads that waited for this. It has a thread of its
+        own because it waits for the replica's lock: while the disk hangs, `tick` must still let calls time out."""
+        self._sorter.tick()
+        self.backend.run()
+
+    def _run_sorter(self) -> None:
+        while not self._stopping.wait(0 if self._sorter.has_waiting else TICK_S):
+            self.sort()
+
+    def _fail_all(self, failure: Failure) -> None:
+        self.locks.fail_all(failure)
+        self.backend.fail_all(failure)
+
+    # ---- for the parts -----------------------------------------------------------------------------------------------
+
+    def _connect(
+        self, address: str, received: Callable[[bytes], None], ended: Callable[[StatusCode, str], None]
+    ) -> OpenedStream:
+        return member_streams(self.host)(address, METHOD, received, ended)
+
+    def _observe(self, session: int) -> None:
+        self._machine.observers = {session: self._link}
+
+    def _read_leases(self) -> LeaseTable:
+        status = self.host.status()
+        if not status.serving:
+            return LeaseTable(0, {})
+        leases = self.read_locally(lambda machine: machine.leases.copy()) or {}
+        return LeaseTable(status.term, leases, self._is_corrupt())
+
+    def _is_corrupt(self) -> bool:
+        """Whether the alarm CORRUPT is raised. Then writes of etcd's API fail, even those that this member makes
+        itself, for example to revoke an expired lease. Safe from any thread."""
+        return rpc.CORRUPT in {kind for _, kind in list(self._machine.alarms)}

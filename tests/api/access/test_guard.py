@@ -1,0 +1,383 @@
+"""The checks of single calls and streams, when permissions change between a call and its answer."""
+
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.api.etcd.service import EtcdApi
+from raftkv.api.guard import Guard
+from raftkv.api.native.service import NativeApi
+from raftkv.protocol.errors import RequestError
+from raftkv.protocol.operations import ASK_AGAIN, Code, Operation, Result, Status, encode_operations
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.replica.inputs import Applied, Served, Write
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Refusal
+from raftkv.rpc.sockets.accounts import MEMBERS
+from raftkv.server.access.callers import Caller, Callers, Denied, proof_of_membership
+from raftkv.server.server import Server
+from raftkv.state.auth.auth import Auth, Role, User
+from raftkv.state.etcd.leases import Lease
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import election_pb2 as elections
+from raftkv.wire.etcd import lock_pb2 as locks
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.fake_host import LIMITS, FakeHost, offline_listener
+from tests.support.request_machine import SETTINGS
+
+RANGE, PUT, REVOKE = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseRevoke"
+SERVE, STREAM, BACKUP = "/RaftNode/ServeClient", "/RaftNode/ServeClientStream", "/RaftNode/Backup"
+OBSERVE = "/v3electionpb.Election/Observe"
+DENIED = StatusCode.PERMISSION_DENIED, "etcdserver: permission denied"
+ANN = Auth(True, 5, b"key", {"ann": User(b"hash", frozenset("r"))}, {"r": Role({(b"a", b"b"): 2})}, 5)
+AS_ROOT = replace(ANN, users={"ann": User(b"hash", frozenset(["root"]))})
+WITHOUT_RIGHTS = replace(ANN, revision=6, roles={"r": Role()}, restricted_at=6)
+SET = encode_operations([Operation(Code.SET, b"a")], 0, 0)
+REVOCATION = rpc.LeaseRevokeRequest(ID=7)
+REVOKING = request_operation(RequestKind.LEASE_REVOKE, REVOCATION)
+LASTING = {
+    BACKUP: wire.BackupRequest(),
+    "/etcdserverpb.Maintenance/Snapshot": rpc.SnapshotRequest(),
+    OBSERVE: elections.LeaderRequest(name=b"a"),
+    "/v3lockpb.Lock/Lock": locks.LockRequest(name=b"a", lease=7),
+    "/v3electionpb.Election/Campaign": elections.CampaignRequest(name=b"a", lease=7),
+}
+"""Path -> a request after which the call stays open."""
+
+
+class Call:
+    """Of a client whose certificate names a user."""
+
+    is_member = False
+    account = MEMBERS
+    request = SimpleNamespace(fields={})
+
+    def __init__(self, common_name="", **metadata):
+        self.common_name = common_name
+        self._metadata = metadata
+        self.outcome = None
+        self.replies = []
+
+    def metadata(self, name):
+        return self._metadata.get(name, "")
+
+    def add_callback(self, _):
+        return True
+
+    def is_active(self):
+        return True
+
+    def takes(self, size):
+        return True
+
+    def hold(self, size): ...
+
+    def time_remaining(self):
+        return 1.0
+
+    def send(self, data, sent=None):
+        self.replies.append(wire.ClientReply.FromString(data))
+
+    def respond(self, data):
+        self.outcome = data
+
+    def finish(self, code, details):
+        self.outcome = self.outcome or (code, details)
+
+
+class Node:
+    """Both APIs of a leader whose inputs wait until `answer`. The lease 7 has the key `a`."""
+
+    def __init__(self, limits=LIMITS):
+        self.host, self.inputs = FakeHost(), []
+        self.host.submit_instead, self.host.serves_requests = self.inputs.append, True
+        self.machine = machine = self.host.machine
+        machine._use_settings(SETTINGS)
+        machine.auth, machine.leases[7] = ANN, Lease(60)
+        machine.put(b"a", b"", 7, 1)
+        self._server = Server(self.host, replace(limits, max_batch_bytes=1 << 20), 1.0, lambda work: work())
+        self._guard = Guard(self._server.callers)
+        listener = offline_listener(lambda bug: pytest.fail(repr(bug)), lambda work: None)
+        self.find = listener.methods.find
+        NativeApi(self._server, self._guard, listener)
+        EtcdApi(self._server, self._guard, listener)
+
+    def change(self, auth):
+        self.machine.auth = auth
+        self._guard.follow_auth()
+
+    def call(self, path, *requests, call=None):
+        call = call or Call("ann")
+        try:
+            call.receiver = self.find(path).begin(call)
+        except Refusal as refusal:
+            call.finish(refusal.code, refusal.details)
+        else:
+            self.send(call, *requests)
+        return call
+
+    def send(self, call, *requests):
+        for request in requests:
+            call.receiver.received(request if isinstance(request, bytes) else request.SerializeToString())
+        self._server.backend.run()
+
+    def answer(self):
+        """Carry out the oldest input."""
+        item = self.inputs.pop(0)
+        item.caller.answer(
+            Applied(self.host.apply(item)) if isinstance(item, Write) else Served(item.read(self.machine))
+        )
+        self._server.backend.run()
+
+
+@pytest.fixture
+def node():
+    return Node()
+
+
+def test_request_is_checked_if_authentication_is_enabled_after_its_headers(node):
+    node.change(Auth())
+    call = node.call(RANGE, call=Call())
+    node.change(ANN)
+    node.send(call, rpc.RangeRequest(key=b"a"))
+    assert call.outcome == (StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
+
+
+@pytest.mark.parametrize(
+    ("path", "message", "code"),
+    [
+        (RANGE, rpc.RangeRequest(key=b"a"), StatusCode.UNAVAILABLE),
+        (RANGE, rpc.RangeRequest(key=b"a", range_end=b"z", serializable=True), StatusCode.UNAVAILABLE),
+        ("/etcdserverpb.KV/Txn", rpc.TxnRequest(compare=[rpc.Compare(key=b"a")]), StatusCode.UNAVAILABLE),
+        ("/etcdserverpb.Lease/LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(ID=7, keys=True), StatusCode.UNAVAILABLE),
+        ("/etcdserverpb.Maintenance/HashKV", rpc.HashKVRequest(), StatusCode.UNAVAILABLE),
+        ("/etcdserverpb.Auth/UserList", rpc.AuthUserListRequest(), StatusCode.UNAVAILABLE),
+        ("/v3electionpb.Election/Leader", elections.LeaderRequest(name=b"a"), StatusCode.UNKNOWN),
+        (SERVE, wire.ServeClientRequest(get=b"a"), StatusCode.UNAUTHENTICATED),
+    ],
+)
+def test_read_that_began_before_authentication_was_enabled_shows_nothing(node, path, message, code):
+    node.change(Auth())
+    call = node.call(path, message, call=Call())
+    node.change(ANN)
+    node.answer()
+    assert call.outcome[0] == code
+
+
+def test_read_under_the_lease_shows_nothing_if_authentication_is_enabled_just_before(node):
+    def read_late(keys):
+        node.change(ANN)
+        return node.machine.find_each(keys)
+
+    node.change(Auth())
+    node.host.read_under_lease = read_late
+    assert node.call(SERVE, wire.ServeClientRequest(get=b"a"), call=Call()).outcome[0] == StatusCode.UNAUTHENTICATED
+
+
+@pytest.mark.parametrize("path", [*LASTING, STREAM, "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"])
+def test_call_that_began_without_a_user_ends_when_authentication_is_enabled(node, path):
+    node.change(Auth())
+    call = node.call(path, *[LASTING[path]] if path in LASTING else [], call=Call())
+    assert call.outcome is None
+    node.change(ANN)
+    assert call.outcome == (StatusCode.UNAVAILABLE, "authentication has been enabled")
+
+
+@pytest.mark.parametrize("path", LASTING)
+def test_call_ends_when_its_user_loses_the_right(node, path):
+    node.change(AS_ROOT)
+    call = node.call(path, LASTING[path])
+    assert call.outcome is None
+    node.change(WITHOUT_RIGHTS)
+    assert "permission denied" in call.outcome[1]
+
+
+@pytest.mark.parametrize("path", LASTING)
+def test_call_ends_if_its_user_loses_the_right_while_it_begins(node, path):
+    class Slow(Call):
+        def metadata(self, name):
+            if name == "token":  # the users have been looked up
+                node.change(WITHOUT_RIGHTS)
+            return ""
+
+    node.change(AS_ROOT)
+    assert "permission denied" in node.call(path, LASTING[path], call=Slow("ann")).outcome[1]
+
+
+def test_observer_that_sends_a_second_request_still_ends_with_the_right_to_the_first(node):
+    first, second = (b"a/", b"a0"), (b"b/", b"b0")
+    node.change(replace(ANN, roles={"r": Role({first: 2, second: 2})}))
+    call = node.call(OBSERVE, elections.LeaderRequest(name=b"a"), elections.LeaderRequest(name=b"b"))
+    assert (call.outcome, len(node.inputs)) == (None, 1)
+    node.change(replace(ANN, roles={"r": Role({second: 2})}))
+    assert call.outcome[1] == DENIED[1]
+
+
+def test_answer_to_a_read_is_checked_again(node):
+    call = node.call(RANGE, rpc.RangeRequest(key=b"a"))
+    node.change(WITHOUT_RIGHTS)
+    node.answer()
+    assert call.outcome == DENIED
+
+
+def test_granted_lease_is_answered_though_its_user_was_deleted_after_it_was_applied(node):
+    """An error would say that there is no lease."""
+    call = node.call("/etcdserverpb.Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=8, TTL=60))
+    [write] = node.inputs
+    results = node.host.apply(write)
+    node.change(replace(ANN, revision=6, users={}))
+    write.caller.answer(Applied(results))
+    assert rpc.LeaseGrantResponse.FromString(call.outcome).ID == 8
+
+
+@pytest.mark.parametrize("keeps_right", [True, False])
+def test_write_that_was_checked_too_early_is_checked_again(node, keeps_right):
+    call = node.call(PUT, rpc.PutRequest(key=b"a1"))
+    node.change(replace(ANN, revision=6, restricted_at=6))
+    node.answer()
+    assert call.outcome is None
+    if not keeps_right:
+        node.change(replace(WITHOUT_RIGHTS, revision=7, restricted_at=7))
+    node.answer()
+    assert (node.machine.find(b"a1") is not None, call.outcome == DENIED) == (keeps_right, not keeps_right)
+
+
+@pytest.fixture
+def state():
+    return SimpleNamespace(auth=ANN)
+
+
+@pytest.fixture
+def callers(state):
+    return Callers(state, lambda token: token)
+
+
+def test_password_that_changes_while_authentication_is_off_ends_the_login(callers, state):
+    caller = callers.identify(Call(token="ann"))
+    state.auth = replace(ANN, enabled=False, revision=6)
+    caller = caller.renewed()
+    state.auth = replace(state.auth, revision=7, users={"ann": User(b"new hash", frozenset("r"))})
+    caller = caller.renewed()
+    state.auth = replace(state.auth, enabled=True, revision=8)
+    with pytest.raises(Denied, match="invalid auth token"):
+        caller.renewed()
+
+
+def test_new_password_does_not_end_what_a_certificate_allows(callers, state):
+    call = Call()
+    call.common_name = "ann"
+    caller = callers.identify(call)
+    state.auth = replace(ANN, revision=6, users={"ann": User(b"new hash", frozenset("r"))})
+    assert caller.renewed().auth is state.auth
+
+
+def test_certificate_names_the_user_only_without_a_token(callers):
+    call = Call()
+    call.common_name = "ann"
+    assert callers.identify(call).name == "ann"
+    call._metadata["token"] = "nobody"
+    with pytest.raises(Denied, match="invalid auth token"):
+        callers.identify(call)
+
+
+def test_only_a_certificate_proves_a_member_if_members_have_certificates(callers):
+    call = Call(**dict(proof_of_membership(ANN)))
+    assert callers.identify(call).is_member
+    callers.needs_proof = True
+    with pytest.raises(Denied, match="user name is empty"):
+        callers.identify(call)
+    call.is_member = True
+    assert callers.identify(call).is_member
+
+
+@pytest.mark.parametrize(
+    ("id", "second"), [(5, wire.ClientRequest(id=5, get=[b"a"]).SerializeToString()), (0, b"\xff")]
+)
+def test_refusal_of_a_request_with_the_same_id_does_not_end_the_checks_of_the_first(node, id, second):
+    """The refusal of bytes that are no request has the id 0."""
+    call = node.call(STREAM, wire.ClientRequest(id=id, get=[b"a"]), second)
+    node.change(WITHOUT_RIGHTS)
+    node.answer()
+    refused, first = call.replies
+    assert (refused.id, refused.code) == (id, StatusCode.INVALID_ARGUMENT.value[0])
+    assert (first.id, first.found, [*first.values]) == (id, bytes([ASK_AGAIN]), [])
+
+
+@pytest.mark.parametrize("checks_before", [1, 2, 3])
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [
+        (REVOKE, REVOCATION),
+        (STREAM, wire.ClientRequest(id=1, call="LeaseRevoke", message=REVOCATION.SerializeToString())),
+        (SERVE, wire.ServeClientRequest(batch=encode_operations([REVOKING], 0, 0))),
+    ],
+)
+def test_lease_is_not_revoked_with_a_key_that_was_attached_after_a_check(
+    node, monkeypatch, path, message, checks_before
+):
+    require, checks = Caller.require, []
+
+    def check_slowly(caller, permissions):
+        require(caller, permissions)
+        checks.append(caller)
+        if len(checks) == checks_before:
+            node.machine.put(b"of another user", b"", 7, 2)
+
+    monkeypatch.setattr(Caller, "require", check_slowly)
+    call = node.call(path, message)
+    node.machine.put(b"of another user", b"", 7, 3)
+    while node.inputs:
+        node.answer()
+    assert node.machine.find(b"of another user") is not None
+    assert "permission denied" in (call.replies[0].details if call.replies else call.outcome[1])
+
+
+def test_batch_is_not_repeated_if_one_of_its_writes_was_applied(node):
+    call = node.call(
+        SERVE, wire.ServeClientRequest(batch=encode_operations([REVOKING, Operation(Code.SET, b"a")], 0, 0))
+    )
+    node.machine.put(b"of another user", b"", 7, 2)
+    node.answer()
+    assert not node.inputs
+    results = wire.ServeClientReply.FromString(call.outcome).results
+    assert [result.status for result in results] == [Status.FAILED, Status.DONE]
+
+
+def test_write_cannot_overtake_one_that_may_be_refused(node):
+    call = node.call(STREAM, wire.ClientRequest(id=1, batch=SET))
+    node.change(replace(ANN, revision=6, restricted_at=6))
+    node.send(call, wire.ClientRequest(id=2, batch=SET))
+    assert len(node.inputs) == 1
+    assert [(reply.id, reply.code) for reply in call.replies] == [(2, StatusCode.FAILED_PRECONDITION.value[0])]
+
+
+def test_write_cannot_overtake_one_that_was_refused_and_is_sent_again(node):
+    call = node.call(STREAM, wire.ClientRequest(id=1, batch=SET))
+    node.change(replace(ANN, revision=6, restricted_at=6))
+    node.inputs.pop().caller.answer(Applied([Result(Status.FAILED, RequestError.OLD_AUTH_REVISION.number)]))
+    node.send(call, wire.ClientRequest(id=2, batch=SET))
+    assert [(reply.id, reply.code) for reply in call.replies] == [(1, 0), (2, StatusCode.FAILED_PRECONDITION.value[0])]
+    assert not node.inputs
+
+
+@pytest.mark.parametrize(
+    "fields", [{"get": [b"b"] * 7}, {"batch": encode_operations([Operation(Code.SET, b"b")] * 7, 0, 0)}]
+)
+def test_number_of_keys_is_checked_before_the_rights_to_them(node, fields):
+    call = node.call(STREAM, wire.ClientRequest(id=1, **fields))
+    assert [(reply.code, "at most 6 are allowed" in reply.details) for reply in call.replies] == [(3, True)]
+
+
+@pytest.mark.parametrize("field", ["get", "batch"])
+def test_time_to_refuse_many_keys_grows_with_their_number(field):
+    """A quadratic check takes several seconds, in which the thread that reads all connections serves nobody else."""
+    keys = [b"b"] * 20_000
+    batch = encode_operations([Operation(Code.SET, key) for key in keys], 0, 0)
+    node = Node(replace(LIMITS, max_batch_operations=len(keys)))
+    request = wire.ClientRequest(id=1, batch=batch) if field == "batch" else wire.ClientRequest(id=1, get=keys)
+    began = time.thread_time()
+    call = node.call(STREAM, request)
+    assert time.thread_time() - began < 2.0
+    assert [len(reply.refused) for reply in call.replies] == [len(keys)]

@@ -1,0 +1,48 @@
+"""A token that is in use at one member is valid at all, however old it is."""
+
+import time
+
+from raftkv.server.access import token_exchange
+from raftkv.server.access.tokens import TTL_S
+from raftkv.wire import raft_pb2 as wire
+from tests.api.access.members import members_with_users, outcome_of, token_of
+from tests.support.processes import wait_until
+
+
+def old_token_in_use(node, user):
+    """A token that was made more than TTL_S seconds ago, and has been used at this node since."""
+    tokens, now = node.server.tokens, time.time()
+    with_past = type(tokens)(lambda: node.state.auth, lambda: now - TTL_S - 10)
+    token = with_past.make(user, node.state.auth)
+    tokens._now = lambda: now - 100
+    assert tokens.user_of(token) == user
+    tokens._now = time.time
+    assert tokens.user_of(token) == user
+    return token
+
+
+def test_token_in_use_is_valid_at_other_members_also_after_their_restart(monkeypatch):
+    monkeypatch.setattr(token_exchange, "INTERVAL_S", 1.0)
+    with members_with_users(3) as members:
+        token = old_token_in_use(members.leader(), "alice")
+        follower = members.followers()[0].membership.me
+
+        def is_accepted():
+            channel = members.channel_to(members.nodes[follower])
+            return outcome_of(channel, "/etcdserverpb.Maintenance/Status", b"", token)[0] == "OK"
+
+        wait_until(is_accepted, "another member accepts the token")
+        members.stop(follower)
+        members.start(follower)
+        wait_until(lambda: members.nodes[follower].state.auth.enabled, "it knows the users")
+        wait_until(is_accepted, "it accepts the token after its restart")
+
+
+def test_users_are_not_told_which_tokens_are_in_use():
+    with members_with_users() as members:
+        request = wire.StatusRequest(tokens_used_within_ms=1000 * TTL_S).SerializeToString()
+        channel = members.channel_to(members.leader())
+        reply = wire.StatusReply.FromString(
+            outcome_of(channel, "/RaftNode/Status", request, token_of(members, "bob"))[2]
+        )
+        assert (reply.id, len(reply.token_uses)) == (1, 0)

@@ -1,0 +1,20 @@
+"""The service Maintenance."""
+
+from types import SimpleNamespace
+from typing import Any
+
+from raftkv.api.etcd.maintenance import Maintenance
+from raftkv.server import failures
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.fake_host import UNCHECKED, FakeHost
+
+
+def test_leader_does_not_choose_the_next_one_itself() -> None:
+    """As in etcd: a program that forgets the target gets an error."""
+    host, replies, missing = FakeHost(), list[object](), Any
+    backend: Any = SimpleNamespace(host=SimpleNamespace(is_leader=True))
+    Maintenance(host, backend, missing, missing, missing).move_leader(
+        rpc.MoveLeaderRequest(), UNCHECKED, replies.append
+    )
+    host.run_queued()
+    assert (replies, host.submitted) == ([failures.BAD_TRANSFEREE], [])

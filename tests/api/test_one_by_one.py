@@ -1,0 +1,51 @@
+"""Streams whose requests are answered in order."""
+
+from __future__ import annotations
+
+from raftkv.api.one_by_one import OneByOne
+from raftkv.rpc import frames
+from raftkv.rpc.frames import END_STREAM
+from raftkv.server.methods import Reply
+from raftkv.wire.etcd.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from tests.support.bare_rpc import HUGE, message, serving
+
+
+def test_requests_that_wait_for_their_turn_are_limited_by_the_window() -> None:
+    """A client that asks faster than it is answered would fill the memory."""
+    replies: list[Reply] = []
+
+    def keep_alive(_: LeaseKeepAliveRequest, reply: Reply) -> None:
+        replies.append(reply)
+
+    data = LeaseKeepAliveRequest(ID=1 << 40).SerializeToString()
+    with serving() as rpc, rpc.connect() as client:
+        rpc.methods["KeepAlive"] = lambda call: OneByOne(call, LeaseKeepAliveRequest, keep_alive)
+        client.begin(1, "/Test/KeepAlive")
+        client.say(message(1, data) * 50_000)  # more than half of the window
+        assert not client.hear_now()
+        held = rpc.server.limits.arriving._bytes
+        assert held == 49_999 * (len(data) + 5)
+        replies[0](LeaseKeepAliveResponse(ID=1))
+        client.hear_now()
+        assert rpc.server.limits.arriving._bytes < held
+
+
+def test_answers_that_the_client_does_not_read_hold_up_its_requests() -> None:
+    """They would fill the memory."""
+    asked: list[int] = []
+
+    def keep_alive(request: LeaseKeepAliveRequest, reply: Reply) -> None:
+        asked.append(request.ID)
+        reply(LeaseKeepAliveResponse(ID=request.ID))
+
+    with serving() as rpc, rpc.connect((frames.INITIAL_WINDOW_SIZE, 0)) as client:
+        rpc.methods["KeepAlive"] = lambda call: OneByOne(call, LeaseKeepAliveRequest, keep_alive)
+        client.begin(1, "/Test/KeepAlive")
+        requests = [LeaseKeepAliveRequest(ID=id).SerializeToString() for id in range(1, 5001)]
+        client.say(*(message(1, data) for data in requests[:-1]), message(1, requests[-1], END_STREAM))
+        client.hear_now()
+        assert asked == [1]
+        client.say(HUGE)
+        _, end = client.answer(1)
+        assert end["grpc-status"] == "0"
+        assert asked == [*range(1, 5001)], "they do not recurse either"

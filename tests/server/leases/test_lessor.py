@@ -1,0 +1,262 @@
+"""Leases end after their full time and not before, also when the leader changes."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.cli.commands.options import lease_id
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Query, Served, Write
+from raftkv.server import failures
+from raftkv.server.backend import Backend
+from raftkv.server.kv import KV
+from raftkv.server.leases import lessor
+from raftkv.server.leases.lessor import LeaseTable, Lessor
+from raftkv.server.leases.service import Leases
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.fake_host import UNCHECKED
+from tests.support.request_machine import Machine
+
+TTL = 10
+LEASE = 7
+
+
+def grant(id=LEASE):
+    return request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=id, TTL=TTL))
+
+
+def revoke(id=LEASE):
+    return request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=id))
+
+
+class Member:
+    """A leader with one lease. Its inputs wait until they are worked on."""
+
+    member_id = cluster_id = term = 1
+    revision = 0
+    serves_requests = is_leader = True
+
+    def __init__(self):
+        self.now = 100.0
+        self.machine = self.state = Machine()
+        self.grant()
+        self.asked_leader = []
+        self.unapplied = []
+        """The operations of the entries that are in the log, but not applied."""
+        self._inputs = []
+        backend = Backend(self, self, 60.0)
+        self.lessor = Lessor(
+            self._read_leases, lambda leases, term: self.leases.end_expired(leases, term), election_timeout=1.0
+        )
+        self.leases = Leases(backend, KV(backend, None, None, 100), self, self.lessor, 1.0)
+        self.lessor.check()
+
+    def _read_leases(self):
+        if not self.is_leader:
+            return LeaseTable(0, {})
+        return LeaseTable(self.term, self.machine.leases.copy(), is_corrupt=bool(self.machine.alarms))
+
+    def grant(self, id=LEASE):
+        self.machine.run(grant(id))
+
+    def status(self):
+        return SimpleNamespace(last_log_index=self.machine.applied_index + len(self.unapplied))
+
+    def monotonic(self):
+        return self.now
+
+    def enqueue(self, item):
+        self._inputs.append(item)
+
+    def run_queued(self): ...
+
+    def flush(self): ...
+
+    def write(self, operation, done, auth_revision):
+        raise AssertionError("a revocation is never left to another leader")
+
+    def keep_alive(self, lease, done):
+        self.asked_leader.append(lease)
+
+    time_to_live = keep_alive
+
+    def work(self):
+        while self._inputs:
+            item = self._inputs.pop(0)
+            if isinstance(item, LocalQuery):
+                if item.index > self.machine.applied_index:
+                    self.apply_log()
+                item.caller.answer(Served(item.read(self.machine)))
+            elif not self.is_leader or (isinstance(item, Write) and not item.caller.is_waiting()):
+                item.caller.answer(NotLeader(2))
+            elif isinstance(item, Query):
+                item.caller.answer(Served(item.read(self.machine)))
+            else:
+                self.apply_log()
+                item.caller.answer(Applied(self.machine.enter(item.proposal.kind, item.proposal.payload)))
+
+    def apply_log(self):
+        while self.unapplied:
+            self.machine.run(self.unapplied.pop(0))
+
+    def pass_time(self, seconds):
+        self.now += seconds
+        self.lessor.check()
+        self.work()
+
+    def renew(self):
+        outcomes = []
+        self.leases.renew(LEASE, outcomes.append)
+        self.work()
+        return outcomes
+
+    @property
+    def has_lease(self):
+        return LEASE in self.machine.leases
+
+
+@pytest.fixture
+def member(monkeypatch):
+    member = Member()
+    monkeypatch.setattr(lessor, "time", member)
+    member.term = 2
+    member.lessor.check()
+    return member
+
+
+def test_lease_ends_after_its_time_and_the_grace_of_a_new_leader(member):
+    member.pass_time(TTL + 0.9)
+    assert member.has_lease
+    member.pass_time(0.2)
+    assert not member.has_lease
+
+
+def test_expired_lease_is_revoked_after_the_alarm_that_refuses_it(member):
+    alarm = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
+    member.machine.run(request_operation(RequestKind.ALARM, alarm))
+    entries = member.machine.applied_index
+    member.pass_time(TTL + 1.1)
+    assert member.machine.applied_index == entries, "a revocation that fails would be repeated, and fill the log"
+    alarm.action = rpc.AlarmRequest.DEACTIVATE
+    member.machine.run(request_operation(RequestKind.ALARM, alarm))
+    member.pass_time(0.0)
+    assert not member.has_lease
+
+
+def test_lease_that_is_kept_alive_has_its_full_time_again(member):
+    member.pass_time(TTL)
+    assert member.renew() == [TTL]
+    member.pass_time(TTL - 0.1)
+    assert member.has_lease
+    member.pass_time(0.2)
+    assert not member.has_lease
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_lease_that_is_granted_again_under_its_id_has_its_full_time(member, is_renewed):
+    member.pass_time(TTL + 1.1)
+    assert not member.has_lease
+    member.grant()
+    if is_renewed:
+        assert member.renew() == [TTL]
+    member.pass_time(TTL - 0.1)
+    assert member.has_lease
+
+
+def test_lease_that_is_granted_again_after_the_lessor_has_found_the_old_one_lives_on(member):
+    member.now += TTL + 1.1
+    member.lessor.check()
+    member.machine.run(revoke())
+    member.grant()
+    member.work()
+    assert member.has_lease
+
+
+def test_lease_that_the_log_grants_again_lives_on(member):
+    """When the lessor finds the old lease, the log already has the entries that end it and grant the new one."""
+    member.unapplied = [revoke(), grant()]
+    member.pass_time(TTL + 1.1)
+    assert member.has_lease
+
+
+def test_lease_has_its_full_time_in_each_new_term(member):
+    member.pass_time(TTL)
+    member.term = 4
+    member.pass_time(1.5)
+    member.pass_time(TTL)
+    assert member.has_lease
+
+
+def test_former_leader_ends_no_lease(member):
+    """It was paused, and another one leads now."""
+    member.now += 2 * TTL
+    member.lessor.check()
+    member.is_leader = False
+    member.work()
+    assert member.has_lease
+    member.is_leader, member.term = True, 4
+    member.lessor.check()
+    member.work()
+    assert member.has_lease
+
+
+def test_lease_is_not_ended_if_leadership_was_lost_after_the_check(member):
+    member.now += 2 * TTL
+    member.lessor.check()
+    member.term = 4
+    member.work()
+    assert member.has_lease
+
+
+def test_overdue_lease_cannot_be_kept_alive(member):
+    """Its end may be on its way already, and nobody may be told that it lives on."""
+    member.now += 2 * TTL
+    assert member.renew() == [0]
+    assert not member.has_lease
+    assert member.renew() == [0]
+
+
+def test_keep_alive_before_the_first_look_at_a_new_term_is_no_reason_to_end_the_lease(member):
+    member.now += 2 * TTL
+    member.term = 4
+    assert member.renew() == [TTL]
+    member.pass_time(TTL)
+    assert member.has_lease
+
+
+def test_member_that_has_lost_its_leadership_has_the_leader_keep_the_lease_alive(member):
+    outcomes = []
+    member.leases.renew(LEASE, outcomes.append)
+    member.is_leader = False
+    member.work()
+    assert (outcomes, member.asked_leader) == ([], [LEASE])
+
+
+def test_follower_does_not_ask_the_leader_for_a_lease_without_an_id(member):
+    """The leader would refuse the empty request. Then the follower connects again, and all its calls have to wait."""
+    member.is_leader = False
+    outcomes = []
+    member.leases.renew(0, outcomes.append)
+    member.leases.remaining(0, outcomes.append)
+    assert (outcomes, member.asked_leader) == ([0, -1], [])
+
+
+def test_overdue_lease_whose_end_could_not_be_proposed_is_in_doubt(member):
+    member.now += 2 * TTL
+    outcomes = []
+    member.leases.renew(LEASE, outcomes.append)
+    member._inputs[0].caller.answer(Served(member.machine.leases[LEASE]))
+    member._inputs.pop(0)
+    member.is_leader = False
+    member.work()
+    assert outcomes == [failures.LEADER_CHANGED]
+
+
+def test_new_id_has_too_many_digits_for_a_hexadecimal_one(member, monkeypatch):
+    """Or a command that gets it in decimal would read it as the hexadecimal id of another lease."""
+    monkeypatch.setattr(member.leases._random, "randrange", lambda low, high: low)
+    member.leases.grant(rpc.LeaseGrantRequest(TTL=TTL), UNCHECKED, lambda outcome: None)
+    member.leases._backend.run()
+    member.work()
+    (id,) = member.machine.leases.keys() - {LEASE}
+    assert lease_id(str(id)) == id

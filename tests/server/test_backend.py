@@ -1,0 +1,83 @@
+"""Reads and writes through the backend."""
+
+import time
+from types import SimpleNamespace
+
+from raftkv.protocol.operations import Code, Operation, Result, Status, decode_batch
+from raftkv.replica.inputs import Applied, NotLeader, Served
+from raftkv.server import failures
+from raftkv.server.backend import Backend
+from tests.support.compiled import plain_only
+
+
+@plain_only
+def test_bug_in_a_read_fails_that_call_alone():
+    """An exception in the replica's round would stop the node, and the client would go on to the next one."""
+    host = SimpleNamespace(is_leader=True, enqueue=lambda item: item.caller.answer(Served(item.read(None))))
+    backend = Backend(host, link=None, timeout=10.0)
+    outcomes = []
+    for serializable in (True, False):
+        backend.read(lambda machine: machine.missing, outcomes.append, serializable)
+    backend.read_as_leader(lambda machine: machine.missing, outcomes.append)
+    assert outcomes == [failures.INTERNAL] * 3
+
+
+class Leader:
+    """A host that leads, until it does not any more."""
+
+    def __init__(self):
+        self.is_leader = self.serves_requests = True
+        self.term = 1
+        self.writes = []
+        self.enqueue = self.writes.append
+
+    def run_queued(self): ...
+
+
+class Forwarded:
+    def __init__(self):
+        self.keys = []
+
+    def write(self, operation, done, auth_revision):
+        self.keys.append(operation.key)
+
+    def flush(self): ...
+
+
+def keys_of(writes):
+    return [[operation.key for operation in decode_batch(write.proposal.payload).operations] for write in writes]
+
+
+def put(key, value=b""):
+    return Operation(Code.PUT, key, value)
+
+
+def test_writes_that_arrive_together_share_an_entry():
+    host, outcomes = Leader(), []
+    backend = Backend(host, Forwarded(), 10.0, max_batch_bytes=2000)
+    for key, size in ((b"a", 1), (b"b", 1), (b"c", 3000), (b"d", 1), (b"e", 997), (b"f", 2)):
+        backend.write(put(key, bytes(size)), 0, lambda outcome, key=key: outcomes.append((key, outcome)))
+    assert not host.writes
+    backend.run()
+    assert keys_of(host.writes) == [[b"a", b"b"], [b"c"], [b"d", b"e"], [b"f"]]
+    host.writes[0].caller.answer(Applied([Result(Status.DONE, 1), Result(Status.DONE, 2)]))
+    assert outcomes == [(b"a", Result(Status.DONE, 1)), (b"b", Result(Status.DONE, 2))]
+
+
+def test_writes_of_an_entry_go_to_the_next_leader_unless_their_time_is_over(monkeypatch):
+    host, link = Leader(), Forwarded()
+    backend = Backend(host, link, 10.0)
+    now = time.monotonic()
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    outcomes = []
+    backend.write(put(b"early"), 0, outcomes.append)
+    now += 9.0
+    backend.write(put(b"late"), 0, outcomes.append)
+    backend.run()
+    now += 2.0
+    backend.tick()
+    assert outcomes == [failures.TIMED_OUT]
+    [write] = host.writes
+    assert write.caller.is_waiting()
+    write.caller.answer(NotLeader(2))
+    assert link.keys == [b"late"]

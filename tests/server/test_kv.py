@@ -1,0 +1,167 @@
+"""Reads of keys through the service KV."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from bcrypt import gensalt, hashpw
+from google.protobuf.message import DecodeError
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from raftkv.api.etcd.decoding import PutRequest
+from raftkv.protocol.operations import Operation, encode_operations
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.replica.inputs import Served
+from raftkv.server.backend import Backend
+from raftkv.server.failures import AUTH_ENABLED
+from raftkv.server.kv import _ENCODING_BYTES, KV
+from raftkv.server.methods import serve
+from raftkv.state.auth.checked_batch import checked_batch
+from raftkv.state.etcd.leases import Lease
+from raftkv.state.sorting import Sorter
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.fake_host import UNCHECKED
+from tests.support.request_machine import Machine
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+
+
+@pytest.mark.parametrize(
+    "request_of_many",
+    [
+        {"success": [rpc.RequestOp(request_range=rpc.RangeRequest(**EVERYTHING, sort_target=rpc.RangeRequest.MOD))]},
+        {"compare": [rpc.Compare(**EVERYTHING, target=rpc.Compare.VERSION, version=1)]},
+    ],
+)
+def test_transaction_that_reads_many_keys_does_so_in_the_background(request_of_many):
+    """A leader whose lock is held for too long loses its leadership."""
+    machine = Machine()
+    for n in range(1100):
+        machine.write(b"%04d" % n)
+    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
+    host.enqueue = lambda item: item.caller.answer(Served(item.read(machine)))
+    background, replies = [], []
+    kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), background.append, max_operations=128)
+    kv.txn(rpc.TxnRequest(**request_of_many), UNCHECKED, replies.append)
+    assert not replies
+    revision = machine.revision
+    machine.write(b"later")
+    (work,) = background
+    work()
+    (response,) = replies
+    assert response.succeeded
+    assert response.header.revision == revision + 1
+    assert all(each.response_range.count == 1100 for each in response.responses)
+
+
+def test_read_that_waits_for_the_sorting_of_keys_fails_if_authentication_is_enabled():
+    machine = Machine()
+    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
+    host.enqueue = lambda item: item.caller.answer(Served(item.read(machine)))
+    backend, sorter = Backend(host, link=None, timeout=10.0), Sorter(machine, lambda read: read(machine))
+    kv, replies = KV(backend, sorter, None, max_operations=128), []
+    for enabled in (False, True):
+        machine.index.changed = [b"key"] * 30_000
+        kv.range(rpc.RangeRequest(**EVERYTHING), UNCHECKED, replies.append)
+        assert len(replies) == enabled
+        if enabled:
+            machine.auth = replace(machine.auth, enabled=True)
+            machine.write(b"secret")
+        sorter.tick()
+    response, failure = replies
+    assert isinstance(response, rpc.RangeResponse)
+    assert failure == AUTH_ENABLED
+
+
+@given(
+    st.binary(max_size=200),
+    st.binary(max_size=200),
+    st.integers(0, 2),
+    st.booleans(),
+    st.none() | st.binary(max_size=3),
+)
+def test_put_is_decoded_as_protobuf_does(key, value, lease, prev_kv, damage):
+    """Most puts become an Operation without protobuf."""
+    encoded = rpc.PutRequest(key=key, value=value, lease=lease, prev_kv=prev_kv).SerializeToString()
+    if damage is not None:
+        encoded = damage + encoded[len(damage) :]
+    try:
+        expected = rpc.PutRequest.FromString(encoded)
+    except DecodeError:
+        with pytest.raises(DecodeError):
+            PutRequest.FromString(encoded)
+        return
+    decoded = PutRequest.FromString(encoded)
+    assert decoded == (put_operation(expected) if isinstance(decoded, Operation) else expected)
+    is_usual = 0 < len(key) < 128 and 0 < len(value) < 128 and not (lease or prev_kv or damage)
+    assert isinstance(decoded, Operation) or not is_usual
+
+
+OPTIONS_OF_A_RANGE = {
+    "serializable": st.booleans(),
+    "range_end": st.binary(max_size=2),
+    **dict.fromkeys(["keys_only", "count_only"], st.booleans()),
+    **dict.fromkeys(["limit", "revision", "min_mod_revision", "max_create_revision", "sort_order"], st.integers(0, 2)),
+}
+
+
+@given(
+    st.sampled_from([0, 1, 126, 127, 128, 300]).map(lambda size: b"k" * size),
+    st.lists(st.sampled_from([b"", b"v", b"v" * 127, b"v" * 20_000]), max_size=3),
+    st.sampled_from([0, 1, -1, 2**63 - 1, -(2**63)]),
+    st.just({}) | st.just({"serializable": True}) | st.fixed_dictionaries({}, optional=OPTIONS_OF_A_RANGE),
+)
+@example(b"k", [b"old", b"new"], 0, {})
+@example(b"k", [b"v"], -1, {"keys_only": True})
+def test_encoded_range_has_the_bytes_of_the_usual_response(key, values, lease, options):
+    machine = Machine()
+    machine.revision = 126  # the next ones need a second byte
+    machine.leases[lease] = Lease(10)
+    for value in values:
+        machine.revision += 1
+        machine.put(key or b"other", value, lease, machine.revision)
+    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
+    inputs, replies = [], []
+    host.enqueue = lambda item: inputs.append(type(item)) or item.caller.answer(Served(item.read(machine)))
+    kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
+    for method in (kv.range, kv.encoded_range):
+        serve(method, rpc.RangeRequest(key=key, **options), UNCHECKED, replies.append)
+    usual, encoded = (each.SerializeToString() if isinstance(each, rpc.RangeResponse) else each for each in replies)
+    assert encoded == usual
+    assert len(set(inputs)) <= 1, "both are linearizable, or both serializable"
+    if 0 < len(key) < 128 and set(options) <= {"serializable"}:
+        assert isinstance(replies[1], bytes)
+
+
+@pytest.mark.parametrize("revision", [0, 126, 127, 1 << 40])
+@pytest.mark.parametrize("term", [0, 1, 300])
+def test_encoded_header_equals_the_message(revision, term):
+    host = SimpleNamespace(cluster_id=1, member_id=(1 << 64) - 1, term=term, serves_requests=False)
+    backend = Backend(host, link=None, timeout=10.0)
+    for host.cluster_id in (1, 2):  # it gets its id when it begins to serve
+        assert rpc.ResponseHeader.FromString(backend.encoded_header(revision)) == backend.header(revision)
+        host.serves_requests = True
+    host.term += 1
+    assert rpc.ResponseHeader.FromString(backend.encoded_header(revision)) == backend.header(revision)
+
+
+def test_header_is_not_kept_if_the_cluster_gets_its_id_meanwhile():
+    class Host:
+        member_id = term = 1
+        serves_requests = False
+
+        @property
+        def cluster_id(self):
+            before, self.serves_requests = self.serves_requests, True
+            return 2 if before else 1
+
+    backend = Backend(Host(), link=None, timeout=10.0)
+    clusters = [rpc.ResponseHeader.FromString(backend.encoded_header(1)).cluster_id for _ in range(2)]
+    assert clusters == [1, 2]
+
+
+def test_entry_with_a_password_fits_into_the_room_for_its_encoding():
+    user = request_operation(RequestKind.USER_ADD, rpc.AuthUserAddRequest(name="ann"), hashpw(b"secret", gensalt(4)))
+    entry = checked_batch(encode_operations([user], 0, 0), 1)
+    assert len(entry.payload) - len(user.key) - len(user.value) <= _ENCODING_BYTES

@@ -1,0 +1,219 @@
+"""Calls of Lock whose clients give up and call again with the same lease."""
+
+from itertools import product
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.replica.inputs import Applied, Served, Unknown, Write
+from raftkv.server import failures
+from raftkv.server.access.callers import Callers
+from raftkv.server.backend import Backend
+from raftkv.server.kv import KV
+from raftkv.server.locks import Locks
+from raftkv.state.sorting import Sorter
+from raftkv.wire.etcd import lock_pb2 as locks
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.fake_host import UNCHECKED
+from tests.support.request_machine import Machine
+
+LEASE = 7
+KEY = b"lock/7"
+
+
+@pytest.fixture
+def machine():
+    machine = Machine()
+    machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=LEASE, TTL=10)))
+    return machine
+
+
+class Member:
+    """A member whose writes wait until a test commits them. Its reads are answered at once, as under a leader's
+    lease."""
+
+    member_id = cluster_id = term = 1
+    revision = 0
+    serves_requests = is_leader = True
+
+    def __init__(self, machine):
+        self.writes = []
+        self.answers = []
+        self._machine = machine
+        kv = KV(Backend(self, self, 60.0), Sorter(machine, None), None, 100)
+        leases = SimpleNamespace(grant=lambda _, caller, reply: reply(rpc.LeaseGrantResponse(ID=LEASE)))
+        self.watchers = []
+        hub = SimpleNamespace(run_soon=lambda work: work(), add=self.watchers.append, remove=self.watchers.remove)
+        self._concurrency = Locks(kv, Callers(machine, str), leases, hub, lambda: bool(machine.alarms))
+
+    def enqueue(self, item):
+        if isinstance(item, Write):
+            self.writes.append(item)
+        else:
+            item.caller.answer(Served(item.read(self._machine)))
+
+    def run_queued(self): ...
+
+    def flush(self): ...
+
+    def write(self, operation, done, auth_revision):
+        """A follower that has too many writes for the leader."""
+        done(failures.TOO_MANY_REQUESTS)
+
+    def tick(self):
+        self._concurrency.tick()
+
+    def lock(self, name=b"lock", lease=LEASE):
+        return self._concurrency.lock(locks.LockRequest(name=name, lease=lease), UNCHECKED, self.answers.append)
+
+    @property
+    def repeats(self):
+        """Whether the next tick will repeat a deletion."""
+        return bool(self._concurrency._calls)
+
+    def commit(self, count=100):
+        """Commit the oldest writes, and those that follow from them, but no more than `count`."""
+        while self.writes and count:
+            count -= 1
+            write = self.writes.pop(0)
+            write.caller.answer(Applied(self._machine.enter(write.proposal.kind, write.proposal.payload)))
+
+    def lose_writes(self):
+        """Let the writes fail, though they may have been committed."""
+        writes, self.writes = self.writes, []
+        for write in writes:
+            write.caller.answer(Unknown("it was lost"))
+
+
+def test_lock_is_kept_if_an_earlier_call_with_its_lease_was_given_up(machine):
+    member = Member(machine)
+    member.lock().give_up()
+    member.lock()
+    member.commit()
+    [answer] = member.answers
+    assert answer.key == KEY
+    assert machine.find(KEY) is not None
+
+
+ORDERS = [*product((0, 1), repeat=6)]
+"""The member that commits its next write, for each step."""
+
+
+def test_lock_is_kept_if_an_earlier_call_at_another_member_was_given_up(machine):
+    """The writes of the two members may be committed in any order."""
+    for order in ORDERS:
+        members = first, second = Member(machine), Member(machine)
+        first.lock().give_up()
+        second.lock()
+        for number in order:
+            members[number].commit(1)
+        second.commit()
+        first.commit()
+        [answer] = second.answers
+        assert answer.key == KEY, order
+        assert machine.find(KEY) is not None, order
+        machine.run(request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(key=KEY)))
+
+
+def test_no_key_is_left_if_all_calls_were_given_up(machine):
+    for order in ORDERS:
+        for step in range(len(order)):
+            members = first, second = Member(machine), Member(machine)
+            first.lock().give_up()
+            place = second.lock()
+            for number in order[:step]:
+                members[number].commit(1)
+            place.give_up()
+            for number in order[step:]:
+                members[number].commit(1)
+            second.commit()
+            first.commit()
+            assert second.answers or machine.find(KEY) is None, (order, step)
+            machine.run(request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(key=KEY)))
+
+
+def test_no_key_is_left_if_its_deletion_was_lost(machine):
+    member = Member(machine)
+    member.lock().give_up()
+    member.commit(1)
+    assert machine.find(KEY) is not None
+    member.lose_writes()
+    member.tick()
+    member.commit()
+    assert machine.find(KEY) is None
+
+
+def test_no_key_is_left_if_its_deletion_was_refused(machine):
+    member = Member(machine)
+    place = member.lock()
+    member.is_leader = False
+    place.give_up()
+    member.commit()
+    member.tick()
+    assert machine.find(KEY) is not None
+    member.is_leader = True
+    member.tick()
+    member.commit()
+    assert machine.find(KEY) is None
+
+
+def test_deletion_waits_for_the_end_of_the_alarm_that_refuses_it(machine):
+    def change_alarm(action):
+        machine.run(request_operation(RequestKind.ALARM, rpc.AlarmRequest(action=action, alarm=rpc.CORRUPT)))
+
+    member = Member(machine)
+    member.lock().give_up()
+    member.commit(1)
+    change_alarm(rpc.AlarmRequest.ACTIVATE)
+    member.commit()
+    member.tick()
+    assert not member.writes, "a deletion that fails would be repeated, and fill the log"
+    repeated = len(member._concurrency._calls)
+    member.lock(b"other")
+    member.commit()
+    assert len(member._concurrency._calls) == repeated, "a key that was not written needs no deletion"
+    change_alarm(rpc.AlarmRequest.DEACTIVATE)
+    member.tick()
+    member.commit()
+    assert machine.find(KEY) is None
+
+
+@pytest.mark.parametrize("size", [800_000, 1_200_000])
+def test_deletion_is_not_repeated_if_the_name_was_too_long_to_be_written(machine, size):
+    member = Member(machine)
+    member.lock(bytes(size), lease=0)
+    [answer] = member.answers
+    assert "larger than max" in answer.text
+    assert not member.repeats
+
+
+def test_lock_is_kept_if_the_outcome_of_an_earlier_call_is_unknown(machine):
+    first, second = Member(machine), Member(machine)
+    first.lock()
+    second.lock()
+    second.commit()
+    first.lose_writes()
+    first.tick()
+    first.commit()
+    assert first.answers == [failures.Failure(failures.UNKNOWN, failures.TIMED_OUT_LEADER_LOST.text)]
+    assert second.answers[0].key == KEY
+    assert machine.find(KEY) is not None
+
+
+def test_lock_is_not_granted_for_a_key_that_was_created_again(machine):
+    """The lease has ended while the call waited, and the client has called again with a new lease of the same id."""
+    machine.write(b"lock/1")
+    first, second = Member(machine), Member(machine)
+    first.lock()
+    first.commit()
+    machine.run(request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE)))
+    machine.write(b"lock/2")
+    machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=LEASE, TTL=10)))
+    second.lock()
+    second.commit()
+    machine.run(request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(key=b"lock/1")))
+    [watcher] = first.watchers
+    watcher.sink.send(b"")
+    assert first.answers == [failures.SESSION_EXPIRED], "the client of lock/2 holds the lock"
+    assert second.answers == []

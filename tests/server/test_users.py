@@ -1,0 +1,62 @@
+"""Random changes of users and roles, through all members of a cluster at once."""
+
+import random
+from contextlib import ExitStack, closing
+from dataclasses import replace
+
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.etcd.comparison import Server
+from tests.support.auth_requests import random_auth_request
+from tests.support.nodes import QUICK, Members
+from tests.support.processes import wait_until
+
+ROOT = [rpc.AuthUserAddRequest(name="root", password="p"), rpc.AuthUserGrantRoleRequest(user="root", role="root")]
+
+
+def ask(server, request):
+    """Ask until the cluster has a leader that answers: a busy machine causes elections."""
+
+    def answers():
+        answer = server.ask(request)
+        return None if isinstance(answer, tuple) and "UNAVAILABLE" in str(answer[0]) else [answer]
+
+    return wait_until(answers, "an answer", seconds=60)[0]
+
+
+def ask_as_root(server, request):
+    """Ask once more with a new token if the old one has ended: `p` and `q` are the passwords of the random requests."""
+    answer = ask(server, request)
+    if isinstance(answer, tuple) and answer[1] in ("etcdserver: user name is empty", "etcdserver: invalid auth token"):
+        server.token = ""
+        for password in ("p", "q"):
+            found = ask(server, rpc.AuthenticateRequest(name="root", password=password))
+            server.token = server.token if isinstance(found, tuple) else found.token
+        answer = ask(server, request)
+    return answer
+
+
+def test_members_have_the_same_users_after_random_requests(tmp_path):
+    rng = random.Random(5)
+    members = Members(tmp_path, 3, replace(QUICK, bcrypt_cost=4))
+    members.start()
+    with ExitStack() as opened:
+        opened.callback(members.close)
+        wait_until(lambda: all(node.serves_requests for node in members.nodes.values()), "all serve etcd's API")
+        servers = {id: opened.enter_context(closing(Server(address))) for id, address in members.addresses.items()}
+        stopped = members.followers()[0].membership.me
+        was_enabled = 0
+        for number in range(90):
+            if number == 30:
+                members.stop(stopped)
+            elif number == 60:
+                members.start(stopped)
+            request = ROOT[number] if number < len(ROOT) else random_auth_request(rng)[1]
+            if isinstance(request, rpc.AuthUserAddRequest) and request.name == "root":
+                request.ClearField("options")  # else nobody could log in
+                request.password = "p"
+            ask_as_root(servers[rng.choice(list(members.nodes))], request)
+            was_enabled += members.leader().state.auth.enabled
+        members.wait_until_equal()
+        assert members.leader().state.auth.revision > 20
+        assert was_enabled
+    assert not any(members.failures.values())
