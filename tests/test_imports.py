@@ -1,7 +1,7 @@
 """The package's folders are layers: a module may import from its own folder and from folders below it.
 
 The same holds for the folders inside a folder. They and the modules beside them may import each other, but no module
-imports one that imports it, directly or through others. A folder has at most a dozen modules.
+imports one that imports it, directly or through others.
 """
 
 from __future__ import annotations
@@ -100,6 +100,30 @@ def violations(source: str, folder: str) -> list[str]:
 def test_modules_import_only_downwards() -> None:
     found = {str(path.relative_to(PACKAGE)): violations(path.read_text("utf-8"), folder_of(path)) for path in MODULES}
     assert {module: imports for module, imports in found.items() if imports} == {}
+
+
+def importers(folders: tuple[str, ...], *targets: str) -> set[str]:
+    """The modules in these folders that import from any of the target folders."""
+    prefixes = tuple(f"raftkv.{target}." for target in targets)
+    return {
+        str(path.relative_to(PACKAGE))
+        for path in MODULES
+        if f"{folder_of(path)}/".startswith(tuple(f"{folder}/" for folder in folders))
+        and any(name.startswith(prefixes) for name in imported_names(path.read_text("utf-8"), folder_of(path)))
+    }
+
+
+def test_no_api_imports_another() -> None:
+    for api in LAYERS["api"]:
+        assert importers((f"api/{api}",), *(f"api.{other}" for other in LAYERS["api"] if other != api)) == set()
+
+
+def test_server_and_apis_do_not_import_the_client() -> None:
+    assert importers(("server", "api"), "client", "doctor") == set()
+
+
+def test_client_needs_a_nodes_code_only_to_check_a_backup() -> None:
+    assert importers(("client",), "peers", "view", "replica", "state", "storage") == {"client/backup_file.py"}
 
 
 def test_node_opens_its_streams_by_the_chosen_transport() -> None:

@@ -19,6 +19,7 @@ from raftkv.client.search import NOT_ASKED, Backoff, Member, same_cluster
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_DISK
 from raftkv.rpc import StatusCode
+from raftkv.rpc.effect import NoEffect, reason_and_advice
 from raftkv.wire import raft_pb2 as wire
 
 _ROUND_S: Final = 1.0
@@ -218,10 +219,10 @@ class Administration:
         try:
             data = self._cluster.call(leader, "ChangeMembership", request, deadline)
         except CallFailed as error:
-            text, is_refused, _ = error.details.partition(f"; {_NOTHING}")
+            text, _ = reason_and_advice(error.details)
             if error.code in NO_EFFECT:
                 raise NotApplied(f"{text}; {_NOTHING}", error.code.name) from None
-            if is_refused or error.code is StatusCode.RESOURCE_EXHAUSTED:
+            if isinstance(error.details, NoEffect) or error.code is StatusCode.RESOURCE_EXHAUSTED:
                 return text
             self._cluster.suspect(leader)
             what = error.details.partition("; the change may have been made")[0]

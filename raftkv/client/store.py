@@ -34,6 +34,7 @@ from raftkv.protocol.member_call import MemberCall
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.rpc import StatusCode
+from raftkv.rpc.effect import NoEffect, reason_and_advice
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _GRACE_S: Final = 0.2
@@ -382,11 +383,11 @@ class RemoteStore:
         if isinstance(answer, bytes):
             return answer
         code, details = answer or (StatusCode.DEADLINE_EXCEEDED, "no answer in time")
-        text, is_refused, advice = details.partition("; nothing has been done")
+        text, advice = reason_and_advice(details)
         if code in NO_EFFECT:
             text = plain(text)
             raise NotApplied(f"{explain(text) or text}; {meaning}{advice}", code.name)
-        if is_refused or meaning == NOT_READ:
+        if isinstance(details, NoEffect) or meaning == NOT_READ:
             raise NotApplied(f"{leader.address}: {text}; {meaning}{advice}", code.name)
         raise OutcomeUnknown(f"{leader.address}: {details}; it may have been done", code.name)
 

@@ -16,6 +16,7 @@ from typing import Final, Protocol
 from raftkv.rpc import StatusCode, frames, headers, messages
 from raftkv.rpc.channel import Channel
 from raftkv.rpc.counting.limits import Limits
+from raftkv.rpc.effect import no_effect
 from raftkv.rpc.http2 import Http2, Stream
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
@@ -421,9 +422,9 @@ class Call(Stream):
 
     def _refuse(self) -> None:
         """End the call because too much arrives."""
-        # If the client library reads "nothing has been done", it may report its writes as not applied.
-        outcome = "unanswered requests may have been carried out" if self._has_requests else "nothing has been done"
-        self.finish(StatusCode.RESOURCE_EXHAUSTED, f"{_TOO_MUCH}; {outcome}: try again later")
+        in_doubt = f"{_TOO_MUCH}; unanswered requests may have been carried out: try again later"
+        details = in_doubt if self._has_requests else no_effect(_TOO_MUCH, "try again later")
+        self.finish(StatusCode.RESOURCE_EXHAUSTED, details)
 
     def _count_part(self, size: int) -> bool:
         """Set the counted size of the incomplete message. Returns False if that would exceed the limit."""

@@ -16,6 +16,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from raftkv.rpc import StatusCode
+from raftkv.rpc.effect import TRAILER, no_effect, received_details, trailer_of
 from raftkv.rpc.hpack import ENTRY_BYTES, Decoder, Field
 from raftkv.rpc.messages import ENCODINGS, MAX_HEADER_BYTES
 
@@ -128,15 +129,13 @@ def _request(pairs: tuple[Field, ...]) -> Request:
     is_grpc = fields.get(b":method") == b"POST" and (kind == _GRPC or kind.startswith((_GRPC + "+", _GRPC + ";")))
     size = sum(map(len, chain.from_iterable(pairs))) + ENTRY_BYTES * len(pairs)
     if size > MAX_HEADER_BYTES:
-        details = f"the call has more than {MAX_HEADER_BYTES} bytes of headers; nothing has been done"
+        details = no_effect(f"the call has more than {MAX_HEADER_BYTES} bytes of headers")
         head = BEGIN_ANSWER if is_grpc else begin_response(431)
         refusal = head + end_with(StatusCode.RESOURCE_EXHAUSTED, details)
     elif _is_malformed(pairs, fields):
         refusal = b""
     elif is_grpc and encoding != "identity" and encoding not in ENCODINGS:
-        details = (
-            f"messages may be compressed with {' or '.join(ENCODINGS)}, not with {encoding}; nothing has been done"
-        )
+        details = no_effect(f"messages may be compressed with {' or '.join(ENCODINGS)}, not with {encoding}")
         refusal = BEGIN_ANSWER + _ACCEPTED + end_with(StatusCode.UNIMPLEMENTED, details)
     return Request(path, None, encoding, fields, refusal, is_grpc)
 
@@ -206,7 +205,7 @@ def end_with(code: StatusCode, details: str) -> bytes:
     fields = [("grpc-status", str(code.value[0]))]
     if details:
         text = details.encode(errors="replace")[:_MAX_DETAILS_BYTES].decode(errors="ignore")
-        fields.append(("grpc-message", quote(text, safe=_PRINTABLE)))
+        fields += ("grpc-message", quote(text, safe=_PRINTABLE)), trailer_of(details)
     return _encode(fields)
 
 
@@ -250,7 +249,8 @@ def status_in(pairs: Iterable[Field]) -> tuple[StatusCode, str] | None:
     (1xx)."""
     fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in pairs}
     if "grpc-status" in fields:
-        return _CODES.get(fields["grpc-status"], StatusCode.UNKNOWN), unquote(fields.get("grpc-message", ""))
+        details = received_details(unquote(fields.get("grpc-message", "")), fields.get(TRAILER))
+        return _CODES.get(fields["grpc-status"], StatusCode.UNKNOWN), details
     status, kind = fields.get(":status", "200"), fields.get("content-type", _GRPC)
     if status.startswith("1") or (status == "200" and kind.startswith(_GRPC)):
         return None

@@ -22,6 +22,7 @@ from raftkv.rpc.call import AnyCall, Call, Receiver, Refusal, at_end
 from raftkv.rpc.connection import Method
 from raftkv.rpc.counting.calls import Answer, Calls
 from raftkv.rpc.counting.tally import Tally
+from raftkv.rpc.effect import no_effect
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.messages import HEAD_BYTES
 
@@ -135,7 +136,7 @@ def _bounded(run: Run) -> Run:
             work()
 
         if len(waiting) >= _MAX_QUEUED:
-            text = "too many calls wait for a thread; nothing has been done: try again later"
+            text = no_effect("too many calls wait for a thread", "try again later")
             raise Refusal(StatusCode.RESOURCE_EXHAUSTED, text)
         waiting.append(None)
         run(start)

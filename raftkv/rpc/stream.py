@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.rpc import StatusCode, frames, headers, http2, messages
 from raftkv.rpc.channel import Channel, ConnectionLost
+from raftkv.rpc.effect import no_effect
 from raftkv.rpc.frames import frame
 from raftkv.rpc.hpack import Decoder
 from raftkv.rpc.http2 import ERROR, Http2
@@ -56,7 +57,7 @@ _TIMEVAL: Final = struct.Struct("@ll")
 _NO_STATUS: Final = StatusCode.INTERNAL, "the call was ended without a status"
 _REASONS: Final = {
     frames.NO_ERROR: _NO_STATUS,
-    frames.REFUSED_STREAM: (StatusCode.UNAVAILABLE, "the call was refused; nothing has been done"),
+    frames.REFUSED_STREAM: (StatusCode.UNAVAILABLE, no_effect("the call was refused")),
     frames.CANCEL: (StatusCode.CANCELLED, "the call was cancelled by the server"),
     frames.ENHANCE_YOUR_CALM: (StatusCode.RESOURCE_EXHAUSTED, "the server is overloaded"),
     frames.INADEQUATE_SECURITY: (StatusCode.PERMISSION_DENIED, "the server wants a more secure connection"),
@@ -327,7 +328,7 @@ class Stream(Channel):
             self._finish(*_REASONS.get(value, (StatusCode.INTERNAL, f"the server ended the call: error {value}")))
         elif kind == frames.GOAWAY and value[0] < self._call.id:
             reason = value[2] or "the server takes no more calls"
-            self._finish(StatusCode.UNAVAILABLE, f"{reason}; nothing has been done")
+            self._finish(StatusCode.UNAVAILABLE, no_effect(reason))
         elif kind == ERROR:
             self._finish(StatusCode.INTERNAL, str(value))
 

@@ -20,8 +20,9 @@ from raftkv.protocol.operations import (
 from raftkv.protocol.requests import decode_request
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
+from raftkv.rpc.effect import no_effect
 
-ONLY_MEMBERS: Final = "only members may ask for this, with the certificate of a member; nothing has been done"
+ONLY_MEMBERS: Final = no_effect("only members may ask for this, with the certificate of a member")
 _REQUEST: Final = int(Code.REQUEST)
 
 

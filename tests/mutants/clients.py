@@ -448,7 +448,7 @@ CLIENTS = [
     ),
     Mutant(
         "a client takes a proxy's refusal for a member's",
-        (Patch(_PIPELINE, "Pipeline._handle_end", "is_refused and STREAM_REFUSED in details", "is_refused"),),
+        (Patch(_PIPELINE, "Pipeline._handle_end", "is_refused and isinstance(details, NoEffect)", "is_refused"),),
         ("tests/client/pipeline/test_answers.py",),
     ),
     Mutant(

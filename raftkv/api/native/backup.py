@@ -23,6 +23,7 @@ from raftkv.replica.inputs import NotLeader, Query, Served, SnapshotRequest
 from raftkv.replica.saving import short_reason
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
+from raftkv.rpc.effect import no_effect
 from raftkv.server.host import BlockingCaller, Host
 from raftkv.storage.interface import SnapshotReader, StorageError
 from raftkv.wire import raft_pb2 as wire
@@ -45,7 +46,7 @@ class Backups:
     def serve(self) -> Iterator[Iterator[wire.BackupReply]]:
         """Return the replies of one backup. Raises Refusal, at once or during the iteration."""
         if not self._free.acquire(blocking=False):
-            text = f"{MAX_BACKUPS} backups are being made already; nothing has been done: try again later"
+            text = no_effect(f"{MAX_BACKUPS} backups are being made already", "try again later")
             raise Refusal(StatusCode.RESOURCE_EXHAUSTED, text)
         try:
             with closing(self._replies()) as replies:

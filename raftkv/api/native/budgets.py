@@ -24,6 +24,7 @@ from typing import Final, Protocol
 
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
+from raftkv.rpc.effect import no_effect
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 
 _LEAST_BYTES: Final = 512
@@ -58,8 +59,7 @@ class RequestBudget:
         what = "there are too many waiting requests"
         raise Refusal(
             StatusCode.RESOURCE_EXHAUSTED,
-            f"{account.refusal(what) if has_room else f'{what} (MAX_WAITING_BYTES)'}; nothing has been done: "
-            "try again later",
+            no_effect(account.refusal(what) if has_room else f"{what} (MAX_WAITING_BYTES)", "try again later"),
         )
 
     def release(self, amount: int, account: Account = MEMBERS) -> None:
@@ -117,8 +117,10 @@ class AnswerBudget:
         what = "too many answers wait for clients"
         raise Refusal(
             StatusCode.RESOURCE_EXHAUSTED,
-            f"{account.refusal(what) if has_room else f'{what} (MAX_UNSENT_BYTES)'}; nothing has been done: "
-            "take the answers that have come, and try again later",
+            no_effect(
+                account.refusal(what) if has_room else f"{what} (MAX_UNSENT_BYTES)",
+                "take the answers that have come, and try again later",
+            ),
         )
 
     def charge(self, size: int, reserved: int = 0, account: Account = MEMBERS) -> None:

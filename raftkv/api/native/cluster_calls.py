@@ -3,7 +3,7 @@
 Only the leader can transfer its leadership or change the membership; a follower answers with the leader's id.
 FAILED_PRECONDITION and RESOURCE_EXHAUSTED mean that nothing has been done. ABORTED means that the target of a transfer
 has not taken over in time, and the leader goes on leading. UNAVAILABLE and DEADLINE_EXCEEDED mean that the outcome is
-unknown, unless the error text says that nothing has been done.
+unknown, unless a trailer says otherwise (rpc/effect.py).
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from raftkv.replica.inputs import (
 )
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Refusal
+from raftkv.rpc.effect import no_effect
 from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.server.limits import invalid
 from raftkv.server.server import Server
@@ -89,7 +90,7 @@ class ClusterCalls:
         outcome = slot.wait(time_to_wait(call, self._timeout))
         if isinstance(outcome, NotTransferred):
             code = StatusCode.FAILED_PRECONDITION if outcome.was_refused else StatusCode.ABORTED
-            raise Refusal(code, outcome.reason + ("; nothing has been done" if outcome.was_refused else ""))
+            raise Refusal(code, no_effect(outcome.reason) if outcome.was_refused else outcome.reason)
         if isinstance(outcome, Unknown):
             raise Refusal(StatusCode.UNAVAILABLE, f"{outcome.reason}; another member may lead by now")
         if outcome is None:
@@ -129,7 +130,7 @@ def check_cluster(host: Host, call: Call) -> None:
     try:
         host.membership.check_cluster(call.request.fields)
     except MisdirectedRequest as error:
-        raise Refusal(StatusCode.UNAVAILABLE, f"{error}; nothing has been done") from None
+        raise Refusal(StatusCode.UNAVAILABLE, no_effect(str(error))) from None
 
 
 def _requested_change(request: wire.ChangeMembershipRequest, known: Mapping[int, str]) -> Change:

@@ -46,6 +46,7 @@ from raftkv.client.threads import new_queue
 from raftkv.client.worker import NEVER
 from raftkv.protocol.operations import Code, encode_operations
 from raftkv.rpc import StatusCode
+from raftkv.rpc.effect import NoEffect
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 
 METHOD: Final = "/RaftNode/ServeClientStream"
@@ -62,8 +63,6 @@ itself, without waking this thread."""
 _CLOSE_S: Final = 0.5
 """How long closing the session may take."""
 
-STREAM_REFUSED: Final = "nothing has been done"
-"""Part of the error text of a member that accepts no more streams."""
 _TOO_LARGE: Final = "larger than max"
 """Part of gRPC's error text for a message that is larger than the server accepts."""
 
@@ -367,9 +366,9 @@ class Pipeline:
             self._attempts.failed(code.name if code is not StatusCode.OK else "UNAVAILABLE", text)
             self._search.suspect(connection.leader)
             is_refused = code is StatusCode.RESOURCE_EXHAUSTED and not connection.is_answered
-            # Without the text STREAM_REFUSED, a proxy or gRPC itself may have refused a single message, and the server
+            # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server
             # may have processed the others.
-            is_refused = is_refused and STREAM_REFUSED in details
+            is_refused = is_refused and isinstance(details, NoEffect)
             finished: Finished = []
             if code is StatusCode.RESOURCE_EXHAUSTED and _TOO_LARGE in details and connection.in_flight:
                 finished = self._answers.drop_largest(connection, text)

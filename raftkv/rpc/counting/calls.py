@@ -13,13 +13,14 @@ from typing import Final, NamedTuple
 
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, Refusal, at_end
+from raftkv.rpc.effect import no_effect
 from raftkv.rpc.sockets.accounts import Account
 
 Answer = Callable[[bytes, AnyCall], None]
 """Processes the request of a call."""
 _MAX_WAITING_BYTES: Final = 64 << 20
 """The most bytes of requests that may wait for other calls to end."""
-_NOT_DONE: Final = "nothing has been done: try again later"
+_LATER: Final = "try again later"
 
 
 class _Waiting(NamedTuple):
@@ -81,7 +82,7 @@ class Calls:
         """Count a call until `leave`. Raises Refusal if there are too many."""
         with self._lock:
             if self.count >= self._max_calls:
-                raise Refusal(StatusCode.RESOURCE_EXHAUSTED, f"{self._too_many}; {_NOT_DONE}")
+                raise Refusal(StatusCode.RESOURCE_EXHAUSTED, no_effect(self._too_many, _LATER))
             has_to_wait = self._waiting or self.count >= self._limit
             if has_to_wait or self.are_long:
                 self._count_for_address(call)
@@ -94,7 +95,7 @@ class Calls:
         if account.is_limited:
             if self._counts[account] >= self._share:
                 refusal = account.refusal(f"there are {self._share} calls")
-                raise Refusal(StatusCode.RESOURCE_EXHAUSTED, f"{refusal}; {_NOT_DONE}")
+                raise Refusal(StatusCode.RESOURCE_EXHAUSTED, no_effect(refusal, _LATER))
             self._counts[account] += 1
             self._counted[call] = account
 
@@ -114,7 +115,7 @@ class Calls:
                 self._waiting[call] = waiting
                 self._bytes += len(waiting.data)
         if not has_room:
-            call.finish(StatusCode.RESOURCE_EXHAUSTED, f"the requests that wait have too many bytes; {_NOT_DONE}")
+            call.finish(StatusCode.RESOURCE_EXHAUSTED, no_effect("the requests that wait have too many bytes", _LATER))
         return True
 
     def wait_idle(self, seconds: float) -> None:
@@ -156,6 +157,6 @@ class Calls:
             if waiting is None:
                 continue
             if waiting.since < oldest and call.time_remaining() is None:
-                call.finish(StatusCode.RESOURCE_EXHAUSTED, f"the node is overloaded; {_NOT_DONE}")
+                call.finish(StatusCode.RESOURCE_EXHAUSTED, no_effect("the node is overloaded", _LATER))
             else:
                 waiting.answer(waiting.data, call)

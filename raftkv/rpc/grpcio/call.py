@@ -21,6 +21,7 @@ import grpc
 from raftkv.rpc import StatusCode, frames
 from raftkv.rpc.call import DISCARD, Call, Receiver, Refusal
 from raftkv.rpc.connection import Method
+from raftkv.rpc.effect import trailer_of
 from raftkv.rpc.headers import Request
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS
@@ -86,6 +87,8 @@ class GrpcioCall:
                 self.is_ending = self.is_over = True
             self._submit(self._end)
         self._context.set_code(grpc.StatusCode[self.code.name])
+        if self._details:
+            self._context.set_trailing_metadata((trailer_of(self._details),))
         self._context.set_details(self._details.encode(errors="replace")[:_MAX_DETAILS_BYTES].decode(errors="ignore"))
 
     async def _read(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Final
 import grpc
 
 from raftkv.rpc import StatusCode, stream
+from raftkv.rpc.effect import TRAILER, received_details
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.stream import Ended
 from raftkv.rpc.tls.client import ClientTls
@@ -165,4 +166,5 @@ def _status_of(call: grpc.Call) -> tuple[StatusCode, str]:
         for pattern, known, text in _FAILURES:
             if re.search(pattern, details):
                 return known, text
-    return code, details
+    trailers: Any = call.trailing_metadata() or ()
+    return code, received_details(details, dict(trailers).get(TRAILER))

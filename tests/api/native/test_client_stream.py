@@ -13,7 +13,6 @@ import grpc
 import pytest
 
 from raftkv.api.native.client_stream import MAX_UNANSWERED_REQUESTS
-from raftkv.client.pipeline.pipeline import STREAM_REFUSED
 from raftkv.protocol.operations import (
     ASK_AGAIN,
     FOUND,
@@ -427,7 +426,8 @@ def test_number_of_streams_is_limited(node: FakeNode) -> None:
         assert refused.error is not None
         assert refused.error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert "10 clients are connected already (MAX_CLIENT_STREAMS)" in str(refused.error.details())
-        assert STREAM_REFUSED in str(refused.error.details()), "the client library looks for this text"
+        assert dict(refused.error.trailing_metadata())["call-effect"] == "none"
+        assert "; nothing has been done" in refused.error.details(), "earlier clients look for this text"
     status = node.call("Status", wire.StatusRequest(), wire.StatusReply, timeout=5)
     assert status.role == "leader"
     clients[0].end()

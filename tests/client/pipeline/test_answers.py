@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
-from raftkv.client.pipeline.pipeline import STREAM_REFUSED, Pipeline
+from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.protocol.operations import Code
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 from tests.client.timeouts import timeout_of
@@ -345,7 +345,7 @@ def end_stream(code: grpc.StatusCode, details: str) -> Step:
 
 
 def test_write_on_refused_streams_is_definitely_not_applied(cluster: FakeCluster) -> None:
-    not_taken = end_stream(grpc.StatusCode.RESOURCE_EXHAUSTED, f"too many streams; {STREAM_REFUSED}")
+    not_taken = end_stream(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many streams; nothing has been done")
     error = failure_of_a_write(cluster, refuse(grpc.StatusCode.FAILED_PRECONDITION), *[not_taken] * 100)
     assert isinstance(error, NotApplied)
 
@@ -359,7 +359,7 @@ def test_outcome_is_unknown_if_an_accepted_stream_ends(
 ) -> None:
     """The stream of the first write has been answered; after a refusal there is a new one."""
     later = [refuse(grpc.StatusCode.FAILED_PRECONDITION)] * 100
-    error = failure_of_a_write(cluster, *map(refuse, before), end_stream(code, STREAM_REFUSED), *later)
+    error = failure_of_a_write(cluster, *map(refuse, before), end_stream(code, "no; nothing has been done"), *later)
     assert isinstance(error, OutcomeUnknown)
 
 
