@@ -111,7 +111,7 @@ def test_cancelled_waiter_leaves_the_queue(addresses, client, tickets):
 
 
 @pytest.fixture
-def wait_for(line):
+def wait_for(tickets):
     """Begins to acquire a lock in a thread of its own, and returns when that waits."""
 
     def wait_for(lock, name, ticket):
