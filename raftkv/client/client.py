@@ -1,38 +1,49 @@
 """The client library: calls that wait, and calls that return a future; safe from any thread.
 
-A `Client` checks the arguments and creates a call object (calls.py). The pipeline (pipeline.py) sends it, and has the
-rules for order, retries and sessions. `AsyncClient` is the same for asyncio (async_client.py).
+methods.py has the operations, for `AsyncClient` too. The pipeline (pipeline.py) sends their calls, and has the rules
+for order, retries and sessions.
 """
 
 from __future__ import annotations
 
 import os
 import time
-import warnings
-from collections.abc import Iterable
-from concurrent.futures import Future, wait
+from collections.abc import Callable, Coroutine
+from concurrent.futures import CancelledError, Future, TimeoutError
+from contextlib import suppress
+from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, TypeVar, overload
 
-from raftkv.client.access.access import Access, FilePath, make_access
-from raftkv.client.administration import Administration, ClusterMember, NodeStatus
-from raftkv.client.arguments import as_bytes, checked_addresses, checked_key, checked_timeout, encoded_amount
+from raftkv.client.administration import ClusterMember, NodeStatus
+from raftkv.client.arguments import as_bytes, checked_key, encoded_amount
+from raftkv.client.base import BaseClient
+from raftkv.client.blocking import own_methods, wrapped
 from raftkv.client.cluster import Cluster
-from raftkv.client.coordination.methods import CoordinationMethods
+from raftkv.client.coordination.elections import Election
+from raftkv.client.coordination.leases import Lease
+from raftkv.client.coordination.locks import Lock
+from raftkv.client.coordination.queues import Queue
+from raftkv.client.coordination.semaphores import Semaphore
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.keys.methods import KeyMethods
-from raftkv.client.keys.transactions import Absent, Put
-from raftkv.client.pipeline.calls import GET, KEYS, SET, BlockingCall
-from raftkv.client.pipeline.futures import FutureCall
+from raftkv.client.keys.codecs import Choice, Functions, V
+from raftkv.client.keys.views import View
+from raftkv.client.methods import Methods
+from raftkv.client.pipeline.calls import CALL, GET, KEYS, SET, BlockingCall
+from raftkv.client.pipeline.futures import FutureCall, notify_waiters
 from raftkv.client.pipeline.pipeline import Pipeline
-from raftkv.client.threads import why_own_thread
-from raftkv.client.watches.methods import WatchMethods
+from raftkv.client.portal import Portal
+from raftkv.client.threads import start, why_own_thread
+from raftkv.client.watches.mirror import Mirror
+from raftkv.client.watches.watch import Watch
 from raftkv.protocol.operations import Code
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
     from raftkv.client.users import Users
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 __all__ = ["Client", "ClusterMember", "Error", "NodeStatus", "NotApplied", "OutcomeUnknown", "WrongType", "WrongValue"]
@@ -42,7 +53,23 @@ _GRACE_S: Final = 0.2
 thread is late only if a future's callback blocks it, or the machine is suspended."""
 
 
-class Client(KeyMethods, CoordinationMethods, WatchMethods):
+def _inline(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    """Make a method of `Client` from one of `Methods`. All that it awaits blocks, so it ends in its first step."""
+
+    @wraps(method)
+    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            method(self, *args, **kwargs).send(None)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        raise AssertionError(f"{method.__name__} has awaited something that needs an event loop")
+
+    return call
+
+
+@own_methods
+class Client(BaseClient):
     """A connection to the cluster.
 
         with Client(["127.0.0.1:50051", "127.0.0.1:50052"]) as client:
@@ -69,51 +96,7 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
     session and connections of its own. Held locks, leases, watches and unfinished calls stay with the parent.
     """
 
-    def __init__(
-        self,
-        addresses: str | Iterable[str] | None = None,
-        timeout: float = 10.0,
-        *,
-        ca: FilePath | None = None,
-        cert: FilePath | None = None,
-        key: FilePath | None = None,
-        tls: bool = False,
-        user: str | None = None,
-        password: FilePath | None = None,
-        transport: str | None = None,
-    ) -> None:
-        """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
-        `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
-        127.0.0.1:50051, where `raftkv serve` listens.
-
-        `timeout` is in seconds and applies to each call. The client connects at the first call.
-
-        `ca` is a file with the certificates of the authorities that the client trusts; `cert` and `key` are the files
-        of its own certificate, if the cluster asks for one. All are in the PEM format, and are read again when they
-        change. `tls=True` without `ca` trusts the system's authorities. So does `https://` before an address.
-
-        `user` and `password` are those of a user of the cluster. A `Path` as password is a file whose first line is the
-        password; it is read each time the client logs in.
-
-        `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
-        """
-        self._timeout = checked_timeout(timeout)
-        self._addresses, is_secure = checked_addresses(addresses)
-        access = make_access(
-            ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password, transport=transport
-        )
-        self._open(access, None)
-
-    def _open(self, access: Access, before: Cluster | None) -> None:
-        cluster = Cluster(self._addresses, self._timeout, access, before)
-        self._pipeline = Pipeline(cluster)
-        self._reset_tools(cluster)
-        self._cluster = cluster
-
-    @property
-    def _administration(self) -> Administration:
-        self._renew()
-        return Administration(self._cluster)
+    _is_blocking = True
 
     def _successor(self) -> Client:
         """Return a new client with the same arguments, which already knows the members of the cluster."""
@@ -123,8 +106,9 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         return client
 
     def __del__(self) -> None:
-        forget(self, getattr(self, "_pipeline", None))
-        self._end_portal(waits=False)
+        super().__del__()
+        if portal := vars(self).get("_used_portal"):
+            portal.end(waits=False)
 
     def __enter__(self) -> Client:
         return self
@@ -136,17 +120,46 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         makes them fail, and the program might never look at their errors."""
         try:
             if kind is None:
-                calls = self._pipeline.calls_in_flight()
-                wait([call for call in calls if isinstance(call, FutureCall)], self._timeout + _GRACE_S)
+                until = time.monotonic() + self._timeout + _GRACE_S
+                for call in self._pipeline.calls_in_flight():
+                    if isinstance(call, FutureCall):
+                        with suppress(CancelledError, TimeoutError):
+                            call.exception(until - time.monotonic())
         finally:
             self.close()
 
-    def set(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> None:
-        """Set the key to this value. With `ttl`, the key is deleted after so many seconds."""
-        if ttl is None:
-            self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
-        else:
-            self.put(key, value, ttl=ttl)
+    set = _inline(Methods.set)
+    incr = _inline(Methods.incr)
+    delete = _inline(Methods.delete)
+    set_if_absent = _inline(Methods.set_if_absent)
+    compare_and_set = _inline(Methods.compare_and_set)
+    keys = _inline(Methods.keys)
+    put = _inline(Methods.put)
+    ttl = _inline(Methods.ttl)
+    entry = _inline(Methods.entry)
+    items = _inline(Methods.items)
+    range = _inline(Methods.range)
+    transaction = _inline(Methods.transaction)
+    update = _inline(Methods.update)
+    run_once = _inline(Methods.run_once)
+    status = _inline(Methods.status)
+    members = _inline(Methods.members)
+    add_member = _inline(Methods.add_member)
+    remove_member = _inline(Methods.remove_member)
+    transfer_leadership = _inline(Methods.transfer_leadership)
+    backup = _inline(Methods.backup)
+
+    watch = wrapped(Methods.watch, Watch)
+    mirror = wrapped(Methods.mirror, Mirror)
+    lease = wrapped(Methods.lease, Lease)
+    lock = wrapped(Methods.lock, Lock)
+    read_lock = wrapped(Methods.read_lock, Lock)
+    write_lock = wrapped(Methods.write_lock, Lock)
+    semaphore = wrapped(Methods.semaphore, Semaphore)
+    election = wrapped(Methods.election, Election)
+    queue = wrapped(Methods.queue, Queue[Any])
+
+    # A ParamSpec can't carry overloads, so `get` and `view` are written out.
 
     @overload
     def get(self, key: str | bytes) -> bytes | None: ...
@@ -156,33 +169,25 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
 
     def get(self, key: str | bytes, default: object = None) -> object:
         """Return the key's value, or `default` if there is no such key. Linearizable."""
-        value = self._call(GET, checked_key(key))
+        value = self._wait_for(GET, checked_key(key))
         return default if value is None else value
 
-    def incr(self, key: str | bytes, amount: int = 1) -> int:
-        """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
-        that fits into 64 bits; a missing key counts as 0. The key keeps its time to live."""
-        return int(self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["json"] = "json") -> View[Any]: ...
 
-    def delete(self, key: str | bytes) -> bool:
-        """Delete the key. Returns whether it existed. `Delete(prefix=...)` in a `transaction` deletes several keys."""
-        return bool(self._call(Code.DELETE, as_bytes("key", key)))
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["text"]) -> View[str]: ...
 
-    def set_if_absent(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> bool:
-        """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
-        if ttl is not None:
-            return bool(self.transaction(Absent(key), Put(key, value, ttl=ttl)))
-        return bool(self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
+    @overload
+    def view(self, prefix: str | bytes, codec: Functions[V]) -> View[V]: ...
 
-    def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
-        """Set the key to `new` if it exists and has the value `expected`. Returns whether it was set."""
-        key, expected, new = as_bytes("key", key), as_bytes("expected", expected), as_bytes("new", new)
-        return bool(self._call(Code.COMPARE_AND_SET, key, new, expected))
+    def view(self, prefix: str | bytes, codec: Choice = "json") -> View[Any]:
+        """Return a mutable mapping of the keys with a prefix. Its keys are `str`, without the prefix. `codec` converts
+        its values: "json", "text" (UTF-8), or a pair of functions (encode, decode).
 
-    def keys(self, prefix: str | bytes = b"") -> list[bytes]:
-        """The keys that begin with `prefix`, sorted. Linearizable."""
-        keys: list[bytes] = self._call(KEYS, as_bytes("prefix", prefix))
-        return keys
+            client.view("users/")["anna"] = {"age": 31}
+        """
+        return View(self, prefix, codec)
 
     def set_async(self, key: str | bytes, value: str | bytes) -> Future[None]:
         """`set`, as a future."""
@@ -213,60 +218,69 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
         """`keys`, as a future."""
         return self._begin(KEYS, as_bytes("prefix", prefix))
 
-    def status(self) -> list[NodeStatus]:
-        """Return a row for each member, sorted by id. A member that does not answer within a second has the role
-        "unreachable". If no member answers, there is a row for each known address, with the id 0 if the client does
-        not know the id."""
-        return self._administration.status()
-
-    def members(self) -> list[ClusterMember]:
-        """Return the members of the cluster as the leader knows them, sorted by id."""
-        return self._administration.members()
-
-    def add_member(self, member: int, address: str) -> None:
-        """Add a member with the id `member` that will listen at `address` (`host:port`). It is a learner at first, and
-        becomes a voter once it has been started (`raft_node.py <id> --join <address of another member>`) and has caught
-        up. If the member exists already, change its address. Returns once the change is committed."""
-        self._administration.add_member(member, address)
-
-    def remove_member(self, member: int) -> None:
-        """Remove a member from the cluster; it may be the leader. Returns once the change is committed."""
-        self._administration.remove_member(member)
-
-    def transfer_leadership(self, target: int | None = None) -> int:
-        """Transfer the leadership to the member `target`; if it is None, to the most up-to-date follower. Returns the
-        id of the new leader. Raises `NotApplied` with the reason if the old leader still leads."""
-        return self._administration.transfer_leadership(target)
-
-    def backup(self, path: str | os.PathLike[str], progress: Progress = lambda done, size: None) -> BackupInfo:
-        """Write the state of the cluster to a new file at `path`. `python -m raftkv.admin restore` creates a new
-        cluster from it. The file has every write that was acknowledged before the call.
-
-        The cluster serves requests meanwhile. The timeout does not limit the whole backup, only the search for the
-        leader and each wait for its next message. Such a wait may take 3 s even if the timeout is shorter. `progress`
-        is called now and then with the number of bytes received and the size of the backup; both are 0 while the leader
-        saves its state.
-        """
-        from raftkv.client.backup_file import make_backup  # here, because most programs do not need it
-
-        self._renew()
-        return make_backup(self._cluster, path, progress)
-
     @property
     def users(self) -> Users:
         """The users of the cluster and their roles, as in `client.users.add("alice", "password")`."""
-        from raftkv.client.users import Users  # here, because most programs do not need it
+        from raftkv.client.users import AsyncUsers, Users  # here, because most programs do not need it
 
-        return Users(self._portal)
+        return Users(self._portal, AsyncUsers(self._store))
 
     def close(self) -> None:
         """Close the connections. Unfinished calls fail."""
-        if self._cluster.worker.loss() is None:
-            self._end_tools()
+        if self._cluster.worker.loss() is None and "_used_queues" in vars(self):
+            with suppress(Error):
+                self._portal.run(self._queues.renewer.close())
         self._pipeline.close()
-        self._end_portal()
+        if portal := vars(self).get("_used_portal"):
+            portal.end()
 
-    def _call(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+    @property
+    def _portal(self) -> Portal:
+        store = self._store
+        portal: Portal | None = vars(self).get("_used_portal")
+        return portal or vars(self).setdefault("_used_portal", Portal(store))
+
+    @property
+    def _twin(self) -> Client:
+        """For `wrapped`: the methods of `Methods` take the client itself."""
+        return self
+
+    def _new_pipeline(self, cluster: Cluster) -> Pipeline:
+        return Pipeline(cluster, notify_waiters)
+
+    def _reset_loop(self, cluster: Cluster) -> None:
+        if portal := vars(self).get("_used_portal"):
+            portal.reset(cluster.worker)
+
+    def _renewed(self) -> None:
+        if portal := vars(self).get("_used_portal"):
+            for resume in [*portal.resumers.values()]:
+                start(resume)
+
+    async def _backup(self, path: str | os.PathLike[str], progress: Progress) -> BackupInfo:
+        from raftkv.client.backup_file import make_backup  # here, because most programs do not need it
+
+        return make_backup(self._cluster, path, progress)
+
+    async def _in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
+        return function(*arguments)
+
+    async def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return self._portal.run(coroutine)
+
+    def _post(self, job: Callable[[], object]) -> None:
+        self._portal.post(job)
+
+    async def _read(self, request: RangeRequest) -> RangeResponse:
+        if not self._store.is_served:
+            return await super()._read(request)
+        # This is twice as fast, because it does not pass through the event loop's thread.
+        return RangeResponse.FromString(self._wait_for(CALL, b"Range", request.SerializeToString()))
+
+    async def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+        return self._wait_for(code, key, value, expected)
+
+    def _wait_for(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
         self._renew()
         call = BlockingCall(code, key, value, expected, time.monotonic() + self._timeout)
         if self._cluster.worker.is_own_thread():
@@ -287,17 +301,10 @@ class Client(KeyMethods, CoordinationMethods, WatchMethods):
 
     def _begin(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Future[Any]:
         self._renew()
-        call = FutureCall(code, key, value, expected, time.monotonic() + self._timeout, self._pipeline)
+        call = FutureCall(code, key, value, expected, time.monotonic() + self._timeout, self._cluster.worker)
         try:
             self._pipeline.submit(call)
             self._pipeline.sender.notify(call)
         except NotApplied as error:
             call.fail(error)
         return call
-
-
-def forget(client: object, pipeline: Pipeline | None) -> None:
-    """Close a client that the program no longer references. Its finalizer calls this, from any thread and at any
-    moment."""
-    if pipeline is not None and pipeline.close_when_idle():
-        warnings.warn(f"unclosed {client!r}: call close(), or use `with`", ResourceWarning, 2, source=client)

@@ -1,6 +1,6 @@
-"""Runs the coroutines of a `Client`'s tools (locks, watches and others) in an event loop on one thread.
+"""Runs the coroutines of a `Client`'s locks, watches and transactions in an event loop on one thread.
 
-The first call of a tool starts the thread. Ctrl-C or a signal handler may interrupt a caller's thread at any line, and
+The first such call starts the thread. Ctrl-C or a signal handler may interrupt a caller's thread at any line, and
 a `threading.Lock` that it holds might never be released. So callers take none, and only append to queues. If an
 exception interrupts a caller while it waits, its coroutine is cancelled.
 """
@@ -17,18 +17,16 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
-from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
-from raftkv.client.inheritance import Inheritable, keep
-from raftkv.client.pipeline.pipeline import Pipeline
+from raftkv.client.inheritance import keep
 from raftkv.client.store import NOT_DONE, RemoteStore
-from raftkv.client.threads import new_queue, start, why_own_thread
+from raftkv.client.threads import new_queue, why_own_thread
 from raftkv.client.worker import Worker
-from raftkv.protocol.operations import Code
 
 T = TypeVar("T")
 
@@ -38,6 +36,9 @@ _CHECK_INTERVAL_S: Final = 1.0
 _END_S: Final = 1.0
 """How long the coroutines may take to end when the client is closed."""
 _FOR_EVER_S: Final = 1e6
+
+CALLING_THREAD: Final = ContextVar("calling_thread", default=0)
+"""In a task that `Portal.run` has started, the identifier of the thread that waits for it."""
 
 
 class _Selector(selectors.BaseSelector):
@@ -160,7 +161,7 @@ class _Loop:
                 loop.run_forever()
                 break
             except BaseException:  # such as SystemExit in a callback: other callers still need the loop
-                _LOG.exception("a callback of a client's tools has failed")
+                _LOG.exception("a callback in a client's event loop has failed")
         asyncio._set_running_loop(selector.outer_loop)
         self._loop, self._ident = None, 0
         loop.close()
@@ -181,12 +182,10 @@ class Portal:
         self.resumers: dict[int, Callable[[], object]] = {}
         """Functions that let mirrors with callbacks go on after a fork. They may block."""
 
-    def reset(self, cluster: Cluster, pipeline: Pipeline) -> None:
-        """Use the client's new parts, and a new event loop."""
+    def reset(self, worker: Worker) -> None:
+        """Use a new event loop, after a fork."""
         keep(self)
-        keep(self.store)
-        self._loop = _Loop(cluster.worker)
-        self.store.reset(cluster, pipeline)
+        self._loop = _Loop(worker)
 
     def run(
         self, coroutine: Coroutine[Any, Any, T], undo: Callable[[T], Coroutine[Any, Any, object]] | None = None
@@ -201,11 +200,16 @@ class Portal:
             raise
         loop, done = self._loop, new_queue()
         unclaimed, tasks = deque([None]), list[asyncio.Task[T]]()
+        thread = threading.get_ident()
+
+        def start(job: Coroutine[Any, Any, Any]) -> None:
+            CALLING_THREAD.set(thread)
+            tasks.append(asyncio.ensure_future(job))
 
         def begin() -> None:
             with suppress(IndexError):
                 unclaimed.pop()
-                tasks.append(asyncio.ensure_future(coroutine))
+                start(coroutine)
                 tasks[0].add_done_callback(done.put)
 
         def abandon() -> None:
@@ -214,7 +218,7 @@ class Portal:
 
         def take_back(task: asyncio.Task[T]) -> None:
             if not task.cancelled() and task.exception() is None and undo is not None:
-                tasks.append(asyncio.ensure_future(undo(task.result())))  # type: ignore[arg-type]
+                start(undo(task.result()))
 
         ended = partial(done.put, None)
         loop.at_end.append(ended)
@@ -285,37 +289,3 @@ def _wait_for(done: SimpleQueue[Any]) -> Any:
     while True:
         with suppress(Empty):
             return done.get(timeout=_CHECK_INTERVAL_S)
-
-
-class Toolbox(Inheritable):
-    """Creates the `Portal` that the methods of `Client` use."""
-
-    _pipeline: Pipeline
-
-    def _call(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
-        """Send an operation through the pipeline, and wait for its result."""
-        raise NotImplementedError
-
-    @property
-    def _portal(self) -> Portal:
-        self._renew()
-        portal: Portal | None = self.__dict__.get("_tools")
-        return portal or self.__dict__.setdefault("_tools", Portal(RemoteStore(self._cluster, self._pipeline, self)))
-
-    def _reset_tools(self, cluster: Cluster) -> None:
-        """Let the existing tools use the client's new parts."""
-        if portal := self.__dict__.get("_tools"):
-            portal.reset(cluster, self._pipeline)
-
-    def _renewed(self) -> None:
-        if portal := self.__dict__.get("_tools"):
-            for resume in [*portal.resumers.values()]:
-                start(resume)
-
-    def _end_tools(self) -> None:
-        """Close the tools that have to contact the cluster when they close, such as leases."""
-
-    def _end_portal(self, waits: bool = True) -> None:
-        portal: Portal | None = self.__dict__.get("_tools")
-        if portal is not None:
-            portal.end(waits)

@@ -1,4 +1,4 @@
-"""Calls etcd's API for the client's tools (locks, watches and others), from the tasks of an event loop.
+"""Calls etcd's API for the client's locks, watches and transactions, from the tasks of an event loop.
 
 Every call goes to the leader. If the leader changes or the connection fails, the call is repeated until its deadline.
 Only `ask_leader` sends its request just once. A call that fails raises `NotApplied`, or `OutcomeUnknown` if it may have
@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from raftkv.client.access.refusals import explain
 from raftkv.client.cluster import NO_EFFECT, NOT_READ, Cluster
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.inheritance import Inheritable, keep
+from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.entries import checked_number
 from raftkv.client.keys.lost_response import read_again
 from raftkv.client.pipeline.answers import plain
@@ -437,24 +437,3 @@ class RemoteStore:
         finally:
             with suppress(ValueError):
                 worker.at_end.remove(callback)
-
-
-class AsyncToolbox(Inheritable):
-    """Creates the `RemoteStore` that the methods of `AsyncClient` use."""
-
-    _pipeline: Pipeline
-
-    @property
-    def _store(self) -> RemoteStore:
-        self._renew()
-        store: RemoteStore | None = self.__dict__.get("_tools")
-        return store or self.__dict__.setdefault("_tools", RemoteStore(self._cluster, self._pipeline, self))
-
-    def _reset_tools(self, cluster: Cluster) -> None:
-        """Let the existing tools use the client's new parts."""
-        if store := self.__dict__.get("_tools"):
-            keep(store)
-            store.reset(cluster, self._pipeline)
-
-    async def _end_tools(self) -> None:
-        """End the background tasks of the tools. Subclasses that start any override this."""

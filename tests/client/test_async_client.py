@@ -6,6 +6,9 @@ The other tests of the client also run with asyncio (tests/support/ways.py).
 from __future__ import annotations
 
 import asyncio
+import inspect
+import pickle
+import pydoc
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,13 +17,13 @@ from typing import Any
 
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
+import raftkv
+from raftkv import AsyncClient, NotApplied, OutcomeUnknown
 from raftkv.protocol.operations import Code
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.processes import wait_until
 from tests.support.state_driver import SETTINGS, Driver
-from tests.support.ways import Tasks
 
 LONG = 10.0
 """Seconds; nothing here takes so long."""
@@ -74,11 +77,19 @@ def test_each_call_has_its_result(cluster: FakeCluster) -> None:
     run(main())
 
 
-def test_asyncio_client_overrides_every_blocking_call() -> None:
-    """Else what says that it is asyncio would be the blocking client once more."""
-    public = {name for name in vars(Client) if not name.startswith("_")}
-    own = set(vars(Tasks))
-    assert {name for name in public if name not in own and f"{name}_async" not in own} == set()
+@pytest.mark.parametrize("name", ["Client", "Election", "Job", "Lease", "Lock", "Queue", "Semaphore", "Users", "Watch"])
+def test_blocking_class_shows_the_parameters_and_docstrings_of_its_asyncio_twin(name: str) -> None:
+    blocking, twin = getattr(raftkv, name), getattr(raftkv, f"Async{name}")
+    shown = pydoc.plain(pydoc.render_doc(blocking))
+    members = [each for each in dir(blocking) if not each.startswith("_") and not each.endswith("_async")]
+    for member in members:
+        own, other = getattr(blocking, member), getattr(twin, member)
+        assert inspect.getdoc(own).splitlines()[0] in shown, member
+        if not isinstance(own, property):
+            assert [*inspect.signature(own).parameters] == [*inspect.signature(other).parameters]
+            assert "Async" not in inspect.signature(own).return_annotation
+            assert not inspect.iscoroutinefunction(own)
+            assert pickle.loads(pickle.dumps(own)) is own
 
 
 # ---- order, and what goes out together -------------------------------------------------------------------------------

@@ -16,7 +16,6 @@ import pytest
 import raftkv.client
 import raftkv.rpc
 from raftkv import AsyncClient, Client
-from raftkv.client.pipeline import futures
 from tests.support.fake_cluster import FakeCluster
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.long_tests import LONG, slow_test
@@ -31,13 +30,6 @@ LONGEST_CALL = 180
 def cluster() -> Iterator[FakeCluster]:
     with FakeCluster() as cluster:
         yield cluster
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The client waits for a caller that was interrupted at the wrong moment, which would take most of the time
-    here."""
-    monkeypatch.setattr(futures, "_LOCK_TIMEOUT_S", 0.01)
 
 
 def calls(client: Client, rng: random.Random) -> list[Callable[[], object]]:

@@ -34,7 +34,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "a job is acknowledged although its worker has raised an exception",
-        (Patch(_QUEUES, "_Job._end_block", "if has_failed:", "if False:"),),
+        (Patch(_QUEUES, "AsyncJob.__aexit__", "if kind else", "if False else"),),
         _TEST_QUEUES,
     ),
     Mutant(

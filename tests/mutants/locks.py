@@ -9,7 +9,7 @@ _CLOCK = "client/clock.py"
 _WAIT_QUEUE = "client/coordination/wait_queue.py"
 _CHANGE = "client/watches/change.py"
 _ELECTIONS = "client/coordination/elections.py"
-_METHODS = "client/coordination/methods.py"
+_SEMAPHORES = "client/coordination/semaphores.py"
 _HOLDING = "client/coordination/holding.py"
 _TEST_LEASES = ("tests/client/coordination/test_leases.py",)
 _TEST_LOCKS = ("tests/client/coordination/test_locks.py",)
@@ -132,17 +132,17 @@ LOCKS = [
     ),
     Mutant(
         "an observer is not told of what a leader proclaims",
-        (Patch(_ELECTIONS, "observe", "revision, end)", "revision, end, only_deletions=True)"),),
+        (Patch(_ELECTIONS, "AsyncElection.observe", "revision, end)", "revision, end, only_deletions=True)"),),
         ("tests/client/coordination/test_elections.py::test_observer_sees_each_leader",),
     ),
     Mutant(
         "a semaphore admits one more than it has permits",
-        (Patch(_METHODS, "_is_below", "len(holders) < permits", "len(holders) <= permits"),),
+        (Patch(_SEMAPHORES, "is_below", "len(holders) < permits", "len(holders) <= permits"),),
         ("tests/client/coordination/test_semaphores.py",),
     ),
     Mutant(
         "a writer gets the lock while readers hold it",
-        (Patch(_METHODS, "_is_free", "not holders", "_has_no_writer(holders)"),),
+        (Patch(_SEMAPHORES, "is_free", "not holders", "has_no_writer(holders)"),),
         _TEST_LOCKS,
     ),
     Mutant(

@@ -15,7 +15,7 @@ TASKS = [
     ),
     Mutant(
         "a task gets None for a key that exists",
-        (Patch(_ASYNC, "AsyncClient", "value = await self._call(GET, checked_key(key))", "value = None"),),
+        (Patch("client/methods.py", "Methods", "value = await self._call(GET, checked_key(key))", "value = None"),),
         _ASYNCIO,
     ),
     Mutant(
@@ -37,7 +37,7 @@ TASKS = [
     ),
     Mutant(
         "a task's compare-and-set takes the new value for the expected one",
-        (Patch(_ASYNC, "AsyncClient.compare_and_set", "key, new, expected))", "key, expected, new))"),),
+        (Patch("client/methods.py", "Methods.compare_and_set", "key, new, expected))", "key, expected, new))"),),
         _ASYNCIO,
     ),
     Mutant(

@@ -39,7 +39,7 @@ def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
     request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE)
     lines: dict[bytes, list[KeyValue]] = {}
     while True:
-        found = client._read(request)
+        found = client._portal.run(client._store.range(request))
         for item in found.kvs:
             name = item.key.rpartition(b"/")[0]
             if item.lease and item.key == key_of(name, item.lease):

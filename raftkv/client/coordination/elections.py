@@ -6,14 +6,13 @@ a queue (wait_queue.py): each creates a key that holds its value, and the candid
 
 from __future__ import annotations
 
-import asyncio
-import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from types import TracebackType
 
 from raftkv.client.arguments import as_bytes
-from raftkv.client.coordination.holding import AsyncHolding, Holding
+from raftkv.client.blocking import blocking, forwarded, wrapped
+from raftkv.client.coordination.holding import AsyncHolding, Holding, caller
 from raftkv.client.coordination.leases import OnLost
 from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
 from raftkv.client.errors import NotApplied
@@ -21,30 +20,6 @@ from raftkv.client.portal import Portal
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import bounds
 from raftkv.wire.etcd import rpc_pb2 as rpc
-
-
-async def proclaim(holding: AsyncHolding, value: bytes) -> None:
-    ticket = holding.holder()
-    put = rpc.PutRequest(key=ticket.key, value=value, lease=ticket.lease.id)
-    await ticket.transact(rpc.RequestOp(request_put=put))
-
-
-async def find_leader(queues: WaitQueues, name: bytes) -> bytes | None:
-    tickets, _ = await queues.tickets(name, 1)
-    return tickets[0].value if tickets else None
-
-
-async def observe(queues: WaitQueues, name: bytes) -> AsyncIterator[bytes | None]:
-    last_yielded: int | None = None
-    while True:
-        tickets, revision = await queues.tickets(name, 1)
-        proclaimed = tickets[0].mod_revision if tickets else 0
-        if proclaimed != last_yielded:
-            last_yielded = proclaimed
-            yield tickets[0].value if tickets else None
-        start, end = (tickets[0].key, b"") if tickets else bounds(name)
-        with next_change(queues.store, start, revision, end) as change:
-            await change.outcome
 
 
 class AsyncElection(AsyncHolding):
@@ -61,6 +36,8 @@ class AsyncElection(AsyncHolding):
         super().__init__(queues.renewer, lambda value: Ticket(queues, name, ttl, value), on_lost)
         self._queues = queues
         self._name = name
+        self._led_before = False
+        """The last `campaign` has only changed the value."""
 
     async def __aenter__(self) -> AsyncElection:
         return self
@@ -74,16 +51,23 @@ class AsyncElection(AsyncHolding):
     async def campaign(self, value: str | bytes = b"", timeout: float = -1) -> bool:
         """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
         if that is -1. Returns whether it leads. If it leads already, this only changes its value. Raises NotHeld if
-        another task used this object to lead, and has lost its lease, but has not resigned yet."""
-        if self.is_leader:
+        another thread or task used this object to lead, and has lost its lease, but has not resigned yet."""
+        self._led_before = self.is_leader
+        if self._led_before:
             await self.proclaim(value)
             return True
-        self.check_resigned(asyncio.current_task())
-        return await self.take(asyncio.current_task(), True, timeout, as_bytes("value", value))
+        self.check_resigned(caller())
+        return await self.take(caller(), True, timeout, as_bytes("value", value))
+
+    async def undo(self, is_held: bool) -> None:
+        await super().undo(is_held and not self._led_before)
 
     async def proclaim(self, value: str | bytes) -> None:
         """Change the leader's value. Raises NotHeld if this program does not lead."""
-        await proclaim(self, as_bytes("value", value))
+        data, ticket = as_bytes("value", value), self.holder()
+        await ticket.transact(
+            rpc.RequestOp(request_put=rpc.PutRequest(key=ticket.key, value=data, lease=ticket.lease.id))
+        )
 
     async def resign(self) -> None:
         """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
@@ -91,12 +75,22 @@ class AsyncElection(AsyncHolding):
 
     async def leader(self) -> bytes | None:
         """Return the leader's value, or None if no program leads."""
-        return await find_leader(self._queues, self._name)
+        tickets, _ = await self._queues.tickets(self._name, 1)
+        return tickets[0].value if tickets else None
 
-    def observe(self) -> AsyncIterator[bytes | None]:
+    async def observe(self) -> AsyncIterator[bytes | None]:
         """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
         leader. Changes between two steps of the iteration are combined into one."""
-        return observe(self._queues, self._name)
+        last_yielded: int | None = None
+        while True:
+            tickets, revision = await self._queues.tickets(self._name, 1)
+            proclaimed = tickets[0].mod_revision if tickets else 0
+            if proclaimed != last_yielded:
+                last_yielded = proclaimed
+                yield tickets[0].value if tickets else None
+            start, end = (tickets[0].key, b"") if tickets else bounds(self._name)
+            with next_change(self._queues.store, start, revision, end) as change:
+                await change.outcome
 
     @property
     def is_leader(self) -> bool:
@@ -104,7 +98,7 @@ class AsyncElection(AsyncHolding):
         return self.is_held()
 
 
-class Election(Holding):
+class Election(Holding[AsyncElection]):
     """An election, for threads.
 
         with client.election("scheduler") as election:
@@ -113,11 +107,6 @@ class Election(Holding):
 
     At the end of the block, the program resigns.
     """
-
-    def __init__(self, portal: Portal, queues: WaitQueues, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
-        super().__init__(portal, queues.renewer, lambda value: Ticket(queues, name, ttl, value), on_lost)
-        self._queues = queues
-        self._name = name
 
     def __enter__(self) -> Election:
         return self
@@ -128,34 +117,9 @@ class Election(Holding):
         with suppress(NotApplied):  # it does not lead, or the client is closed
             self.resign()
 
-    def campaign(self, value: str | bytes = b"", timeout: float = -1) -> bool:
-        """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
-        if that is -1. Returns whether it leads. If it leads already, this only changes its value. Raises NotHeld if
-        another thread used this object to lead, and has lost its lease, but has not resigned yet."""
-        if self.is_leader:
-            self.proclaim(value)
-            return True
-        self._holding.check_resigned(threading.get_ident())
-        return self._take(threading.get_ident(), True, timeout, as_bytes("value", value))
-
-    def proclaim(self, value: str | bytes) -> None:
-        """Change the leader's value. Raises NotHeld if this program does not lead."""
-        self._portal.run(proclaim(self._holding, as_bytes("value", value)))
-
-    def resign(self) -> None:
-        """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
-        self._portal.run(self._holding.release())
-
-    def leader(self) -> bytes | None:
-        """Return the leader's value, or None if no program leads."""
-        return self._portal.run(find_leader(self._queues, self._name))
-
-    def observe(self) -> Iterator[bytes | None]:
-        """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
-        leader. Changes between two steps of the iteration are combined into one."""
-        return self._portal.iterate(observe(self._queues, self._name))
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this program leads."""
-        return self._holding.is_held()
+    campaign = blocking(AsyncElection.campaign, undo=AsyncElection.undo)
+    proclaim = blocking(AsyncElection.proclaim)
+    resign = blocking(AsyncElection.resign)
+    leader = blocking(AsyncElection.leader)
+    observe = wrapped(AsyncElection.observe, Portal.iterate)
+    is_leader: bool = forwarded(AsyncElection.is_leader)

@@ -10,26 +10,39 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Any, Final, TypeVar
 
 from raftkv.client.arguments import as_bytes, check_wait
-from raftkv.client.coordination.leases import INHERITED, AsyncLoss, LeaseRenewer, Loss, OnLost, in_thread
+from raftkv.client.blocking import Blocking, blocking, delegated, forwarded
+from raftkv.client.coordination.leases import INHERITED, LeaseRenewer, OnLost
 from raftkv.client.coordination.wait_queue import Ticket
-from raftkv.client.errors import NotApplied, NotHeld
+from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.inheritance import keep
-from raftkv.client.portal import Portal
+from raftkv.client.portal import CALLING_THREAD, Portal
 from raftkv.client.search import gave_up
 from raftkv.client.store import NOT_DONE
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _ANSWER_S: Final = 1.0
-"""If the caller's timeout is shorter, `take` waits this long for the cluster's first answer before it raises
-NotApplied: the cluster may only be slow. Also, the longest wait until the key of a failed attempt is deleted."""
+"""If the cluster has not answered an attempt for this long, it counts as unavailable, and no longer as slow."""
+_LEAVE_S: Final = 0.05
+"""How long an attempt that has timed out waits for the deletion of its key. That goes on in the background."""
 _ANY_LEASE: Final = 1
 """Any lease id. Reading its time to live only shows whether the cluster answers."""
 
 NewTicket = Callable[[bytes], Ticket]
 """Creates a ticket in the queue. The argument is the value of its key."""
+
+
+def caller() -> object:
+    """The thread for which the current task runs, or else this task."""
+    return CALLING_THREAD.get() or asyncio.current_task()
+
+
+def unless_failed(kind: type[BaseException] | None) -> AbstractContextManager[None]:
+    """For the end of a `with` block: an Error must not replace the exception of this kind that has ended the block."""
+    return suppress(Error) if kind else nullcontext()
 
 
 class AsyncHolding:
@@ -40,10 +53,9 @@ class AsyncHolding:
         renewer: LeaseRenewer,
         new_ticket: NewTicket,
         on_lost: OnLost | None = None,
-        loss: type[AsyncLoss | Loss] = AsyncLoss,
         is_reentrant: bool = False,
     ) -> None:
-        self.lost: Any = loss(self._has_run_out)
+        self.lost: Any = renewer.new_loss(self._has_run_out)
         """An event. It is set when the lock is lost, because its lease has ended or its key was deleted. It is cleared
         when the lock is held again."""
         self._renewer = renewer
@@ -120,11 +132,7 @@ class AsyncHolding:
         return self._ticket
 
     async def take(self, owner: object, blocking: bool, timeout: float, value: bytes = b"") -> bool:
-        """Acquire the lock for `owner`, a task or thread. Wait at most `timeout` seconds, or for ever if that is
-        -1. Returns whether the lock is held. The result is False only if the cluster has said that another client
-        holds the lock, or if another task of this program holds it or is acquiring it. If the cluster does not answer
-        in time, this raises an Error. Then the call may last up to a second longer than `timeout`; if it does not wait
-        for the lock, it may last as long as the client's own timeout."""
+        """Acquire the lock for `owner`, a task or thread, as `AsyncLock.acquire` describes."""
         check_wait(timeout)
         if self._renewer.is_inherited(self._epoch):
             keep(self)
@@ -136,12 +144,19 @@ class AsyncHolding:
             return True
         if self._owner == owner and self.is_lost():
             self.give_back()  # the owner acquires the lock again, so it need not release the lost one
-        taking = self._take(owner, value, waits=blocking and timeout != 0)
-        is_held = await (self._within(timeout, taking) if blocking and timeout > 0 else taking)
-        if not is_held and self._leaving is not None:
-            # Until this attempt's key is deleted, it could block the next client, or this client's next attempt.
-            await asyncio.wait({self._leaving}, timeout=_ANSWER_S)
+        waits, is_timed = blocking and timeout != 0, blocking and timeout > 0
+        if not waits:
+            await self._await_leaving(_ANSWER_S)
+        taking = self._take(owner, value, waits)
+        is_held = await (self._within(timeout, taking) if is_timed else taking)
+        if not is_held:
+            await self._await_leaving(_LEAVE_S if is_timed else _ANSWER_S)
         return is_held
+
+    async def _await_leaving(self, seconds: float) -> None:
+        """Until the key of a failed attempt is deleted, the next attempt of any client would find the lock taken."""
+        if self._leaving is not None and not self._leaving.done():
+            await asyncio.wait({self._leaving}, timeout=seconds)
 
     async def _within(self, timeout: float, taking: Coroutine[Any, Any, bool]) -> bool:
         attempt = asyncio.ensure_future(taking)
@@ -149,7 +164,7 @@ class AsyncHolding:
         try:
             await asyncio.wait([attempt], timeout=timeout)
             if not (attempt.done() or self._is_taken.is_set()):
-                await self._await_answer(attempt, timeout)
+                self._check_cluster(timeout)
             is_held = attempt.done() and attempt.result()
         finally:
             if not attempt.done():
@@ -159,18 +174,10 @@ class AsyncHolding:
                 self.give_back()  # this task was cancelled just when it got the lock
         return is_held
 
-    async def _await_answer(self, attempt: asyncio.Future[bool], waited: float) -> None:
-        """Wait a moment longer for the cluster's answer. Raises NotApplied if there is none."""
-        hearing = asyncio.ensure_future(self._is_taken.wait())
-        either: list[asyncio.Future[Any]] = [attempt, hearing]
-        try:
-            remaining = max(0.0, _ANSWER_S - waited)
-            await asyncio.wait(either, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            hearing.cancel()
-        if not (attempt.done() or hearing.done() or self._is_taken.is_set()):
-            search = self._renewer.store.cluster.search
-            waited = max(waited, _ANSWER_S)
+    def _check_cluster(self, waited: float) -> None:
+        """Raise NotApplied if an attempt has no answer because the cluster is unavailable."""
+        search = self._renewer.store.cluster.search
+        if waited >= _ANSWER_S or search.has_failed:
             code, text = "UNAVAILABLE", gave_up("the cluster does not answer", waited)
             if search.leader is None:
                 code, text = search.why_no_leader(waited)
@@ -197,6 +204,7 @@ class AsyncHolding:
                         break
                 finally:
                     if self._ticket is None:
+                        self._is_taken.clear()
                         leaving = self._renewer.drop(ticket.lease)
                         self._leaving = leaving if ticket.key else None
         finally:
@@ -215,6 +223,8 @@ class AsyncHolding:
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
         another client may have held it meanwhile."""
+        if thread := CALLING_THREAD.get():
+            self.check_owner(thread)
         ticket = self.holder()
         if self._depth:
             self._depth -= 1
@@ -258,47 +268,20 @@ class AsyncHolding:
             self._gate.release()
 
 
-class Holding:
+H = TypeVar("H", bound=AsyncHolding)
+
+
+class Holding(Blocking[H]):
     """The base of locks and elections for threads."""
 
-    def __init__(
-        self,
-        portal: Portal,
-        renewer: LeaseRenewer,
-        new_ticket: NewTicket,
-        on_lost: OnLost | None = None,
-        is_reentrant: bool = False,
-    ) -> None:
-        self._portal = portal
-        self._holding = AsyncHolding(renewer, new_ticket, in_thread(on_lost), Loss, is_reentrant)
-        self.lost: threading.Event = self._holding.lost
+    def __init__(self, portal: Portal, twin: H) -> None:
+        super().__init__(portal, twin)
+        self.lost: threading.Event = twin.lost
         """Set when the lock is lost, because its lease has ended or its key was deleted. Cleared when the lock is held
         again."""
 
-    @property
-    def token(self) -> int:
-        """A fencing token: a number that is higher for each new holder. A service that remembers the highest one can
-        refuse requests of former holders. Raises NotHeld."""
-        return self._holding.token
-
-    @property
-    def remaining(self) -> float:
-        """For how many seconds the lock will be held without another renewal, unless somebody deletes its key."""
-        return self._holding.remaining
-
-    def set(self, key: str | bytes, value: str | bytes) -> None:
-        """Set the key to this value, but only if the lock is still held. Otherwise raise NotHeld."""
-        self._portal.run(self._holding.set(key, value))
-
-    def delete(self, key: str | bytes) -> bool:
-        """Delete the key, but only if the lock is still held. Otherwise raise NotHeld. Returns whether the key
-        existed."""
-        return self._portal.run(self._holding.delete(key))
-
-    def compare(self) -> rpc.Compare:
-        """Return a condition for a transaction: the lock is still held."""
-        return self._holding.compare()
-
-    def _take(self, owner: object, blocking: bool, timeout: float, value: bytes = b"") -> bool:
-        taking = self._holding.take(owner, blocking, timeout, value)
-        return self._portal.run(taking, undo=self._holding.undo)
+    token: int = forwarded(AsyncHolding.token)
+    remaining: float = forwarded(AsyncHolding.remaining)
+    set = blocking(AsyncHolding.set)
+    delete = blocking(AsyncHolding.delete)
+    compare = delegated(AsyncHolding.compare)

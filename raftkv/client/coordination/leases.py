@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import Any, Final, Literal
 
 from raftkv.client.access.refusals import REFUSALS
+from raftkv.client.blocking import Blocking, blocking, forwarded
 from raftkv.client.clock import now
 from raftkv.client.errors import Error, NotApplied, NotHeld
 from raftkv.client.portal import Portal
@@ -87,17 +88,13 @@ class Loss(threading.Event):
         return self.is_set() or super().wait(timeout) or self.is_set()
 
 
-def in_thread(on_lost: OnLost | None) -> OnLost | None:
-    """Make `on_lost` run in a thread of its own, since it may block and the client's event loop must not."""
-
-    def call() -> None:
-        assert on_lost is not None
-        try:
-            start_thread("on_lost", on_lost)
-        except RuntimeError:  # the system cannot start another thread
-            on_lost()
-
-    return on_lost and call
+def _in_thread(on_lost: OnLost) -> object:
+    """Call `on_lost` in a thread of its own, since it may block and the client's event loop must not."""
+    try:
+        start_thread("on_lost", on_lost)
+    except RuntimeError:  # the system cannot start another thread
+        on_lost()
+    return None
 
 
 class AsyncLease:
@@ -109,14 +106,9 @@ class AsyncLease:
     `revoke` to end it.
     """
 
-    def __init__(
-        self, renewer: LeaseRenewer, ttl: int, on_lost: OnLost | None = None, loss: type[AsyncLoss | Loss] = AsyncLoss
-    ) -> None:
-        self.id = 0
-        """The lease's id in the cluster; 0 until it is granted."""
-        self.ttl = ttl
-        """The time to live in seconds. The cluster may grant more than the program has asked for."""
-        self.lost: Any = loss(self.has_run_out)
+    def __init__(self, renewer: LeaseRenewer, ttl: int, on_lost: OnLost | None = None) -> None:
+        self._id, self._ttl = 0, ttl
+        self.lost: Any = renewer.new_loss(self.has_run_out)
         """Set when the lease has ended, unless the program has revoked it or closed the client."""
         self.events: list[Any] = [self.lost]
         """All events to set when the lease is lost."""
@@ -153,6 +145,16 @@ class AsyncLease:
         await self._renewer.revoke(self)
 
     @property
+    def id(self) -> int:
+        """The lease's id in the cluster; 0 until it is granted."""
+        return self._id
+
+    @property
+    def ttl(self) -> int:
+        """The time to live in seconds. The cluster may grant more than the program has asked for."""
+        return self._ttl
+
+    @property
     def _is_inherited(self) -> bool:
         """Whether a parent process has granted the lease."""
         return self._renewer.is_inherited(self._epoch) and self._is_kept
@@ -175,7 +177,7 @@ class AsyncLease:
     # ----------------------------------------------------------------------------------------------
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
-        self.id, self.ttl, self._until = id, ttl, _end_of(ttl, sent)
+        self._id, self._ttl, self._until = id, ttl, _end_of(ttl, sent)
         self.lost.clear()
         self._is_kept, self._epoch = True, self._renewer.epoch
 
@@ -204,7 +206,7 @@ class AsyncLease:
             event.set()
         if self.on_lost is not None:
             try:
-                outcome = self.on_lost()
+                outcome = _in_thread(self.on_lost) if self._renewer.for_threads else self.on_lost()
                 if asyncio.iscoroutine(outcome):
                     self._renewer.start(outcome)
             except Exception:
@@ -218,8 +220,11 @@ def _end_of(ttl: int, sent: float) -> float:
 class LeaseRenewer:
     """Renews all leases of a client in one task, and reports those that are lost."""
 
-    def __init__(self, store: RemoteStore) -> None:
+    def __init__(self, store: RemoteStore, for_threads: bool = False) -> None:
         self.store = store
+        self.for_threads = for_threads
+        """Whether the leases are those of a `Client`, and not of an `AsyncClient`."""
+        self.new_loss = Loss if for_threads else AsyncLoss
         self.epoch = 0
         """Grows with each `reset`. Leases of earlier epochs are those of a parent process."""
         self.reset()
@@ -399,7 +404,7 @@ class LeaseRenewer:
             self._idle.remove(lease)
 
 
-class Lease:
+class Lease(Blocking[AsyncLease]):
     """A lease, for threads.
 
         with client.lease(ttl=10) as lease: ...
@@ -408,10 +413,9 @@ class Lease:
     `revoke` to end it.
     """
 
-    def __init__(self, portal: Portal, renewer: LeaseRenewer, ttl: int, on_lost: OnLost | None) -> None:
-        self._portal = portal
-        self._lease = AsyncLease(renewer, ttl, in_thread(on_lost), Loss)
-        self.lost: threading.Event = self._lease.lost
+    def __init__(self, portal: Portal, twin: AsyncLease) -> None:
+        super().__init__(portal, twin)
+        self.lost: threading.Event = twin.lost
         """Set when the lease has ended, unless the program has revoked it or closed the client."""
 
     def __enter__(self) -> Lease:
@@ -425,36 +429,12 @@ class Lease:
 
     def grant(self) -> Lease:
         """Get the lease from the cluster, and keep it alive from now on."""
-        self._portal.run(self._lease.grant(), undo=self._undo)
+        self._portal.run(self._twin.grant(), undo=AsyncLease.revoke)
         return self
 
-    async def _undo(self, lease: AsyncLease) -> None:
-        await lease.revoke()
-
-    def revoke(self) -> None:
-        """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
-        self._portal.run(self._lease.revoke())
-
-    @property
-    def id(self) -> int:
-        """The lease's id in the cluster; 0 until it is granted."""
-        return self._lease.id
-
-    @property
-    def ttl(self) -> int:
-        """The time to live in seconds. The cluster may grant more than the program has asked for."""
-        return self._lease.ttl
-
-    @property
-    def remaining(self) -> float:
-        """For how many seconds the lease is certain to last, even without another renewal."""
-        return self._lease.remaining
-
-    @property
-    def is_alive(self) -> bool:
-        """Whether the lease is certain to exist in the cluster."""
-        return self._lease.is_alive
-
-    @property
-    def _is_inherited(self) -> bool:
-        return self._lease._is_inherited
+    revoke = blocking(AsyncLease.revoke)
+    id: int = forwarded(AsyncLease.id)
+    ttl: int = forwarded(AsyncLease.ttl)
+    remaining: float = forwarded(AsyncLease.remaining)
+    is_alive: bool = forwarded(AsyncLease.is_alive)
+    _is_inherited: bool = forwarded(AsyncLease._is_inherited)

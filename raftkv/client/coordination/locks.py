@@ -7,12 +7,10 @@ semaphores are objects of the same classes, but use other keys (semaphores.py).
 
 from __future__ import annotations
 
-import asyncio
-import threading
 from types import TracebackType
 
-from raftkv.client.coordination.holding import AsyncHolding, Holding
-from raftkv.client.errors import Error
+from raftkv.client.blocking import blocking, delegated
+from raftkv.client.coordination.holding import AsyncHolding, Holding, caller, unless_failed
 
 
 class AsyncLock(AsyncHolding):
@@ -31,24 +29,22 @@ class AsyncLock(AsyncHolding):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        try:
+        with unless_failed(kind):
             await self.release()
-        except Error:
-            if kind is None:
-                raise
 
     async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`: at most `timeout` seconds, or for ever if that is -1.
-        Returns whether the lock is held. If the cluster does not answer, this raises an Error, at the latest after the
-        client's own timeout."""
-        return await self.take(asyncio.current_task(), blocking, timeout)
+        Returns whether the lock is held. Raises an Error instead of returning False if the cluster can't be reached, or
+        has not answered for a second. Without `blocking`, or with the timeout 0, this asks the cluster once, and may
+        take as long as any call of the client."""
+        return await self.take(caller(), blocking, timeout)
 
     def locked(self) -> bool:
         """Whether the lock is held through this object."""
         return self.is_held()
 
 
-class Lock(Holding):
+class Lock(Holding[AsyncLock]):
     """A lock, for threads.
 
         with client.lock("nightly"):
@@ -64,24 +60,9 @@ class Lock(Holding):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        try:
+        with unless_failed(kind):
             self.release()
-        except Error:
-            if kind is None:
-                raise
 
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Wait for the lock like `threading.Lock.acquire`: at most `timeout` seconds, or for ever if that is -1.
-        Returns whether the lock is held. If the cluster does not answer, this raises an Error, at the latest after the
-        client's own timeout."""
-        return self._take(threading.get_ident(), blocking, timeout)
-
-    def release(self) -> None:
-        """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
-        another client may have held it meanwhile."""
-        self._holding.check_owner(threading.get_ident())
-        self._portal.run(self._holding.release())
-
-    def locked(self) -> bool:
-        """Whether the lock is held through this object."""
-        return self._holding.is_held()
+    acquire = blocking(AsyncLock.acquire, undo=AsyncLock.undo)
+    release = blocking(AsyncLock.release)
+    locked = delegated(AsyncLock.locked)

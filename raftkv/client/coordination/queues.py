@@ -7,20 +7,18 @@ lease. The acknowledgement deletes both keys. If the worker dies, only the secon
 from __future__ import annotations
 
 import asyncio
-import threading
 from contextlib import suppress
-from functools import cached_property
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
 from uuid import uuid4
 
-from raftkv.client.coordination.holding import AsyncHolding, Holding
+from raftkv.client.blocking import Blocking, blocking, forwarded
+from raftkv.client.coordination.holding import AsyncHolding, Holding, caller, unless_failed
 from raftkv.client.coordination.leases import OnLost
 from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
-from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.errors import NotApplied, NotHeld
 from raftkv.client.keys.codecs import Codec
 from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put
-from raftkv.client.portal import Portal
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import bounds
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -37,13 +35,6 @@ class _Jobs(Generic[V]):
     def __init__(self, queues: WaitQueues, name: bytes, codec: Codec[V], ttl: int) -> None:
         self.queues, self.name, self.codec, self.ttl = queues, name, codec, ttl
         self.jobs, self.taken = bounds(name + b"/jobs"), bounds(name + b"/taken")
-
-    def put_request(self, value: V) -> rpc.PutRequest:
-        return rpc.PutRequest(key=self.jobs[0] + uuid4().hex.encode(), value=self.codec.encode(value))
-
-    async def count(self) -> int:
-        start, end = self.jobs
-        return (await self.queues.store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))).count
 
     async def free(self) -> tuple[list[bytes], int]:
         """Return the ids of the oldest jobs that no worker holds, and a revision that is not later than the reads."""
@@ -112,62 +103,17 @@ class _JobTicket(Ticket):
         return await super().leave()
 
 
-class _Job(Generic[V]):
-    _codec: Codec[V]
-    _holding: AsyncHolding
-    _job_ticket: _JobTicket
-    _is_settled = False
-    """The program has called `ack` or `release`."""
-
-    @cached_property
-    def value(self) -> V:
-        """The value that was put into the queue. It is decoded only now, so a bad job can still be acknowledged."""
-        return self._codec.decode(self._job_ticket.job.key, self._job_ticket.job.value)
-
-    @property
-    def attempts(self) -> int:
-        """How often a worker has taken the job, including this time."""
-        return self._job_ticket.job.version - 1
-
-    async def _wait(self, owner: object, timeout: float | None) -> bool:
-        is_held = await self._holding.take(owner, True, -1 if timeout is None else timeout)
-        if is_held:
-            ticket = self._holding.holder()
-            assert isinstance(ticket, _JobTicket)
-            self._job_ticket = ticket
-        return is_held
-
-    async def _ack(self) -> None:
-        self._is_settled = True
-        self._holding.holder()
-        try:
-            await self._job_ticket.finish()
-        except BaseException:
-            self._holding.give_back()
-            raise
-        with suppress(NotHeld):  # the job is done, even if its lease has ended since
-            await AsyncHolding.release(self._holding)
-
-    async def _release(self) -> None:
-        self._is_settled = True
-        await AsyncHolding.release(self._holding)
-
-    async def _end_block(self, has_failed: bool) -> None:
-        if self._is_settled:
-            return
-        if has_failed:
-            with suppress(Error):
-                await self._release()
-        else:
-            await self._ack()
-
-
-class AsyncJob(_Job[V], AsyncHolding):
+class AsyncJob(AsyncHolding, Generic[V]):
     """`Job` for the tasks of an event loop."""
 
     def __init__(self, jobs: _Jobs[V], on_lost: OnLost | None) -> None:
-        AsyncHolding.__init__(self, jobs.queues.renewer, lambda _: _JobTicket(jobs), on_lost)
-        self._codec, self._holding = jobs.codec, self
+        super().__init__(jobs.queues.renewer, lambda _: _JobTicket(jobs), on_lost)
+        self._codec = jobs.codec
+        self._job = KeyValue()
+        self._value: list[V] = []
+        """The value, once it has been decoded."""
+        self._is_settled = False
+        """The program has called `ack` or `release`."""
 
     async def __aenter__(self) -> AsyncJob[V]:
         return self
@@ -175,18 +121,44 @@ class AsyncJob(_Job[V], AsyncHolding):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self._end_block(kind is not None)
+        if not self._is_settled:
+            with unless_failed(kind):
+                await (self.release() if kind else self.ack())
+
+    @property
+    def value(self) -> V:
+        """The value that was put into the queue. It is decoded only now, so a bad job can still be acknowledged."""
+        self._value = self._value or [self._codec.decode(self._job.key, self._job.value)]
+        return self._value[0]
+
+    @property
+    def attempts(self) -> int:
+        """How often a worker has taken the job, including this time."""
+        return self._job.version - 1
 
     async def ack(self) -> None:
         """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
-        await self._ack()
+        self._is_settled = True
+        ticket = cast(_JobTicket, self.holder())
+        try:
+            await ticket.finish()
+        except BaseException:
+            self.give_back()
+            raise
+        with suppress(NotHeld):  # the job is done, even if its lease has ended since
+            await self.release()
 
     async def release(self) -> None:
         """Return the job to its position in the queue."""
-        await self._release()
+        self._is_settled = True
+        await super().release()
+
+    def _hold(self, ticket: Ticket, owner: object) -> None:
+        self._job = cast(_JobTicket, ticket).job
+        super()._hold(ticket, owner)
 
 
-class Job(_Job[V], Holding):
+class Job(Holding[AsyncJob[V]]):
     """A job that this worker holds. It has `lost`, `token`, `set` and `delete` like a lock.
 
         with queue.take() as job:
@@ -195,65 +167,61 @@ class Job(_Job[V], Holding):
     The end of the block acknowledges the job. An exception returns it to the queue.
     """
 
-    def __init__(self, portal: Portal, jobs: _Jobs[V], on_lost: OnLost | None) -> None:
-        Holding.__init__(self, portal, jobs.queues.renewer, lambda _: _JobTicket(jobs), on_lost)
-        self._codec = jobs.codec
-
     def __enter__(self) -> Job[V]:
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        with suppress(*([Error] if kind else [])):  # the client may be closed
-            self._portal.run(self._end_block(kind is not None))
+        with unless_failed(kind):  # the client may be closed
+            self._portal.run(self._twin.__aexit__(kind, error, traceback))
 
-    def ack(self) -> None:
-        """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
-        self._portal.run(self._ack())
-
-    def release(self) -> None:
-        """Return the job to its position in the queue."""
-        self._portal.run(self._release())
+    value: V = forwarded(AsyncJob.value)
+    attempts: int = forwarded(AsyncJob.attempts)
+    ack = blocking(AsyncJob.ack)
+    release = blocking(AsyncJob.release)
 
 
 class AsyncQueue(Generic[V]):
     """`Queue` for the tasks of an event loop."""
 
     def __init__(self, queues: WaitQueues, name: bytes, codec: Codec[V], ttl: int) -> None:
+        self._store = queues.store
         self._jobs = _Jobs(queues, name, codec, ttl)
 
     async def put(self, value: V) -> None:
         """Add a job at the end."""
-        await self._jobs.queues.store.put(self._jobs.put_request(value))
+        await self._put(self._jobs.codec.encode(value))
 
     async def take(self, timeout: float | None = None, on_lost: OnLost | None = None) -> AsyncJob[V] | None:
         """As `Queue.take`."""
         job = AsyncJob(self._jobs, on_lost)
-        return job if await job._wait(asyncio.current_task(), timeout) else None
+        return job if await job.take(caller(), True, -1 if timeout is None else timeout) else None
 
     async def count(self) -> int:
         """The number of jobs that have not been acknowledged."""
-        return await self._jobs.count()
+        start, end = self._jobs.jobs
+        return (await self._store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))).count
+
+    async def _put(self, data: bytes) -> None:
+        await self._store.put(rpc.PutRequest(key=self._jobs.jobs[0] + uuid4().hex.encode(), value=data))
+
+    async def _undo(self, job: AsyncJob[V] | None) -> None:
+        if job is not None:
+            job.give_back()
 
 
-class Queue(Generic[V]):
+class Queue(Blocking[AsyncQueue[V]]):
     """Jobs for any number of workers, the oldest first. No job is lost, but one may be done more than once."""
-
-    def __init__(self, portal: Portal, queues: WaitQueues, name: bytes, codec: Codec[V], ttl: int) -> None:
-        self._portal = portal
-        self._jobs = _Jobs(queues, name, codec, ttl)
 
     def put(self, value: V) -> None:
         """Add a job at the end."""
-        self._portal.run(self._portal.store.put(self._jobs.put_request(value)))
+        self._portal.run(self._twin._put(self._twin._jobs.codec.encode(value)))  # a codec must not block the loop
 
     def take(self, timeout: float | None = None, on_lost: OnLost | None = None) -> Job[V] | None:
         """Wait for the oldest job that no worker holds, and hold it. Returns None if there is none within `timeout`
         seconds. `on_lost` is called if the job's lease ends while this worker holds it."""
-        job = Job(self._portal, self._jobs, on_lost)
-        return job if self._portal.run(job._wait(threading.get_ident(), timeout), undo=job._holding.undo) else None
+        job = self._portal.run(self._twin.take(timeout, on_lost), undo=self._twin._undo)
+        return None if job is None else Job(self._portal, job)
 
-    def count(self) -> int:
-        """The number of jobs that have not been acknowledged."""
-        return self._portal.run(self._jobs.count())
+    count = blocking(AsyncQueue.count)

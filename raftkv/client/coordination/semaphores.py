@@ -9,22 +9,23 @@ order of their arrival, and a release wakes only one of them.
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from types import TracebackType
-from typing import Final, TypeVar
+from typing import Final
 
+from raftkv.client.blocking import Blocking, blocking
+from raftkv.client.coordination.holding import caller, unless_failed
 from raftkv.client.coordination.locks import AsyncLock, Lock
 from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
 from raftkv.client.errors import NotHeld
+from raftkv.client.keys.entries import checked_number
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 HasRoom = Callable[[Sequence[KeyValue]], bool]
 """Takes the keys of the current holders. Returns whether there may be one more."""
-Permit = TypeVar("Permit", AsyncLock, Lock)
+READER, WRITER = b"read", b"write"
 _PASSING_S: Final = 1.0
 """An attempt with `blocking=False` does not wait for a holder, but the clients before it in the queue may need a moment
 to become holders. The attempt waits at most this long for each of them."""
@@ -89,15 +90,17 @@ class SharedTicket(Ticket):
         return self.lease.is_alive
 
 
-def pop_permit(permits: list[tuple[object, Permit]], owner: object) -> Permit:
-    """Remove and return the last permit of this task or thread; if it has none, the oldest permit of the others."""
-    while permits:
-        own = [each for each in permits if each[0] == owner]
-        with suppress(IndexError, ValueError):  # another thread has just released it
-            chosen = own[-1] if own else permits[0]
-            permits.remove(chosen)
-            return chosen[1]
-    raise NotHeld("not held: no permit was acquired, or all have been released")
+def is_below(count: int) -> HasRoom:
+    permits = checked_number("count", count)
+    return lambda holders: len(holders) < permits
+
+
+def has_no_writer(holders: Sequence[KeyValue]) -> bool:
+    return all(holder.value != WRITER for holder in holders)
+
+
+def is_free(holders: Sequence[KeyValue]) -> bool:
+    return not holders
 
 
 class AsyncSemaphore:
@@ -119,7 +122,8 @@ class AsyncSemaphore:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await pop_permit(self._permits, asyncio.current_task()).__aexit__(kind, error, traceback)
+        with unless_failed(kind):
+            await self.release()
 
     async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Wait for a permit: at most `timeout` seconds, or for ever if that is -1. Returns whether it was
@@ -127,48 +131,41 @@ class AsyncSemaphore:
         permit = self._new_permit()
         is_held = await permit.acquire(blocking, timeout)
         if is_held:
-            self._permits.append((asyncio.current_task(), permit))
+            self._permits.append((caller(), permit))
         return is_held
 
     async def release(self) -> None:
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
-        await pop_permit(self._permits, asyncio.current_task()).release()
+        await self._pop_permit().release()
+
+    def _pop_permit(self) -> AsyncLock:
+        """Remove and return the caller's last permit; if it has none, the oldest permit of the others."""
+        if not self._permits:
+            raise NotHeld("not held: no permit was acquired, or all have been released")
+        own = [position for position, (owner, _) in enumerate(self._permits) if owner == caller()]
+        return self._permits.pop(own[-1] if own else 0)[1]
+
+    async def _undo(self, acquired: object) -> None:
+        if acquired:
+            self._pop_permit().give_back()
 
 
-class Semaphore:
+class Semaphore(Blocking[AsyncSemaphore]):
     """A semaphore, for threads.
 
     with client.semaphore("downloads", 5):
         ...
     """
 
-    def __init__(self, new_permit: Callable[[], Lock]) -> None:
-        self._new_permit = new_permit
-        self._permits: list[tuple[object, Lock]] = []
-
     def __enter__(self) -> Lock:
         """Return the permit, which has the methods of a lock."""
-        permit = self._take(True, -1)
-        assert permit is not None
-        return permit
+        return Lock(self._portal, self._portal.run(self._twin.__aenter__(), undo=self._twin._undo))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        pop_permit(self._permits, threading.get_ident()).__exit__(kind, error, traceback)
+        with unless_failed(kind):
+            self.release()
 
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Wait for a permit: at most `timeout` seconds, or for ever if that is -1. Returns whether it was
-        acquired."""
-        return self._take(blocking, timeout) is not None
-
-    def _take(self, blocking: bool, timeout: float) -> Lock | None:
-        permit = self._new_permit()
-        if not permit.acquire(blocking, timeout):
-            return None
-        self._permits.append((threading.get_ident(), permit))
-        return permit
-
-    def release(self) -> None:
-        """Release a permit. Raises NotHeld if there is none, or if it was lost."""
-        pop_permit(self._permits, threading.get_ident()).release()
+    acquire = blocking(AsyncSemaphore.acquire, undo=AsyncSemaphore._undo)
+    release = blocking(AsyncSemaphore.release)

@@ -34,9 +34,9 @@ _LIMIT_GROWTH: Final = 16
 class WaitQueues:
     """The objects that all tickets of a client share."""
 
-    def __init__(self, store: RemoteStore) -> None:
+    def __init__(self, store: RemoteStore, for_threads: bool) -> None:
         self.store = store
-        self.renewer = LeaseRenewer(store)
+        self.renewer = LeaseRenewer(store, for_threads)
 
     async def tickets(self, name: bytes, count: int, last: int = 0) -> tuple[list[KeyValue], int]:
         """Read up to `count` tickets at the front of a queue. If `last` is given, ignore tickets created after this
@@ -63,7 +63,7 @@ class Ticket:
         self.revision = 0
         """The revision at which the key was created. It is higher for each new holder."""
         self.is_behind = asyncio.Event()
-        """Set while the client waits because the cluster has said that another one holds the lock."""
+        """Set once the cluster has said that another client holds the lock."""
         self._guarding: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self._queues = queues
         self._name = name
@@ -105,12 +105,9 @@ class Ticket:
                 return entered.responses[1].response_range.count == 1
 
     async def _wait_behind(self, key: bytes, revision: int, range_end: bytes = b"") -> bool:
-        """Like `_await_deletion`, but `is_behind` is set during the wait."""
+        """Set `is_behind`, and wait like `_await_deletion`."""
         self.is_behind.set()
-        try:
-            return await self._await_deletion(key, revision, range_end)
-        finally:
-            self.is_behind.clear()
+        return await self._await_deletion(key, revision, range_end)
 
     async def _await_deletion(self, key: bytes, revision: int, range_end: bytes = b"") -> bool:
         """Wait until a key, or any key of a range, is deleted after this revision. The wait also ends if the history

@@ -135,8 +135,7 @@ class Call:
         raise NotImplementedError
 
     def drop(self) -> None:
-        """End a call that its caller has cancelled. A future then wakes the threads that wait for it. The pipeline may
-        call this method more than once."""
+        """End a call that its caller has cancelled. The pipeline may call this method more than once."""
 
     def run_callbacks(self) -> None:
         """Call the callbacks, after `finish` or `fail`."""

@@ -1,332 +1,220 @@
 """The futures that the `_async` methods of `Client` return.
 
-Each `concurrent.futures.Future` has a lock. Creating this lock takes half the time of creating the future. And if an
-exception (Ctrl-C) interrupts a thread that waits for the future, the lock may stay locked: then the client's thread,
-which sets the result, would block for ever. So the futures here share one lock that can be replaced.
+A plain `concurrent.futures.Future` has a lock. Creating and taking it would add half to the cost of a call. And if
+Ctrl-C interrupts a thread that waits for the future, the lock may stay locked, which would block the client's thread
+for ever. So `FutureCall` overrides the public methods with ones that need no lock.
+
+Only `wait` and `as_completed` need the fields of the base class. These are created when they are first read, and from
+then on the outcome is also passed to the base class, by a thread that may block.
 """
 
 from __future__ import annotations
 
+import logging
 import os
-import threading
-import time
+from collections import deque
 from collections.abc import Callable
-from concurrent.futures import CancelledError, Future, TimeoutError
-from concurrent.futures._base import CANCELLED, CANCELLED_AND_NOTIFIED, FINISHED, LOGGER, PENDING
+from concurrent.futures import CancelledError, Future, InvalidStateError, TimeoutError
 from contextlib import suppress
-from queue import Empty, SimpleQueue
-from typing import Any, Final, Protocol
+from queue import Empty
+from typing import Any, Final
 
 from raftkv.client.errors import Error
-from raftkv.client.pipeline.calls import Call
+from raftkv.client.pipeline.calls import SET, Call
 from raftkv.client.threads import new_queue
-from raftkv.protocol.operations import Code
+from raftkv.client.worker import Worker
+from raftkv.rpc.sockets.portable import start_thread
 
-_LOCK_TIMEOUT_S: Final = 0.2
-"""How long a thread waits for the shared lock before it creates a new one. `wait` and `as_completed` of
-concurrent.futures hold the lock while they check their futures: 2 us for each, so 0.2 s are enough for 100,000."""
+_LOG: Final = logging.getLogger("concurrent.futures")
+_PENDING: Final = object()
+_CANCELLED: Final = object()
 
-
-class _Conditions:
-    """One lock that replaces the `threading.Condition` of each future.
-
-    `wait` and `as_completed` lock the conditions of all their futures while they check them, so that no future becomes
-    done meanwhile. An exception may interrupt them and leave the lock locked. So after a timeout, a new lock replaces
-    the old one.
-    """
-
-    def __init__(self) -> None:
-        # Reentrant: `wait` acquires it once for each of its futures. And the thread that holds it may run a finalizer
-        # that uses a future.
-        self._lock: Any = threading.RLock()
-
-    def acquire(self) -> None:
-        while not (lock := self._lock).acquire(timeout=_LOCK_TIMEOUT_S):
-            new = threading.RLock()
-            if self._lock is lock:  # otherwise another thread has replaced it, and may hold the new one
-                self._lock = new
-
-    def release(self, *_: object) -> None:
-        try:  # noqa: SIM105  # `suppress` takes ten times as long
-            self._lock.release()
-        except RuntimeError:
-            pass  # the lock was replaced meanwhile
-
-    def renew(self) -> None:
-        self._lock = threading.RLock()
-
-    def are_held(self) -> bool:
-        """Whether the calling thread holds the lock."""
-        return bool(self._lock._is_owned())
-
-    __enter__, __exit__ = acquire, release
+_watched: Final[set[FutureCall]] = set()
+"""The futures whose base class has its fields, and is still pending."""
+_unpublished: Final[deque[FutureCall]] = deque()
+"""Those of them that are done."""
 
 
-CONDITIONS: Final = _Conditions()
-"""A thread holds this while it sets the results of futures."""
+class FutureCall(Future[Any], Call):
+    """A call and its future in one object. It can be cancelled until it is sent. A cancelled call is never carried
+    out."""
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=CONDITIONS.renew)
+    __slots__ = ("_callbacks", "_is_watched", "_outcome", "_worker")
 
+    def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float, worker: Worker) -> None:
+        Call.__init__(self, code, key, value, expected, deadline)
+        self.has_callbacks = True
+        self._callbacks: list[Callable[[Any], object]] = []
+        self._is_watched = False
+        self._outcome: Any = _PENDING
+        """The result, an Error, _CANCELLED or _PENDING."""
+        self._worker = worker
 
-class _Event:
-    """Like `threading.Event`, but `set` never blocks.
-
-    `wait` and `as_completed` of concurrent.futures create a *waiter*, add it to each of their futures, and block on its
-    event, which is of this class.
-    """
-
-    def __init__(self) -> None:
-        self._is_set = False
-        self._changes: SimpleQueue[None] = new_queue()
-        self.futures: dict[LeanFuture, None] = {}
-        """The futures that will notify the waiter."""
-        self.doubtful: Any = None
-        """The waiter, if a future may have become done after its state was checked and before the waiter was added to
-        it; otherwise None."""
-
-    def set(self) -> None:
-        self._is_set = True
-        self._changes.put(None)
-
-    def clear(self) -> None:
-        self._is_set = False
-
-    def is_set(self) -> bool:
-        return self._is_set
-
-    def wait(self, timeout: float | None = None) -> bool:
-        if self.doubtful is not None:
-            self._look_again()
-        if not self._is_set:
-            for future in list(self.futures):
-                future.end_if_lost()
-        deadline = None if timeout is None else time.monotonic() + timeout
-        while not self._is_set:
-            try:
-                self._changes.get(timeout=None if deadline is None else max(0.0, deadline - time.monotonic()))
-            except Empty:
-                break
-        return self._is_set
-
-    def _look_again(self) -> None:
-        """Set the waiter's fields as if each future that is done had notified it."""
-        waiter, self.doubtful = self.doubtful, None
-        with CONDITIONS:
-            waiter.finished_futures = done = [f for f in self.futures if f._state in (CANCELLED_AND_NOTIFIED, FINISHED)]
-            is_over = bool(done)
-            if hasattr(waiter, "num_pending_calls"):  # it waits for all futures, or for an exception
-                waiter.num_pending_calls = len(self.futures) - len(done)
-                has_failed = waiter.stop_on_exception and any(f._exception is not None for f in done)
-                is_over = has_failed or not waiter.num_pending_calls
-            if is_over:
-                self.set()
-
-
-class _Waiters(list[Any]):
-    """The waiters of one future. `wait` and `as_completed` add theirs here. Each gets an `_Event`, since the client's
-    thread sets it and must not block."""
-
-    def __init__(self, future: LeanFuture) -> None:
-        super().__init__()
-        self._future = future
-
-    def append(self, waiter: Any) -> None:
-        if not isinstance(waiter.event, _Event):
-            waiter.event = _Event()
-        super().append(waiter)
-        waiter.event.futures[self._future] = None
-        # The caller has locked CONDITIONS. But a signal handler may have interrupted it and waited for another call of
-        # the client. Then the client's thread has replaced the lock in order to finish that call, and this future may
-        # have become done meanwhile.
-        if not CONDITIONS.are_held():
-            waiter.event.doubtful = waiter
-
-    def remove(self, waiter: Any) -> None:
-        super().remove(waiter)
-        waiter.event.futures.pop(self._future, None)
-        if not self:
-            self._future._own_waiters = None  # breaks a reference cycle
-
-
-class LeanFuture(Future[Any]):
-    __slots__ = ()
-
-    _condition: Any = CONDITIONS
-
-    def __init__(self) -> None:
-        # The fields of Future, less the condition and the list of waiters.
-        self._state = PENDING
-        self._result: Any = None
-        self._exception: BaseException | None = None
-        self._done_callbacks: list[Callable[[Any], object]] = []
-        self._own_waiters: _Waiters | None = None
-
-    @property
-    def _waiters(self) -> _Waiters:  # type: ignore[override]  # a field in Future
-        """Created when first needed. The caller holds CONDITIONS."""
-        if self._own_waiters is None:
-            self._own_waiters = _Waiters(self)
-        return self._own_waiters
+    def __repr__(self) -> str:
+        state = "cancelled" if self.cancelled() else "finished" if self.done() else "pending"
+        return f"<Future at {id(self):#x} state={state}>"
 
     def done(self) -> bool:
-        return self._state != PENDING
+        return self._outcome is not _PENDING
 
     def running(self) -> bool:
         return False
 
     def cancelled(self) -> bool:
-        return self._state in (CANCELLED, CANCELLED_AND_NOTIFIED)
+        return self._outcome is _CANCELLED
+
+    def cancel(self) -> bool:
+        if not self.done() and self._worker.loss() is None and self.claim():
+            self._end(_CANCELLED, Exception)
+        return self.cancelled()
 
     def result(self, timeout: float | None = None) -> Any:
-        if self._state == FINISHED and self._exception is None:  # the usual case: this saves two function calls
-            return self._result
-        error = self.exception(timeout)
-        if error is None:
-            return self._result
+        outcome = self._outcome
+        if outcome is _PENDING or outcome is _CANCELLED:
+            outcome = self._wait(timeout)
+        if not isinstance(outcome, Error):
+            return outcome
         try:
-            raise error
+            raise outcome
         finally:
-            del self, error  # its traceback refers to this frame
+            del self, outcome  # its traceback refers to this frame
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        if self._state == PENDING:
-            self._wait(timeout)
-        if self.cancelled():
-            raise CancelledError
-        return self._exception
+        outcome = self._wait(timeout)
+        return outcome if isinstance(outcome, Error) else None
 
-    def end_if_lost(self) -> None:
-        """If the client's thread no longer exists, no result will come: set an error instead."""
+    def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        self._callbacks.append(fn)
+        if self._outcome is not _PENDING:
+            self.run_callbacks(Exception)
 
-    def _wait(self, timeout: float | None) -> None:
-        self.end_if_lost()
-        done: SimpleQueue[Any] = new_queue()
-        self._done_callbacks.insert(0, done.put)
-        if self._state == PENDING:
+    def _wait(self, timeout: float | None) -> Any:
+        """Return the result or the Error. Raises TimeoutError or CancelledError."""
+        if self._outcome is _PENDING:
+            self._end_if_lost()
+            done = new_queue()
+            self._callbacks.insert(0, done.put)
             try:
-                done.get(timeout=None if timeout is None else max(0.0, timeout))
+                if self._outcome is _PENDING:
+                    done.get(timeout=None if timeout is None else max(0.0, timeout))
             except Empty:
                 raise TimeoutError from None
             finally:
                 with suppress(ValueError):
-                    self._done_callbacks.remove(done.put)
+                    self._callbacks.remove(done.put)
+        if self._outcome is _CANCELLED:
+            raise CancelledError
+        return self._outcome
 
-    def add_done_callback(self, fn: Callable[[Any], object]) -> None:
-        self._done_callbacks.append(fn)
-        if self._state != PENDING:
-            self.run_callbacks(Exception)
+    def _end_if_lost(self) -> None:
+        """If the client's thread no longer exists in this process, no result will come."""
+        if self._outcome is _PENDING and (loss := self._worker.loss()):
+            self.in_doubt = True
+            self._end(self.error(*loss))
 
-    def settle(self, result: Any, exception: BaseException | None, state: str = FINISHED) -> None:
-        """Set the result or the exception. Called once. If another thread may already use the future, the caller holds
-        CONDITIONS, and calls `run_callbacks` next."""
-        self._result, self._exception = result, exception
-        self._state = state
-        for waiter in self._own_waiters or ():
-            lock = getattr(waiter, "lock", None)
-            if lock is not None and lock.locked():
-                # The thread that holds this lock may be in a signal handler that waits for another call, which only the
-                # present thread can finish. So a new thread waits for the lock.
-                try:
-                    threading.Thread(target=self._notify, args=(waiter,), name="notify", daemon=True).start()
-                    continue
-                except RuntimeError:  # the system has no room for another thread
-                    if not lock.acquire(timeout=_LOCK_TIMEOUT_S):
-                        raise
-                    lock.release()
-            self._notify(waiter)
+    def _end(self, outcome: object, logged: type[BaseException] = BaseException) -> None:
+        """End a call that the pipeline does not deliver."""
+        if self._outcome is _PENDING:
+            self._outcome = outcome
+        if self._is_watched:
+            _unpublished.append(self)
+            notify_waiters()
+        self.run_callbacks(logged)
 
-    def _notify(self, waiter: Any) -> None:
-        """Tell a waiter that this future is done."""
-        if self._state != FINISHED:
-            waiter.add_cancelled(self)
-        elif self._exception is None:
-            waiter.add_result(self)
-        else:
-            waiter.add_exception(self)
+    # ---- for the pipeline --------------------------------------------------------------------------------------------
+
+    def finish(self, answer: Any) -> None:
+        self._outcome = None if self.code == SET else answer
+        if self._is_watched:  # only now: `_watch` sets this before it looks at the outcome
+            _unpublished.append(self)
+
+    def fail(self, error: Error) -> None:
+        self._outcome = error
+        if self._is_watched:
+            _unpublished.append(self)
+
+    def drop(self) -> None:
+        self._end(_CANCELLED)  # in case an exception has interrupted `cancel`
 
     def run_callbacks(self, logged: type[BaseException] = BaseException) -> None:
         """Call the callbacks. Exceptions of the type `logged` are only logged. With `Exception`, a SystemExit ends the
         thread: that is right for a thread of the program, but not for the client's."""
-        while self._done_callbacks:
+        while self._callbacks:
             try:
-                callback = self._done_callbacks.pop(0)
+                callback = self._callbacks.pop(0)
             except IndexError:
                 return  # another thread was quicker
             try:
                 callback(self)
             except logged:
-                LOGGER.exception("exception calling callback for %r", self)
+                _LOG.exception("exception calling callback for %r", self)
+
+    # ---- for `wait` and `as_completed` -------------------------------------------------------------------------------
+
+    def _watch(self) -> None:
+        """Give the base class the fields of a new Future. Several threads may do this at once."""
+        self._end_if_lost()
+        _watched.add(self)
+        self._is_watched = True
+        plain: Future[None] = Future()
+        if self._outcome is not _PENDING:
+            self._publish(plain)
+        add = vars(self).setdefault
+        for name, value in vars(plain).items():
+            add(name, value)
+
+    def _publish(self, future: Future[Any]) -> None:
+        """Waiters need to know only whether the call has failed. They ask this class for the rest."""
+        try:
+            if isinstance(self._outcome, Error):
+                Future.set_exception(future, self._outcome)
+            else:
+                Future.set_result(future, None)
+        except InvalidStateError:
+            pass  # another thread was quicker
+        _watched.discard(self)
 
 
-class Owner(Protocol):
-    """The part of the pipeline that its futures use."""
+class _BaseField:
+    """Stands in for a field of `Future` until the object has it. `__getattr__` would slow down all attributes."""
 
-    def cancelled(self, call: Call) -> None:
-        """The caller has cancelled the call before it was sent. Makes the client's thread call `drop`."""
+    def __init__(self, name: str) -> None:
+        self._name = name
 
-    def loss(self) -> tuple[str, str] | None:
-        """If the client's thread no longer exists in this process, return a gRPC status and the reason."""
+    def __get__(self, future: FutureCall | None, _: type) -> Any:
+        if future is None:
+            return self
+        future._watch()
+        return vars(future)[self._name]
 
 
-class FutureCall(LeanFuture, Call):
-    """A call and its future in one object. It can be cancelled until it is sent. A cancelled call is never carried
-    out."""
+for _name in vars(Future()):
+    setattr(FutureCall, _name, _BaseField(_name))
 
-    __slots__ = (  # Future has no slots, but access to these is faster than through its dict
-        "_done_callbacks",
-        "_exception",
-        "_own_waiters",
-        "_pipeline",
-        "_result",
-        "_state",
-    )
 
-    def __init__(
-        self,
-        code: Code | int,
-        key: bytes,
-        value: bytes,
-        expected: bytes,
-        deadline: float,
-        pipeline: Owner,
-    ) -> None:
-        Call.__init__(self, code, key, value, expected, deadline)
-        LeanFuture.__init__(self)
-        self.has_callbacks = True
-        self._pipeline = pipeline
+def notify_waiters() -> None:
+    """Let `wait` and `as_completed` see the futures that have become done. This needs their locks. The thread that
+    holds one may be in a signal handler that waits for another call, so the client's threads must not wait for it."""
+    if _unpublished:
+        try:
+            start_thread("notify", _publish_all)
+        except RuntimeError:  # the system cannot start a thread
+            _publish_all()
 
-    def cancel(self) -> bool:
-        if self._pipeline.loss() is None and self.claim():
-            with CONDITIONS:
-                if self._state == PENDING:  # otherwise the client's thread found the call claimed, and has dropped it
-                    self._state = CANCELLED
-            self._pipeline.cancelled(self)
-            self.run_callbacks(Exception)
-        return self.cancelled()
 
-    def drop(self) -> None:
-        with CONDITIONS:
-            if self._state in (PENDING, CANCELLED):
-                self.settle(None, None, CANCELLED_AND_NOTIFIED)
-        self.run_callbacks()
+def _publish_all() -> None:
+    with suppress(IndexError):
+        while True:
+            future = _unpublished.popleft()
+            future._publish(future)
 
-    def end_if_lost(self) -> None:
-        loss = self._pipeline.loss()
-        if loss is not None:
-            with CONDITIONS:
-                if self._state == PENDING:
-                    self.in_doubt = True
-                    self.fail(self.error(*loss))
-            self.run_callbacks()
 
-    def finish(self, answer: Any) -> None:
-        result = self.result_of(answer)
-        if self._own_waiters is None:  # the usual case, in half the time
-            self._result = result
-            self._state = FINISHED
-        else:
-            self.settle(result, None)
+def _after_fork() -> None:
+    """No thread will end the parent's futures here. So let `_watch` look at them again."""
+    _unpublished.clear()
+    while _watched:
+        vars(_watched.pop()).clear()
 
-    def fail(self, error: Error) -> None:
-        self.settle(None, error)
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -38,7 +38,6 @@ from raftkv.client.errors import Error
 from raftkv.client.pipeline.answers import Answers, Attempts, Finished
 from raftkv.client.pipeline.calls import ENDED, IN_FLIGHT, Call
 from raftkv.client.pipeline.connection import Connection, Message
-from raftkv.client.pipeline.futures import CONDITIONS
 from raftkv.client.pipeline.outbox import Outbox
 from raftkv.client.pipeline.sender import Sender
 from raftkv.client.search import SHORTEST_ATTEMPT_S, gave_up
@@ -126,13 +125,6 @@ class Pipeline:
         self._given_up.append(call)
         self._worker.wake()
         return False
-
-    def cancelled(self, call: Call) -> None:
-        self._outbox.cancelled.append(call)
-        self._worker.wake()
-
-    def loss(self) -> tuple[str, str] | None:
-        return self._worker.loss()
 
     def calls_in_flight(self) -> list[Call]:
         """The calls that have not ended. Empty if no thread is left to end them, or if the calling thread is one of the
@@ -330,17 +322,16 @@ class Pipeline:
         me = threading.get_ident()
         self.sender.delivering.add(me)
         try:
-            with CONDITIONS:
-                for call, answer in finished:
-                    if isinstance(answer, Error):
-                        call.fail(answer)
-                    else:
-                        call.finish(answer)
+            for call, answer in finished:
+                if isinstance(answer, Error):
+                    call.fail(answer)
+                else:
+                    call.finish(answer)
+            if self._delivered is not None:
+                self._delivered()
             for call, _ in finished:
                 if call.has_callbacks:
                     call.run_callbacks()
-            if self._delivered is not None:
-                self._delivered()
         finally:
             self.sender.delivering.discard(me)
             with self._worker.lock:

@@ -249,20 +249,16 @@ class Mirror(_Copy):
     It has all keys when `client.mirror` returns, and stays current until the mirror or the client is closed.
     """
 
-    def __init__(
-        self, portal: Portal, begin: Callable[[], Feed], on_change: OnChange | None, max_age: float | None = None
-    ) -> None:
-        super().__init__(begin, on_change, max_age)
+    def __init__(self, portal: Portal, unopened: AsyncMirror) -> None:
+        super().__init__(unopened._begin, unopened._on_change, unopened._max_age)
         self._portal = portal
         portal.run(self._open(), undo=lambda _: self._end())
-        if on_change is not None:
+        if self._on_change is not None:
             portal.resumers[id(self)] = self._resume_callbacks
             WITH_CALLBACKS.add(portal.store.client)
 
     @property
     def age(self) -> float:
-        """How old the mirror may be, in seconds: it has all changes that were acknowledged at least that long ago.
-        Below 3 while the cluster can be reached."""
         if self._is_inherited():
             with suppress(NotApplied):
                 self._resume()

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from raftkv.client.arguments import check_seconds
+from raftkv.client.blocking import Blocking, forwarded
 from raftkv.client.errors import NotApplied
 from raftkv.client.portal import Portal
 from raftkv.client.watches.feed import Event, Feed
@@ -103,7 +104,7 @@ class AsyncWatch:
         return has_events
 
 
-class Watch:
+class Watch(Blocking[AsyncWatch]):
     """The changes of some keys, in order, each once.
 
         with client.watch(prefix="settings/") as watch:
@@ -113,14 +114,13 @@ class Watch:
     It delivers all changes that are made after `client.watch` has returned.
     """
 
-    def __init__(self, portal: Portal, watch: AsyncWatch) -> None:
-        self._portal = portal
-        self._watch = watch
+    def __init__(self, portal: Portal, twin: AsyncWatch) -> None:
+        super().__init__(portal, twin)
         self._events: deque[Event] = deque()
         """The next events. The event loop adds them here. If it returned them to the waiting thread instead, they could
         be lost if Ctrl-C interrupted that thread."""
         self._is_closed = False
-        portal.run(watch.__aenter__())
+        portal.run(twin.__aenter__())
 
     def __enter__(self) -> Watch:
         return self
@@ -131,20 +131,16 @@ class Watch:
     def __iter__(self) -> Watch:
         return self
 
-    @property
-    def age(self) -> float:
-        """The watch has received all changes that were acknowledged at least this many seconds ago. Below 3 while the
-        cluster can be reached, and the program reads the events."""
-        return self._watch.age
+    age: float = forwarded(AsyncWatch.age)
 
     def __next__(self) -> Event:
         try:
-            self._watch._check_process()
+            self._twin._check_process()
             while True:
                 try:
                     return self._events.popleft()
                 except IndexError:
-                    self._portal.run(self._watch.read_into(self._events))
+                    self._portal.run(self._twin.read_into(self._events))
         except NotApplied:
             if self._is_closed:
                 raise StopIteration from None
@@ -153,20 +149,20 @@ class Watch:
     def next(self, timeout: float | None = None) -> Event | None:
         """The next event; None if there is none within `timeout` seconds."""
         check_seconds(timeout or 0)
-        self._watch._check_process()
+        self._twin._check_process()
         until = time.monotonic() + (timeout or 0)
         while True:
             try:
                 return self._events.popleft()
             except IndexError:
                 left = None if timeout is None else max(until - time.monotonic(), 0.0)
-                if not self._portal.run(self._watch.read_into(self._events, left)):
+                if not self._portal.run(self._twin.read_into(self._events, left)):
                     return None
 
     def close(self) -> None:
         """End the watch. Loops over it end, too."""
         self._is_closed = True
         self._events.clear()
-        if not self._watch._is_inherited():
+        if not self._twin._is_inherited():
             with suppress(NotApplied):  # the client is closed, and all its watches with it
-                self._portal.run(self._watch.close())
+                self._portal.run(self._twin.close())

@@ -47,8 +47,8 @@ def test_end_of_the_block_deletes_the_keys(client, put):
 def test_lease_outlives_its_time(client, put):
     with client.lease(ttl=3) as lease:
         put(b"kept", lease)
-        first = lease._lease._until
-        wait_until(lambda: lease._lease._until > first + lease.ttl, "its whole time has passed", 20)
+        first = lease._twin._until
+        wait_until(lambda: lease._twin._until > first + lease.ttl, "its whole time has passed", 20)
         assert client.get("kept") == b"v"
 
 

@@ -9,7 +9,7 @@ from math import nan
 import pytest
 
 from raftkv import AsyncClient, Client, Delete, Error, NotApplied, NotHeld, Put
-from raftkv.client.coordination import holding, leases
+from raftkv.client.coordination import leases
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.processes import wait_until
 
@@ -82,16 +82,10 @@ def test_waiters_get_the_lock_in_the_order_of_their_arrival(addresses, tickets):
     assert tokens == sorted(set(tokens))
 
 
-def test_waiter_that_gives_up_leaves_the_queue(client, other, tickets, monkeypatch):
-    async def revoke_slowly(renewer, id):
-        await asyncio.sleep(0.1)
-        await revoke(renewer, id)
-
-    revoke = leases.LeaseRenewer._revoke
-    monkeypatch.setattr(leases.LeaseRenewer, "_revoke", revoke_slowly)
+def test_waiter_that_gives_up_leaves_the_queue(client, other, tickets):
     with client.lock("impatient"):
-        assert not other.lock("impatient").acquire(timeout=0.05)
-        assert len(tickets("impatient")) == 1
+        assert not other.lock("impatient", ttl=600).acquire(timeout=0.5)
+        wait_until(lambda: len(tickets("impatient")) == 1, "it has left")
 
 
 def test_cancelled_waiter_leaves_the_queue(addresses, client, tickets):
@@ -486,32 +480,6 @@ def test_acquire_without_blocking_does_not_wait_for_a_task_that_is_about_to_get_
             assert await following
             await lock.release()
 
-    asyncio.run(main())
-
-
-def test_short_timeout_ends_as_soon_as_another_task_has_the_lock(addresses, monkeypatch):
-    async def main():
-        async with AsyncClient(addresses) as client:
-            lock, transact, is_over = client.lock("asked"), client._store.transact, asyncio.Event()
-
-            async def answer_late(request):
-                await is_over.wait()
-                return await transact(request)
-
-            async def wait_on(*arguments):
-                is_over.set()
-                await await_answer(*arguments)
-
-            client._store.transact = answer_late
-            monkeypatch.setattr(holding.AsyncHolding, "_await_answer", wait_on)
-            first = asyncio.create_task(lock.acquire())
-            await asyncio.sleep(0)
-            assert not await asyncio.wait_for(lock.acquire(timeout=0.01), 10)
-            assert await first
-            await lock.release()
-
-    await_answer = holding.AsyncHolding._await_answer
-    monkeypatch.setattr(holding, "_ANSWER_S", 20.0)
     asyncio.run(main())
 
 

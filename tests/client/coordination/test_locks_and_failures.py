@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from raftkv import AsyncClient, Client, Error, NotApplied
+from raftkv.client.coordination import holding
 from tests.support.long_tests import LONG
 from tests.support.processes import Cluster, free_port, wait_until
 
@@ -31,9 +32,29 @@ def nodes(tmp_path):
 )
 def test_timeout_without_an_answer_from_the_cluster_is_an_error(take):
     """False would say that another client holds the lock."""
-    with Client([f"127.0.0.1:{free_port()}"]) as client, pytest.raises(NotApplied, match="no member answers") as error:
-        take(client)
+    with Client([f"127.0.0.1:{free_port()}"]) as client:
+        client.status()  # the client knows by now that nothing listens
+        with pytest.raises(NotApplied, match="no member answers") as error:
+            take(client)
     assert error.value.code == "UNAVAILABLE"
+
+
+@pytest.mark.parametrize("take", [lambda c, t: c.lock("late").acquire(timeout=t), lambda c, t: c.queue("late").take(t)])
+def test_timed_attempt_does_not_wait_for_a_cluster_that_hangs(nodes, monkeypatch, take):
+    monkeypatch.setattr(holding, "_ANSWER_S", 3600.0)
+    with nodes.client(timeout=3600) as client:
+        with client.lock("late"):  # its lease is kept, so the next attempt sends its key at once
+            pass
+        for node in nodes.nodes:
+            node.pause()
+        with suppress(NotApplied):
+            assert not take(client, 0.1)
+        monkeypatch.undo()
+        with pytest.raises(NotApplied):
+            take(client, 1.0)
+        for node in nodes.nodes:
+            node.resume()
+        assert client.lock("late").acquire(timeout=30)
 
 
 def test_lock_that_another_task_has_only_asked_for_does_not_count_as_held():

@@ -5,7 +5,6 @@ import threading
 import pytest
 
 from raftkv import NotHeld
-from raftkv.client.coordination.semaphores import pop_permit
 from tests.support.processes import wait_until
 
 
@@ -54,19 +53,6 @@ def test_threads_that_share_a_semaphore_have_a_permit_each(client):
     assert not together.broken
     with pytest.raises(NotHeld):
         semaphore.release()
-
-
-def test_thread_releases_another_permit_if_the_one_it_chose_has_just_been_released():
-    class Permits(list):
-        def remove(self, permit):
-            if len(self) == 2:
-                super().remove(permit)  # by the other thread
-            super().remove(permit)
-
-    permits = Permits([("first", "one"), ("second", "two")])
-    assert pop_permit(permits, "third") == "two"
-    with pytest.raises(NotHeld):
-        pop_permit(permits, "third")
 
 
 def test_release_lets_the_next_one_in(client):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import gc
 import threading
 import weakref
-from collections.abc import Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, as_completed, wait
-from concurrent.futures._base import _AllCompletedWaiter, _AsCompletedWaiter
+from collections.abc import Sequence
+from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, as_completed, wait
+from contextlib import suppress
 from typing import Any
 from unittest.mock import Mock
 
@@ -15,10 +16,11 @@ import pytest
 
 import raftkv.client.pipeline.outbox
 from raftkv.client.client import Client, NotApplied, OutcomeUnknown
-from raftkv.client.pipeline.futures import CONDITIONS, FutureCall, LeanFuture
 from raftkv.protocol.operations import Code
+from tests.client.pipeline.together import in_one_message
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
+from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.processes import wait_until
 from tests.support.ways import PIPELINED
 
@@ -104,24 +106,26 @@ def test_future_that_was_sent_can_not_be_cancelled(cluster: FakeCluster, client:
     assert not future.cancel()
 
 
-def test_cancelled_future_notifies_its_waiters_once() -> None:
-    """Even if the client's thread finds the call claimed before `cancel` has changed the state. Otherwise `wait` would
-    count two futures, and return while another one is pending."""
+def test_wait_counts_a_cancelled_future_once_and_not_as_failed(cluster: FakeCluster) -> None:
+    cluster.elect(0)
+    with Client(cluster.addresses, timeout=LONG) as client, ThreadPoolExecutor() as pool:
+        futures = [client.set_async("key", "") for _ in range(2)]
+        assert not wait(futures, 0).done
+        waiting = pool.submit(wait, futures, LONG, FIRST_EXCEPTION)
+        assert futures[0].cancel()
+        assert wait(futures[:1], LONG).done
+        cluster.elect(1)
+        assert waiting.result().done == set(futures)
 
-    class Claimed(FutureCall):
-        def claim(self) -> bool:
-            is_first = super().claim()
-            self.drop()
-            return is_first
 
-    pipeline, waiter = Mock(loss=lambda: None), _AllCompletedWaiter(2, stop_on_exception=False)
-    future = Claimed(Code.SET, b"key", b"", b"", 0.0, pipeline)
-    with CONDITIONS:
-        future._waiters.append(waiter)
-    assert future.cancel()
-    pipeline.cancelled.assert_called_once_with(future)
-    future.drop()
-    assert waiter.num_pending_calls == 1
+def test_wait_returns_at_the_first_exception(cluster: FakeCluster) -> None:
+    cluster.elect(0)
+    with Client(cluster.addresses, timeout=3600) as client:
+        with timeout_of(client, 0.2):
+            failing = client.get_async("key")
+        pending = client.set_async("key", "")
+        assert wait([failing, pending], None, FIRST_EXCEPTION) == ({failing}, {pending})
+        client.close()
 
 
 @pytest.mark.parametrize("way", [Client])
@@ -284,140 +288,54 @@ def test_threads_get_their_own_results(cluster: FakeCluster, client: Client) -> 
     assert len(cluster.arrived) < 320
 
 
-def test_finalizer_may_look_at_futures_while_others_become_done() -> None:
+def test_finalizer_may_look_at_futures_while_others_become_done(cluster: FakeCluster) -> None:
     """It runs in any allocation that makes the garbage collector run, and must not find a lock held there."""
-    futures = [LeanFuture() for _ in range(1000)]
-    seen: list[bool] = []
+    seen: list[int] = []
 
     class Garbage:
-        def __init__(self) -> None:
+        def __init__(self, _: object) -> None:
             self.itself = self
 
         def __del__(self) -> None:
-            seen.append(wait(futures[:3], 0).done == set())
-
-    def settle() -> None:
-        for future in futures[3:]:
-            with CONDITIONS:
-                Garbage()
-                future.settle("answer", None)
+            seen.append(len(wait(futures[-3:], 0).done))
 
     before = gc.get_threshold()
-    gc.set_threshold(1)
-    try:
-        settling = threading.Thread(target=settle, daemon=True)
-        settling.start()
-        settling.join(10)
-    finally:
-        gc.set_threshold(*before)
-    assert not settling.is_alive()
-    assert len(seen) > 100
-    assert all(seen)
+    with Client(cluster.addresses, timeout=LONG) as client:
+        with in_one_message(client):
+            futures = [client.set_async("key", "") for _ in range(300)]
+            for future in futures:
+                future.add_done_callback(Garbage)
+        gc.set_threshold(1)
+        try:
+            assert not wait(futures, LONG).not_done
+            wait_until(lambda: len(seen) > 100, "the finalizers have run")
+        finally:
+            gc.set_threshold(*before)
 
 
-def test_no_future_becomes_done_while_wait_checks_several() -> None:
-    """`concurrent.futures.wait` holds the conditions while it looks at the states, twice. It would miscount a future
-    that changed in between, and return too early."""
-    future, looking, go_on = LeanFuture(), threading.Event(), threading.Event()
-
-    def look() -> None:
-        with future._condition:
-            looking.set()
-            go_on.wait(0.1)
-            seen.append(future.done())
-
-    def settle() -> None:
-        with CONDITIONS:
-            future.settle("answer", None)
-
-    seen: list[bool] = []
-    threads = [threading.Thread(target=look), threading.Thread(target=settle)]
-    threads[0].start()
-    assert looking.wait(LONG)
-    threads[1].start()
-    for thread in threads:
-        thread.join()
-    assert seen == [False]
-    assert future.result() == "answer"
-
-
-def test_futures_become_done_after_wait_was_interrupted() -> None:
-    """It leaves the conditions of its futures locked if Ctrl-C comes at the wrong moment."""
-    is_locked, is_over, future = threading.Event(), threading.Event(), LeanFuture()
-
-    def be_interrupted() -> None:
-        CONDITIONS.acquire()
-        is_locked.set()
-        is_over.wait()
-
-    def settle() -> None:
-        with CONDITIONS:
-            future.settle("answer", None)
-        future.run_callbacks()
-
-    threading.Thread(target=be_interrupted, daemon=True).start()
-    assert is_locked.wait(LONG)
-    threading.Thread(target=settle, daemon=True).start()
-    assert future.result(LONG) == "answer"
-    is_over.set()
-
-
-def test_only_one_thread_holds_the_lock_that_replaces_an_abandoned_one() -> None:
-    """Otherwise `wait` could miss a future that becomes done while its state is checked, and wait for ever."""
-    inside: list[int] = []
-    most: list[int] = []
-    is_locked, is_over = threading.Event(), threading.Event()
-
-    def abandon() -> None:
-        CONDITIONS.acquire()
-        is_locked.set()
-        is_over.wait()  # the next thread might get the id of one that has ended, and with it the lock
-
-    def hold() -> None:
-        with CONDITIONS:
-            inside.append(1)
-            most.append(len(inside))
-            threading.Event().wait(0.02)
-            inside.pop()
-
-    threading.Thread(target=abandon, daemon=True).start()
-    assert is_locked.wait(LONG)
-    threads = [threading.Thread(target=hold) for _ in range(2)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    is_over.set()
-    assert most == [1, 1]
-
-
-def test_callback_finds_the_result() -> None:
-    future, seen = LeanFuture(), []
-    future.add_done_callback(lambda future: seen.append(future.result()))
-    with CONDITIONS:
-        future.settle("answer", None)
-    future.run_callbacks()
-    assert seen == ["answer"]
+def test_futures_become_done_after_wait_was_interrupted(cluster: FakeCluster) -> None:
+    """It leaves the locks of its futures locked if Ctrl-C comes at the wrong moment."""
+    with Client(cluster.addresses, timeout=LONG) as client:
+        for line in range(1, 80):
+            with in_one_message(client):
+                futures = [client.set_async("key", "") for _ in range(2)]
+                with suppress(Interrupted), at_line(line, interrupt, concurrent.futures):
+                    wait(futures, 0)
+            assert [future.result(LONG) for future in futures] == [None, None]
+        assert wait([client.get_async("key")], LONG).done
 
 
 @pytest.mark.parametrize("look", [wait, lambda futures: list(as_completed(futures))])
-def test_futures_that_were_waited_for_are_freed_at_once(look: Callable[[list[LeanFuture]], object]) -> None:
+def test_futures_that_were_waited_for_are_freed_at_once(cluster: FakeCluster, look) -> None:
     """Without the garbage collector, which may not run for long: their results may be large."""
-
-    def settle(future: LeanFuture) -> None:
-        with CONDITIONS:
-            future.settle("answer", None)
-
-    future = LeanFuture()
-    timer = threading.Timer(0.05, settle, [future])
-    timer.start()
     gc.disable()
     try:
-        look([future])
-        timer.join()
-        seen = weakref.ref(future)
-        del future, timer
-        assert seen() is None
+        with Client(cluster.addresses) as client:
+            futures = [client.get_async("key")]
+            look(futures)
+            seen = weakref.ref(futures.pop())
+            client.get("key")
+            wait_until(lambda: seen() is None, "it is freed")
     finally:
         gc.enable()
 
@@ -451,28 +369,10 @@ def test_end_of_a_with_block_waits_no_longer_than_the_timeout(cluster: FakeClust
     assert error.code == "DEADLINE_EXCEEDED"
 
 
-@pytest.mark.timeout(10)
-@pytest.mark.parametrize("waiter", [_AsCompletedWaiter(), _AllCompletedWaiter(1, stop_on_exception=False)])
-def test_future_becomes_done_while_its_waiter_is_locked(waiter: Any) -> None:
-    """The thread that holds the lock may be in a signal handler, which waits for an answer to another call."""
-    future = LeanFuture()
-    with CONDITIONS:
-        future._waiters.append(waiter)
-    with waiter.lock, CONDITIONS:
-        future.settle("result", None)
-    wait_until(waiter.event.is_set, "the waiter is told")
-    assert waiter.finished_futures == [future]
-
-
-def test_waiter_is_told_though_no_thread_can_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(thread: threading.Thread) -> None:
-        waiter.lock.release()
-        raise RuntimeError("can't start new thread")
-
-    future, waiter = LeanFuture(), _AsCompletedWaiter()
-    with CONDITIONS:
-        future._waiters.append(waiter)
-        waiter.lock.acquire()
-        monkeypatch.setattr(threading.Thread, "start", fail)
-        future.settle("result", None)
-    assert waiter.finished_futures == [future]
+def test_waiter_is_told_though_no_thread_can_be_started(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.client.pipeline.futures.start_thread", Mock(side_effect=RuntimeError))
+    with Client(cluster.addresses) as client:
+        with in_one_message(client):
+            future = client.set_async("key", "")
+            assert not wait([future], 0).done
+        assert wait([future], LONG).done

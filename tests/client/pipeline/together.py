@@ -26,7 +26,7 @@ def in_one_message(client: Client) -> Iterator[None]:
 def submit(client: Client, code: int, key: bytes, value: bytes = b"", seconds: float = LONG) -> FutureCall:
     """A call that has so much time."""
     pipeline = client._pipeline
-    call = FutureCall(code, key, value, b"", time.monotonic() + seconds, pipeline)
+    call = FutureCall(code, key, value, b"", time.monotonic() + seconds, client._cluster.worker)
     pipeline.submit(call)
     pipeline.sender.notify(call)
     return call

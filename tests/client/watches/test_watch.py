@@ -156,7 +156,7 @@ def read_slowly(client, nodes, monkeypatch, prefix, **options):
     for number in range(5):
         client.set(f"{prefix}{number % 2}", str(number) * 500)
         if number == 1:
-            wait_until(lambda: watch._watch._feed._is_paused, "the watch is paused")
+            wait_until(lambda: watch._twin._feed._is_paused, "the watch is paused")
     revision = compact(nodes)
     nodes.wait_caught_up()  # another member may serve the watch next
     return watch, revision
@@ -165,7 +165,7 @@ def read_slowly(client, nodes, monkeypatch, prefix, **options):
 def test_slow_reader_gets_every_event(client, monkeypatch):
     monkeypatch.setattr(feed, "_MAX_WAITING_BYTES", 2000)
     with client.watch(prefix="many/") as watch:
-        waiting = watch._watch._feed
+        waiting = watch._twin._feed
         for number in range(10):
             client.set("many/", str(number))
         wait_until(lambda: waiting.events and waiting._is_paused, "the watch is paused")

@@ -11,8 +11,8 @@ from random import Random
 from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.holding import AsyncHolding
-from raftkv.client.coordination.methods import AsyncCoordinationMethods
 from raftkv.client.errors import Error, NotHeld
+from raftkv.client.methods import Methods
 from raftkv.client.pipeline.pipeline import Pipeline
 from tests.simulation.programs.process import Process
 from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, LONG_TTL_S, Rules
@@ -24,12 +24,15 @@ _TIMEOUT_S = 10.0
 Take = Callable[..., Awaitable[bool]]
 
 
-class SimulatedClient(AsyncCoordinationMethods):
-    """The part of `AsyncClient` that has these tools."""
+class SimulatedClient(Methods):
+    """The part of `AsyncClient` that has locks and elections."""
 
     def __init__(self, members: Iterable[str]) -> None:
         self._cluster = Cluster(members, _TIMEOUT_S)
         self._pipeline = Pipeline(self._cluster)
+
+    def __del__(self) -> None:
+        """A simulated process that dies closes nothing."""
 
 
 class Worker:

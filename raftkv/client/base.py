@@ -1,0 +1,128 @@
+"""The parts of a client, blocking or not, and what each kind has to provide for the operations (methods.py)."""
+
+from __future__ import annotations
+
+import os
+import warnings
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+
+from raftkv.client.access.access import Access, FilePath, make_access
+from raftkv.client.administration import Administration
+from raftkv.client.arguments import checked_addresses, checked_timeout
+from raftkv.client.cluster import Cluster
+from raftkv.client.coordination.wait_queue import WaitQueues
+from raftkv.client.inheritance import Inheritable, keep
+from raftkv.client.pipeline.pipeline import Pipeline
+from raftkv.client.store import RemoteStore
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
+
+if TYPE_CHECKING:
+    from raftkv.client.backup_file import BackupInfo, Progress
+
+T = TypeVar("T")
+
+
+class BaseClient(Inheritable):
+    _is_blocking: ClassVar[bool] = False
+
+    def __init__(
+        self,
+        addresses: str | Iterable[str] | None = None,
+        timeout: float = 10.0,
+        *,
+        ca: FilePath | None = None,
+        cert: FilePath | None = None,
+        key: FilePath | None = None,
+        tls: bool = False,
+        user: str | None = None,
+        password: FilePath | None = None,
+        transport: str | None = None,
+    ) -> None:
+        """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
+        `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
+        127.0.0.1:50051, where `raftkv serve` listens.
+
+        `timeout` is in seconds and applies to each call. The client connects at the first call.
+
+        `ca` is a file with the certificates of the authorities that the client trusts; `cert` and `key` are the files
+        of its own certificate, if the cluster asks for one. All are in the PEM format, and are read again when they
+        change. `tls=True` without `ca` trusts the system's authorities. So does `https://` before an address.
+
+        `user` and `password` are those of a user of the cluster. A `Path` as password is a file whose first line is the
+        password; it is read each time the client logs in.
+
+        `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
+        """
+        self._timeout = checked_timeout(timeout)
+        self._addresses, is_secure = checked_addresses(addresses)
+        access = make_access(
+            ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password, transport=transport
+        )
+        self._open(access, None)
+
+    def _open(self, access: Access, before: Cluster | None) -> None:
+        cluster = Cluster(self._addresses, self._timeout, access, before)
+        self._pipeline = self._new_pipeline(cluster)
+        if queues := vars(self).get("_used_queues"):
+            keep(queues.renewer)
+            queues.renewer.reset()
+        if store := vars(self).get("_used_store"):
+            keep(store)
+            store.reset(cluster, self._pipeline)
+        self._reset_loop(cluster)
+        self._cluster = cluster
+
+    def _reset_loop(self, cluster: Cluster) -> None:
+        """After a fork, replace the event loop if the client has one of its own."""
+
+    def __del__(self) -> None:
+        pipeline = getattr(self, "_pipeline", None)
+        if pipeline is not None and pipeline.close_when_idle():
+            warnings.warn(f"unclosed {self!r}: call close(), or use `with`", ResourceWarning, 1, source=self)
+
+    # These parts refer to the client. They are created when they are first used, so that a client that only gets and
+    # sets keys is closed as soon as the program drops it. `setdefault` is atomic.
+
+    @property
+    def _store(self) -> RemoteStore:
+        self._renew()
+        store: RemoteStore | None = vars(self).get("_used_store")
+        return store or vars(self).setdefault("_used_store", RemoteStore(self._cluster, self._pipeline, self))
+
+    @property
+    def _queues(self) -> WaitQueues:
+        queues: WaitQueues | None = vars(self).get("_used_queues")
+        return queues or vars(self).setdefault("_used_queues", WaitQueues(self._store, self._is_blocking))
+
+    @property
+    def _administration(self) -> Administration:
+        self._renew()
+        return Administration(self._cluster)
+
+    # ---- each kind of client has its own -----------------------------------------------------------------------------
+
+    def _new_pipeline(self, cluster: Cluster) -> Pipeline:
+        raise NotImplementedError
+
+    async def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+        """Send an operation through the pipeline, and return its result."""
+        raise NotImplementedError
+
+    async def _backup(self, path: str | os.PathLike[str], progress: Progress) -> BackupInfo:
+        raise NotImplementedError
+
+    async def _in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function that blocks."""
+        raise NotImplementedError
+
+    async def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine that needs the client's event loop."""
+        raise NotImplementedError
+
+    def _post(self, job: Callable[[], object]) -> None:
+        """Let the client's event loop call `job`."""
+        raise NotImplementedError
+
+    async def _read(self, request: RangeRequest) -> RangeResponse:
+        return await self._run(self._store.range(request))

@@ -1,0 +1,391 @@
+"""The operations of `Client` and `AsyncClient`, written once, as coroutines.
+
+A `Client` runs these coroutines in the caller's thread, without an event loop. So they may await only the private
+methods of `BaseClient`, which block in a `Client`. They must not call each other.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
+
+from raftkv.client.administration import ClusterMember, NodeStatus
+from raftkv.client.arguments import (
+    as_bytes,
+    checked_key,
+    checked_range,
+    encoded_amount,
+)
+from raftkv.client.base import BaseClient
+from raftkv.client.coordination.elections import AsyncElection
+from raftkv.client.coordination.holding import NewTicket
+from raftkv.client.coordination.leases import AsyncLease, OnLost
+from raftkv.client.coordination.locks import AsyncLock
+from raftkv.client.coordination.once import Once
+from raftkv.client.coordination.queues import AsyncQueue
+from raftkv.client.coordination.semaphores import (
+    READER,
+    WRITER,
+    AsyncSemaphore,
+    HasRoom,
+    SharedTicket,
+    has_no_writer,
+    is_below,
+    is_free,
+)
+from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
+from raftkv.client.errors import Error, WrongType, WrongValue
+from raftkv.client.keys.codecs import Choice, Codec, Functions, V
+from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
+from raftkv.client.keys.transactions import (
+    Absent,
+    Condition,
+    HasId,
+    Operation,
+    Outcome,
+    Put,
+    put_request,
+    transaction_request,
+)
+from raftkv.client.keys.updates import Change, Update
+from raftkv.client.keys.views import AsyncView
+from raftkv.client.pipeline.calls import GET, KEYS
+from raftkv.client.store import RemoteStore
+from raftkv.client.watches.feed import Feed
+from raftkv.client.watches.hub import hub_of
+from raftkv.client.watches.mirror import AsyncMirror, OnChange
+from raftkv.client.watches.watch import AsyncWatch
+from raftkv.protocol.operations import Code
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+if TYPE_CHECKING:
+    from raftkv.client.backup_file import BackupInfo, Progress
+
+T = TypeVar("T")
+_TTL_S: Final = 10
+
+
+class Methods(BaseClient):
+    async def set(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> None:
+        """Set the key to this value. With `ttl`, the key is deleted after so many seconds."""
+        if ttl is None:
+            await self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
+        else:
+            await self._run(self._store.put(put_request(key, value, None), ttl))
+
+    @overload
+    async def get(self, key: str | bytes) -> bytes | None: ...
+
+    @overload
+    async def get(self, key: str | bytes, default: T) -> bytes | T: ...
+
+    async def get(self, key: str | bytes, default: object = None) -> object:
+        """Return the key's value, or `default` if there is no such key. Linearizable."""
+        value = await self._call(GET, checked_key(key))
+        return default if value is None else value
+
+    async def incr(self, key: str | bytes, amount: int = 1) -> int:
+        """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
+        that fits into 64 bits; a missing key counts as 0. The key keeps its time to live."""
+        return int(await self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
+
+    async def delete(self, key: str | bytes) -> bool:
+        """Delete the key. Returns whether it existed. `Delete(prefix=...)` in a `transaction` deletes several keys."""
+        return bool(await self._call(Code.DELETE, as_bytes("key", key)))
+
+    async def set_if_absent(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> bool:
+        """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
+        if ttl is not None:
+            request, timed = transaction_request(Absent(key), Put(key, value, ttl=ttl), ())
+            return (await self._run(self._store.transact_with_ttls(request, timed))).succeeded
+        return bool(await self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
+
+    async def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
+        """Set the key to `new` if it exists and has the value `expected`. Returns whether it was set."""
+        key, expected, new = as_bytes("key", key), as_bytes("expected", expected), as_bytes("new", new)
+        return bool(await self._call(Code.COMPARE_AND_SET, key, new, expected))
+
+    async def keys(self, prefix: str | bytes = b"") -> list[bytes]:
+        """The keys that begin with `prefix`, sorted. Linearizable."""
+        keys: list[bytes] = await self._call(KEYS, as_bytes("prefix", prefix))
+        return keys
+
+    async def put(
+        self, key: str | bytes, value: str | bytes, lease: HasId | int | None = None, ttl: int | None = None
+    ) -> int:
+        """Set the key to this value, like `set`. With `ttl`, the key is deleted after so many seconds; with a lease
+        (`client.lease`), when the lease ends. Returns the revision at which it was written.
+
+            client.put("session/7", "anna", ttl=60)
+
+        A later `put` or `set` replaces the TTL and the lease. If it has neither, the key stays until it is deleted.
+        `update` changes only the value.
+        """
+        return await self._run(self._store.put(put_request(key, value, lease), ttl))
+
+    async def ttl(self, key: str | bytes) -> int | None:
+        """Return the whole seconds until the key is deleted; None if there is no such key, or it does not expire."""
+        return await self._run(self._store.ttl_of(checked_key(key)))
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["json"] = "json") -> AsyncView[Any]: ...
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Literal["text"]) -> AsyncView[str]: ...
+
+    @overload
+    def view(self, prefix: str | bytes, codec: Functions[V]) -> AsyncView[V]: ...
+
+    def view(self, prefix: str | bytes, codec: Choice = "json") -> AsyncView[Any]:
+        """The keys with a prefix and their decoded values, as `Client.view`."""
+        return AsyncView(self, prefix, codec)
+
+    async def entry(self, key: str | bytes) -> Entry | None:
+        """The key with its value and revisions, None if there is no such key. Linearizable."""
+        found = entries_of(await self._read(RangeRequest(key=checked_key(key))))
+        return found[0] if found else None
+
+    async def items(self, prefix: str | bytes = b"", limit: int | None = None) -> list[tuple[bytes, bytes]]:
+        """Return the keys that begin with `prefix` and their values, sorted by key: all, or the first `limit` of them.
+        Linearizable.
+
+            for key, value in client.items("settings/"): ...
+        """
+        return items_of(await self._read(range_request(prefix=prefix, limit=limit)))
+
+    async def range(
+        self,
+        start: str | bytes = b"",
+        end: str | bytes | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        limit: int | None = None,
+        revision: int | None = None,
+        descending: bool = False,
+    ) -> Entries:
+        """Return the keys from `start` up to but not including `end`, sorted, with their values and revisions.
+
+        Without `end`, or with the end `b"\\0"`, the range has no end. `prefix` replaces both bounds. `limit` is the
+        highest number of keys to return. `descending` sorts from the last key to the first. With `revision`, the keys
+        are returned as they were at that revision; this raises `NotApplied` (OUT_OF_RANGE) if the cluster no longer
+        keeps it. Without `revision`, the read is linearizable.
+
+            newest = client.range(prefix="events/", limit=10, descending=True)
+        """
+        return entries_of(await self._read(range_request(start, end, prefix, limit, revision, descending)))
+
+    async def transaction(
+        self,
+        when: Condition | Iterable[Condition] = (),
+        then: Operation | Iterable[Operation] = (),
+        otherwise: Operation | Iterable[Operation] = (),
+    ) -> Outcome:
+        """Check conditions and carry out operations atomically. If all conditions in `when` hold, the operations in
+        `then` are carried out, and otherwise those in `otherwise`.
+
+            moved = client.transaction(
+                when=[Equals("anna", "100"), Exists("ben")],
+                then=[Put("anna", "90"), Put("ben", "10")],
+            )
+
+        The result is true if the conditions held. `result.get("anna")` returns the value that a `Get("anna")` has read.
+
+        Conditions: `Equals`, `Exists`, `Absent`, `Unchanged`. Operations: `Put`, `Delete`, `Get`. All can be imported
+        from `raftkv`. `when`, `then` and `otherwise` may have at most 128 items each. Neither `then` nor `otherwise`
+        may write a key twice.
+        """
+        request, timed = transaction_request(when, then, otherwise)
+        return Outcome(request, await self._run(self._store.transact_with_ttls(request, timed)))
+
+    async def update(self, key: str | bytes, change: Change) -> bytes | None:
+        """Call `change` with the key's value, replace the value by the result, and return it. If another client writes
+        the key meanwhile, `change` is called again with the new value. So `change` should have no side effects.
+
+            client.update("visits", lambda value: str(int(value or 0) + 1))
+
+        `change` gets None if there is no such key, and returns None to delete it. The key keeps its lease.
+        """
+        update = Update(self._store, key)
+        try:
+            if self._is_blocking and not update.has_rivals:  # this saves a trip to the event loop
+                update.entry = next(iter(entries_of(await self._read(RangeRequest(key=checked_key(key))))), None)
+            else:
+                await self._run(update.begin())
+            while not await self._run(update.write(value := update.result_of(change))):
+                pass
+        except BaseException:
+            self._post(update.end)
+            raise
+        return value.encode() if isinstance(value, str) else value
+
+    def watch(
+        self,
+        key: str | bytes | None = None,
+        end: str | bytes | None = None,
+        *,
+        prefix: str | bytes | None = None,
+        revision: int | None = None,
+        previous: bool = False,
+        state: bool = False,
+    ) -> AsyncWatch:
+        """Return an iterator over the changes of a key, of all keys with a prefix, or of the keys from `key` up to but
+        not including `end`. The end `b"\\0"` means all keys from `key` on. If the leader changes or a member fails, the
+        iterator continues without a gap or a repetition.
+
+        `revision`: begin with the changes of this revision, instead of the next change. To continue where an earlier
+        watch ended, pass the revision of its last event, not the one after it: the same transaction may have made
+        changes that you have not received. `previous`: include the value before each change. `state`: begin with all
+        existing keys, unless `revision` is given.
+
+        If changes were compacted before the watch could deliver them, the iterator raises `Compacted`. With `state`, it
+        begins again with all existing keys instead."""
+        return AsyncWatch(_feed(self._store, checked_range(key, end, prefix), revision, previous, state))
+
+    def mirror(
+        self, prefix: str | bytes = b"", on_change: OnChange | None = None, *, max_age: float | None = None
+    ) -> AsyncMirror:
+        """A read-only `dict` of the keys with a prefix, which stays current. That of an `AsyncClient` is for `async
+        with` or `await`.
+
+        After each change, a thread calls `on_change` with the key and its value, or None if the key was deleted. If a
+        key changes several times during a call, the next call gets only the last value. With an `AsyncClient`, the
+        event loop calls `on_change`, which may be a coroutine function.
+
+        While the cluster can't be reached, the mirror keeps its last values, and the client logs a warning. With
+        `max_age`, reads raise NotApplied instead while the mirror may be older than so many seconds."""
+        return AsyncMirror(_feed(self._store, checked_range(None, None, prefix), state=True), on_change, max_age)
+
+    def lease(self, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncLease:
+        """A lease that the client keeps alive until it is revoked. Its TTL is `ttl` seconds, or the cluster's minimum
+        if that is longer. `on_lost` is called if the lease ends before it is revoked."""
+        return AsyncLease(self._queues.renewer, checked_number("ttl", ttl), on_lost)
+
+    def lock(
+        self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None, reentrant: bool = False
+    ) -> AsyncLock:
+        """The lock of this name. If its holder dies, it is free after `ttl` seconds. `on_lost` is called if the lock's
+        lease ends while it is held. `reentrant`: a thread or task that holds it may acquire it again."""
+        return _lock(self._queues, name, ttl, on_lost, reentrant)
+
+    def read_lock(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
+        """A lock that any number of readers may hold at once, while no client holds the `write_lock` of this name."""
+        return AsyncLock(self._queues.renewer, _shared_tickets(self._queues, name, ttl, READER, has_no_writer), on_lost)
+
+    def write_lock(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncLock:
+        """A lock that one client may hold at a time, and only while no client holds the `read_lock` of this name."""
+        return AsyncLock(self._queues.renewer, _shared_tickets(self._queues, name, ttl, WRITER, is_free), on_lost)
+
+    def semaphore(
+        self, name: str | bytes, count: int, ttl: int = _TTL_S, on_lost: OnLost | None = None
+    ) -> AsyncSemaphore:
+        """The semaphore of this name, which has `count` permits. `ttl` and `on_lost` are as for a lock."""
+        new_ticket = _shared_tickets(self._queues, name, ttl, b"", is_below(count))
+        return AsyncSemaphore(lambda: AsyncLock(self._queues.renewer, new_ticket, on_lost))
+
+    def election(self, name: str | bytes, ttl: int = _TTL_S, on_lost: OnLost | None = None) -> AsyncElection:
+        """The election of this name, in which one of several programs becomes the leader. If the leader dies, the next
+        candidate leads after `ttl` seconds. `on_lost` is called if this program's lease ends while it leads."""
+        return AsyncElection(self._queues, _name(name), checked_number("ttl", ttl), on_lost)
+
+    def queue(self, name: str | bytes, codec: Choice = "json", ttl: int = _TTL_S) -> AsyncQueue[Any]:
+        """The work queue of this name. `codec` converts the jobs, as for `view`. If a worker dies, its job is free
+        again after `ttl` seconds."""
+        return AsyncQueue(self._queues, _name(name), Codec(codec), checked_number("ttl", ttl))
+
+    async def run_once(
+        self, name: str | bytes, function: Callable[[], object], ttl: int = _TTL_S, on_lost: OnLost | None = None
+    ) -> bool:
+        """Call `function` in one of all processes that make this call with this name, while the others wait. If it
+        raises, or its process dies, the next process calls it. Once it has returned, no process calls it any more.
+        Returns whether this process has called it. `ttl` and `on_lost` are as for a lock. Raises NotHeld if the lock
+        was lost before the function returned: then another process calls it too. With an `AsyncClient`, `function` may
+        be a coroutine function."""
+        once = Once(self._store, _lock(self._queues, name, ttl, on_lost), _name(name), function)
+        try:
+            if is_due := await self._run(once.begin()):
+                if self._is_blocking:
+                    _refuse_coroutine(function())
+                elif inspect.isawaitable(result := function()):
+                    await result
+                await self._run(once.complete())
+            return is_due
+        finally:
+            with suppress(Error):  # the client is closed
+                await self._run(once.end())
+
+    async def status(self) -> list[NodeStatus]:
+        """Return a row for each member, sorted by id. A member that does not answer within a second has the role
+        "unreachable". If no member answers, there is a row for each known address, with the id 0 if the client does
+        not know the id."""
+        return await self._in_thread(self._administration.status)
+
+    async def members(self) -> list[ClusterMember]:
+        """Return the members of the cluster as the leader knows them, sorted by id."""
+        return await self._in_thread(self._administration.members)
+
+    async def add_member(self, member: int, address: str) -> None:
+        """Add a member with the id `member` that will listen at `address` (`host:port`). It is a learner at first, and
+        becomes a voter once it has been started (`raft_node.py <id> --join <address of another member>`) and has caught
+        up. If the member exists already, change its address. Returns once the change is committed."""
+        await self._in_thread(self._administration.add_member, member, address)
+
+    async def remove_member(self, member: int) -> None:
+        """Remove a member from the cluster; it may be the leader. Returns once the change is committed."""
+        await self._in_thread(self._administration.remove_member, member)
+
+    async def transfer_leadership(self, target: int | None = None) -> int:
+        """Transfer the leadership to the member `target`; if it is None, to the most up-to-date follower. Returns the
+        id of the new leader. Raises `NotApplied` with the reason if the old leader still leads."""
+        return await self._in_thread(self._administration.transfer_leadership, target)
+
+    async def backup(self, path: str | os.PathLike[str], progress: Progress = lambda done, size: None) -> BackupInfo:
+        """Write the state of the cluster to a new file at `path`. `python -m raftkv.admin restore` creates a new
+        cluster from it. The file has every write that was acknowledged before the call.
+
+        The cluster serves requests meanwhile. The timeout does not limit the whole backup, only the search for the
+        leader and each wait for its next message. Such a wait may take 3 s even if the timeout is shorter. `progress`
+        is called now and then with the number of bytes received and the size of the backup; both are 0 while the leader
+        saves its state. If the task of an `AsyncClient` is cancelled before all data has arrived, no backup is made.
+        """
+        self._renew()
+        return await self._backup(path, progress)
+
+
+def _feed(
+    store: RemoteStore,
+    range: tuple[bytes, bytes],
+    revision: int | None = None,
+    previous: bool = False,
+    state: bool = False,
+) -> Callable[[], Feed]:
+    """Return a function that begins a watch. The event loop has to call it."""
+    if revision is not None:
+        checked_number("revision", revision)
+    return lambda: Feed(hub_of(store), *range, revision, previous, state)
+
+
+def _shared_tickets(queues: WaitQueues, name: str | bytes, ttl: int, kind: bytes, has_room: HasRoom) -> NewTicket:
+    prefix, seconds = _name(name), checked_number("ttl", ttl)
+    return lambda _: SharedTicket(queues, prefix, seconds, kind, has_room)
+
+
+def _name(name: str | bytes) -> bytes:
+    if not name:
+        raise WrongValue("a name must not be empty; nothing was done", "INVALID_ARGUMENT")
+    return as_bytes("name", name)
+
+
+def _lock(
+    queues: WaitQueues, name: str | bytes, ttl: int, on_lost: OnLost | None, reentrant: bool = False
+) -> AsyncLock:
+    prefix, seconds = _name(name), checked_number("ttl", ttl)
+    return AsyncLock(queues.renewer, lambda value: Ticket(queues, prefix, seconds, value), on_lost, reentrant)
+
+
+def _refuse_coroutine(result: object) -> None:
+    if inspect.iscoroutine(result):
+        result.close()
+        raise WrongType("function is a coroutine function: use an AsyncClient", "INVALID_ARGUMENT")
