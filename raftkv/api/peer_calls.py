@@ -92,7 +92,8 @@ class PeerCalls:
             caller = BlockingCaller()
             self._host.compare_state(request.identity.sender, admitted, caller)
             if isinstance(outcome := caller.wait(time_to_wait(call, self._timeout)), Served):
-                return wire.CompareStateReply(index=outcome.value.index, hash=outcome.value.hash)
+                reply = outcome.value
+                return wire.CompareStateReply(index=reply.index, hash=reply.hash, is_busy=reply.is_busy)
         return wire.CompareStateReply()
 
     def identify(self, request: wire.IdentifyRequest, call: PeerCall) -> wire.IdentifyReply:

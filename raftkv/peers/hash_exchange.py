@@ -28,7 +28,7 @@ def hash_request_from_wire(request: wire.CompareStateRequest, membership: Member
     is_of_cluster = bool(membership.cluster_id) and identity.cluster_id == membership.cluster_id
     if not is_of_cluster or identity.recipient != membership.me or request.hash_version != HASH_VERSION:
         return None
-    return HashRequest(request.index, request.invites, request.stops)
+    return HashRequest(request.index, request.invites, request.stops, request.announces)
 
 
 class HashSender:
@@ -57,7 +57,7 @@ class HashSender:
                 with suppress(DecodeError):
                     reply = wire.CompareStateReply.FromString(messages[0])
             has_ended.set()
-            self._replied(peer, HashReply(reply.index, reply.hash))
+            self._replied(peer, HashReply(reply.index, reply.hash, reply.is_busy))
 
         message = wire.CompareStateRequest(
             identity=membership.identity_for(peer),
@@ -65,6 +65,7 @@ class HashSender:
             index=request.index,
             invites=request.invites,
             stops=request.stops,
+            announces=request.announces,
         )
         address, timeout = membership.address_of(peer), self._timeout
         stream = stream_type(membership.transport)(

@@ -1,9 +1,11 @@
 """Compares this member's state with those of the others, by their hashes at the same log index.
 
-A member begins a comparison after its start, after a change of the leader, and regularly. It invites the others to an
-index that they are about to apply. Each freezes its state there, hashes it in the background, asks the others for their
-hashes, and draws its own conclusion. Nothing is written to the log. A member that is past the index, is saving a
-snapshot, or runs an earlier version gives no hash, and a missing hash never counts against a member.
+A member begins a comparison after its start, after a change of the leader, and regularly. The state can be frozen for
+only one purpose at a time, and under sustained writes a member is nearly always saving a snapshot. So the member first
+announces the comparison, and all hold back their next snapshots. When none is saving any more, it invites the others to
+an index that they are about to apply. Each freezes its state there, hashes it in the background, asks the others for
+their hashes, and draws its own conclusion. Nothing is written to the log. A member that is past the index, is still
+saving, or runs an earlier version gives no hash, and a missing hash never counts against a member.
 
 Only replies are evidence, because they come from a member's own address. A request may come from a copy of a member.
 """
@@ -27,6 +29,10 @@ _TICKS_AHEAD: Final = 2
 """An invitation names the index that the log is expected to reach in this many ticks."""
 _INDEX_TIMEOUT: Final = 2.0
 """Seconds to wait for that index. The writes may have ended before it."""
+_RESERVATION: Final = _INDEX_TIMEOUT + 2 * TICK
+"""Seconds for which an announcement holds back snapshots. It is repeated at each tick until the invitation."""
+_BUSY_TIMEOUT: Final = 30.0
+"""Seconds to wait for other members to finish their snapshots. A disk may hang."""
 _HASH_TIMEOUT: Final = 10.0
 """Seconds to wait for the others' hashes, plus twice the time that this member's own has taken."""
 _FIRST_RETRY: Final = 1.0
@@ -42,6 +48,8 @@ class HashRequest:
     """The sender begins a comparison, so the recipient compares again even if it has done so at this index."""
     stops: bool = False
     """The sender differs from the majority, and stops."""
+    announces: bool = False
+    """The sender is about to invite the recipient; `index` has no meaning."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +58,8 @@ class HashReply:
     """The index of the member's latest comparison; 0: none."""
     hash: bytes = b""
     """Empty: not computed yet."""
+    is_busy: bool = False
+    """In the reply to an announcement: the member can't freeze its state yet."""
 
 
 NO_REPLY: Final = HashReply()
@@ -128,6 +138,9 @@ class Comparison:
         """The term and the leader at the last tick."""
         self._last_index = 0
         """The end of the log at the last tick."""
+        self._announced_at: float | None = None
+        self._busy: set[int] = set()
+        """The peers that have not replied to the announcement, or were busy."""
         # The latest comparison
         self._index = 0
         self._is_open = False
@@ -162,15 +175,17 @@ class Comparison:
             self._retry_after = _FIRST_RETRY
         elif self._is_open:
             self._continue()
-        elif now >= self._due_at and raft.leader_id and self._peers and self._replica.machine.can_freeze:
-            self._open(raft.log.last_index + _TICKS_AHEAD * growth)
-            self._ask(self._peers, invites=True)
+        elif now >= self._due_at and raft.leader_id and self._peers:
+            self._announce_or_invite(raft.log.last_index + _TICKS_AHEAD * growth)
 
     def answer(self, sender: int, request: HashRequest, now: float) -> HashReply:
         """Answer another member, and take part in its comparison if possible."""
         self._now = now
         if sender not in self._peers:
             return HashReply(self._index, self._hash)
+        if request.announces:
+            self._replica.snapshots.hold_back(now + _RESERVATION)
+            return HashReply(self._index, self._hash, is_busy=not self._replica.machine.can_freeze)
         if request.stops:
             self._note_differing(sender, request.index)
         elif self._can_join(request):
@@ -182,7 +197,11 @@ class Comparison:
 
     def replied(self, peer: int, reply: HashReply, now: float) -> None:
         self._now = now
-        if self._is_open:
+        if reply.is_busy:
+            self._busy.add(peer)
+        elif not self._is_open:
+            self._busy.discard(peer)
+        else:
             self._replies[peer] = reply
             self._freeze(has_partner=reply.index == self._index)
             if self._hash and (not self._awaited() or self._verdict() is Verdict.DIFFERS):
@@ -200,6 +219,17 @@ class Comparison:
 
     # ---- the steps of a comparison -----------------------------------------------------------------------------------
 
+    def _announce_or_invite(self, index: int) -> None:
+        self._replica.snapshots.hold_back(self._now + _RESERVATION)
+        if self._announced_at is None:
+            self._announced_at, self._busy = self._now, set(self._peers)
+        waits = not self._busy.isdisjoint(self._peers) and self._now < self._announced_at + _BUSY_TIMEOUT
+        if waits or not self._replica.machine.can_freeze:
+            self._ask(self._peers, announces=True)
+        else:
+            self._open(index)
+            self._ask(self._peers, invites=True)
+
     def _can_join(self, request: HashRequest) -> bool:
         if self._is_open:  # of two invitations, all members choose the later index
             return not self._job and not self._hash and request.index > self._index
@@ -212,7 +242,7 @@ class Comparison:
         is_old = self._now - self._hashed_at >= self._interval / 2 and index == self._replica.machine.applied_index
         if index != self._index or is_old:
             self._hash = b""
-        self._index, self._is_open, self._replies = index, True, {}
+        self._index, self._is_open, self._replies, self._announced_at = index, True, {}, None
         self._covers = (self._raft.current_term, self._raft.leader_id) if index >= self._raft.log.last_index else (0, 0)
         self._ends_at = self._now + (_HASH_TIMEOUT + 2 * self._hash_seconds if self._hash else _INDEX_TIMEOUT)
         self._replica.awaited_index = 0
@@ -237,9 +267,9 @@ class Comparison:
         elif self._hash:
             self._ask(self._awaited())
 
-    def _ask(self, peers: list[int], invites: bool = False, stops: bool = False) -> None:
+    def _ask(self, peers: list[int], invites: bool = False, stops: bool = False, announces: bool = False) -> None:
         for peer in peers:
-            self._driver.ask(peer, HashRequest(self._index, invites, stops))
+            self._driver.ask(peer, HashRequest(self._index, invites, stops, announces))
 
     def _awaited(self) -> list[int]:
         """The peers that may still give a hash."""

@@ -37,8 +37,10 @@ whichever is more. So short rounds stay short, and the merge keeps pace with the
 has grown enough for the next save."""
 _BYTES_PER_KEY: Final = 128
 _MERGED_AT_ONCE: Final = 4000
-"""The number of keys that each round merges while a SnapshotRequest waits for the next save: about a millisecond's
+"""The number of keys that each round merges while a request, a repair or a comparison waits: about a millisecond's
 work."""
+_MOST_HELD_BACK: Final = 4
+"""A save that is held back begins all the same when the log has grown by this many times its limit."""
 _MERGED_EACH_SECOND: Final = 100_000
 """While there are few writes, the rounds merge up to about this many keys per second, which takes 1% or 2% of the
 time. A read of a large range copies all keys, which takes several times as long while some are not merged."""
@@ -95,6 +97,7 @@ class Snapshots:
         for which the fraction was computed."""
         self._not_before = 0.0
         """When the next save may begin, unless a request waits for one."""
+        self._held_until = 0.0
         self._retry_after = policy.retry_after
         self._revision = 0
         """The state machine's revision at the last merge."""
@@ -136,14 +139,14 @@ class Snapshots:
     def _merge_or_save(self, growth: int, now: float) -> bool:
         """Merge some keys, or begin a save if one is due. `growth` is the size of the entries that the round has
         applied. Returns whether a save has begun."""
-        self._is_idle = False
+        self._is_idle, is_held = False, now < self._held_until
         if not self._machine.can_freeze:  # a save is in progress, or its merge has not ended
             written, self._revision = self._machine.revision - self._revision, self._machine.revision
             due, self._merged_at = int((now - self._merged_at) * _MERGED_EACH_SECOND), now
             count = _MERGED_EACH_ROUND + max(written, growth // _BYTES_PER_KEY)
-            is_urgent = self.requests or self._storage.damage.needs_snapshot
+            is_urgent = is_held or self.requests or self._storage.damage.needs_snapshot
             self._machine.merge(_MERGED_AT_ONCE if is_urgent else max(count, min(due, _MERGED_AT_ONCE)))
-        elif self.requests or (now >= self._not_before and self._is_due()):
+        elif self.requests or (now >= self._not_before and self._is_due(_MOST_HELD_BACK if is_held else 1)):
             state = self._machine.freeze()
             configuration = self._raft.log.configurations.at(self._machine.applied_index)
             self._save = Save(state, meta_of(state, encode_configuration(configuration)))
@@ -151,8 +154,12 @@ class Snapshots:
             self._saver.save(self._save)
             return True
         else:
-            self._is_idle = now >= self._not_before
+            self._is_idle = now >= self._not_before and not is_held
         return False
+
+    def hold_back(self, until: float) -> None:
+        """Get ready for `lend`: merge quickly, and put off a regular save until then, or until `take_back`."""
+        self._held_until = until
 
     def lend(self) -> FrozenState | None:
         """Freeze the state for another reader; None if it is in use. No save begins until `take_back`."""
@@ -163,6 +170,7 @@ class Snapshots:
 
     def take_back(self) -> None:
         self._is_lent = self._is_idle = False
+        self._held_until = 0.0
         self._machine.thaw()
 
     # ---- damaged files -----------------------------------------------------------------------------------------------
@@ -225,12 +233,12 @@ class Snapshots:
 
     # ---- when to save ------------------------------------------------------------------------------------------------
 
-    def _is_due(self) -> bool:
+    def _is_due(self, times: int = 1) -> bool:
         snapshot, configuration = self._storage.snapshot, self._raft.log.configurations.latest
         if self._fraction_for[0] is not snapshot or self._fraction_for[1] is not configuration:
             self._fraction_for = snapshot, configuration
             self._fraction = self._own_fraction(configuration) if self._grows_with_others() else 1.0
-        fraction, policy = self._fraction, self._policy
+        fraction, policy = times * self._fraction, self._policy
         entries = self._machine.applied_index - (snapshot.last.index if snapshot else 0)
         growth = fraction * max(policy.log_bytes, self._storage.snapshot_bytes)
         if self._storage.damage.needs_snapshot:

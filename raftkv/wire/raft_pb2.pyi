@@ -456,26 +456,30 @@ class TransferLeadershipReply(_message.Message):
     def __init__(self, success: bool = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ...) -> None: ...
 
 class CompareStateRequest(_message.Message):
-    __slots__ = ("identity", "hash_version", "index", "invites", "stops")
+    __slots__ = ("identity", "hash_version", "index", "invites", "stops", "announces")
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     HASH_VERSION_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     INVITES_FIELD_NUMBER: _ClassVar[int]
     STOPS_FIELD_NUMBER: _ClassVar[int]
+    ANNOUNCES_FIELD_NUMBER: _ClassVar[int]
     identity: Identity
     hash_version: int
     index: int
     invites: bool
     stops: bool
-    def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., hash_version: _Optional[int] = ..., index: _Optional[int] = ..., invites: bool = ..., stops: bool = ...) -> None: ...
+    announces: bool
+    def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., hash_version: _Optional[int] = ..., index: _Optional[int] = ..., invites: bool = ..., stops: bool = ..., announces: bool = ...) -> None: ...
 
 class CompareStateReply(_message.Message):
-    __slots__ = ("index", "hash")
+    __slots__ = ("index", "hash", "is_busy")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
+    IS_BUSY_FIELD_NUMBER: _ClassVar[int]
     index: int
     hash: bytes
-    def __init__(self, index: _Optional[int] = ..., hash: _Optional[bytes] = ...) -> None: ...
+    is_busy: bool
+    def __init__(self, index: _Optional[int] = ..., hash: _Optional[bytes] = ..., is_busy: bool = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ()

@@ -17,12 +17,12 @@ ADDRESSES = {1: "127.0.0.1:1", 2: "127.0.0.1:2"}
 
 def received(cluster=CLUSTER, own_cluster=CLUSTER, recipient=1, version=HASH_VERSION):
     identity = Membership(2, ADDRESSES, cluster).identity_for(recipient)
-    request = wire.CompareStateRequest(identity=identity, hash_version=version, index=7, invites=True)
+    request = wire.CompareStateRequest(identity=identity, hash_version=version, index=7, invites=True, announces=True)
     return hash_request_from_wire(request, Membership(1, ADDRESSES, own_cluster))
 
 
 def test_request_of_a_peer_is_decoded():
-    assert received() == HashRequest(7, invites=True)
+    assert received() == HashRequest(7, invites=True, announces=True)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Replicas compare their states. The test carries their messages, and lets time pass."""
 
+import math
 import random
 from collections import deque
 
@@ -33,6 +34,8 @@ class Member:
         self.storage.persist(HardState(1), [Entry(1, 1, EntryKind.TEXT, f"SET k {value}".encode())], 1)
         self.hashes = self.alarms = 0
         self.hash_seconds = 0.0
+        self.save_seconds = math.inf
+        self.saved, self.saving_for = 0, 0.0
         self.compares = True
         self.stopped, self.notes = "", []
         self.start()
@@ -44,7 +47,7 @@ class Member:
         self.saver = ManualSaver(self.storage)
         self.replica = Replica(
             *(cluster.configuration, self.id, Config(lease_duration=0.0), self.storage, machine),
-            *(random.Random(self.id), cluster.now, cluster.send, lambda _: None, SnapshotPolicy(), self.saver),
+            *(random.Random(self.id), cluster.now, cluster.send, lambda _: None, cluster.policy, self.saver),
         )
         self.comparison = Comparison(self.replica, INTERVAL, self, self.notes.append, cluster.now)
         self.is_up, self.jobs = True, []
@@ -70,6 +73,13 @@ class Member:
             job = self.jobs.pop(0)
             self.comparison.hashed(job, finish(hash_state(job.state)), self.cluster.now)
 
+    def continue_save(self):
+        if len(self.saver.saves) > self.saved:
+            self.saving_for += TICK / STEPS_IN_TICK
+            if self.saving_for >= self.save_seconds:
+                self.saved, self.saving_for = self.saved + 1, 0.0
+                self.run(self.saver.write())
+
     def stop(self, reason):
         self.stopped, self.is_up = reason, False
 
@@ -78,7 +88,8 @@ class Member:
 
 
 class Cluster:
-    def __init__(self, values, down=()):
+    def __init__(self, values, down=(), policy=None):
+        self.policy = policy or SnapshotPolicy()
         ids = range(1, len(values) + 1)
         self.configuration = Configuration(frozenset(ids))
         self.now, self.steps, self.events = 0.0, 0, deque()
@@ -109,6 +120,7 @@ class Cluster:
                 self.write()
             for member in self.members:
                 member.run()
+                member.continue_save()
                 if member.is_up and member.compares:
                     member.finish_hashes()
                     if (self.steps + member.id) % STEPS_IN_TICK == 0:
@@ -261,6 +273,33 @@ def test_backup_waits_for_a_hash_and_a_hash_for_a_backup():
     assert len(answers) == 1
     assert cluster.run(5).outcome == ([], False)
     assert member.hashes == 2
+
+
+def always_saving(values, *save_seconds):
+    """With a write in each step, the next snapshot is due before a save ends."""
+    cluster = Cluster(values, policy=SnapshotPolicy(log_entries=40))
+    for member, seconds in zip(cluster.members, save_seconds, strict=True):
+        member.save_seconds = seconds
+    return cluster.run(INTERVAL - 10, writes=1)
+
+
+def test_members_that_are_always_saving_compare_regularly():
+    cluster = always_saving("aaa", 2.1, 2.7, 3.3)
+    before = [(member.hashes, member.comparison.agreed_index) for member in cluster.members]
+    cluster.run(25, writes=1)
+    for member, (hashes, agreed_index) in zip(cluster.members, before, strict=True):
+        assert member.hashes == hashes + 1
+        assert member.comparison.agreed_index > agreed_index
+
+
+def test_member_whose_save_hangs_stops_neither_the_comparison_nor_the_snapshots_of_others():
+    cluster = Cluster("aaa", policy=SnapshotPolicy(log_entries=40)).run(3)
+    cluster[1].save_seconds = cluster[2].save_seconds = 0.1
+    cluster.run(INTERVAL, writes=1)
+    saved, agreed_index = cluster[1].saved, cluster[1].comparison.agreed_index
+    cluster.run(20, writes=1)
+    assert cluster[1].saved > saved
+    assert cluster.run(20, writes=1)[1].comparison.agreed_index > agreed_index
 
 
 def test_hash_of_a_state_that_a_snapshot_has_replaced_is_not_used():
