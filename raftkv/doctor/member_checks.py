@@ -67,6 +67,14 @@ def check_files(view: View) -> Iterator[Finding]:
                 "It replaces them from memory; its log names them. Check the disk, and replace it if this recurs.",
                 [member.id],
             )
+        elif count := member.metric("raftkv_damaged_folders"):
+            yield Finding(
+                WARNING,
+                "damaged_file",
+                f"{member.name} keeps damaged files of {count:.0f} of its repairs, and refuses a repair after three",
+                "Check the disk. When the member has its vote, move the folders damaged-* out of its data directory.",
+                [member.id],
+            )
 
 
 def _labelled(member: MemberView, name: str, label: str) -> Iterator[str]:

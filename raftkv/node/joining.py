@@ -69,20 +69,28 @@ class Place:
     """The founding members' addresses; None: the node is not one of them, or does not know them."""
 
 
-def access_of_newcomer(tls: Connector | None, transport: str = BUILTIN) -> Access:
-    """How a node asks members for its `Place`, without a user's name and password. `tls`: how to connect to members."""
-    return Access(tls, metadata=((MEMBER_HEADER, JOINING),), transport=transport)
+@dataclass(frozen=True, slots=True)
+class JoinOptions:
+    """How a node asks the members about the cluster."""
+
+    tls: Connector | None = None
+    transport: str = BUILTIN
+    repairs: bool = True
+    """Whether a voter may start with another directory than the one that has its vote."""
+
+    def connect(self, addresses: Iterable[str], timeout: float) -> Cluster:
+        """The node needs no user's name and password."""
+        access = Access(self.tls, metadata=((MEMBER_HEADER, JOINING),), transport=self.transport)
+        return Cluster(addresses, timeout, access)
 
 
-def place_of_founder(
-    member: int, founders: Mapping[int, str], tls: Connector | None, transport: str = BUILTIN, repairs: bool = True
-) -> Place:
+def place_of_founder(member: int, founders: Mapping[int, str], options: JoinOptions) -> Place:
     """The place of a node that has an empty directory and is given the founding members. Raises CannotJoin."""
     address, digest = founders[member], digest_of(founders)
     others = [other for other in founders.values() if other != address]
     if not others:
         return Place(address, founders=founders)
-    with closing(Cluster(others, AGAIN_S, access_of_newcomer(tls, transport))) as cluster:
+    with closing(options.connect(others, AGAIN_S)) as cluster:
         answers = [status for _, status in cluster.statuses(time.monotonic() + AGAIN_S) if status and status.cluster_id]
     ours = [status for status in answers if status.members_digest == digest or _has(status, member, address)]
     if not ours:
@@ -90,7 +98,7 @@ def place_of_founder(
     status = max(ours, key=lambda status: status.last_log_index)
     entry = entry_of(member, status)
     if entry is None or entry.joined:
-        return find_place(member, None, others, tls, transport, repairs)
+        return find_place(member, None, others, options)
     is_founder = any(status.members_digest == digest for status in ours)
     return replace(_new_place(entry, status), founders=founders if is_founder else None)
 
@@ -101,12 +109,11 @@ def find_repair(
     incarnations: Collection[bytes],
     address: str,
     others: Iterable[str],
-    tls: Connector | None,
-    transport: str = BUILTIN,
+    options: JoinOptions,
 ) -> Place:
     """The place of a damaged node that listens at `address`, if a leader can repair it. `incarnations` are those in its
     log files. Raises CannotJoin."""
-    with closing(Cluster(others, REPAIR_S, access_of_newcomer(tls, transport))) as cluster:
+    with closing(options.connect(others, REPAIR_S)) as cluster:
         try:
             status = _as_committed(member, cluster, time.monotonic() + REPAIR_S)
         except NotApplied:
@@ -138,21 +145,13 @@ def _new_place(entry: wire.Member, status: wire.StatusReply) -> Place:
     return Place(entry.address, status.cluster_id, is_current=True, joined=joined, others=others)
 
 
-def find_place(
-    member: int,
-    known: Identity | None,
-    addresses: Iterable[str],
-    tls: Connector | None = None,
-    transport: str = BUILTIN,
-    repairs: bool = True,
-) -> Place:
+def find_place(member: int, known: Identity | None, addresses: Iterable[str], options: JoinOptions) -> Place:
     """Ask the members at `addresses` about the node with the id `member`. `known` is the identity in its data
-    directory, or None if the directory is new. `tls`: how to connect to members. `repairs`: whether a voter may start
-    with another directory than the one that has its vote. Raises CannotJoin."""
+    directory, or None if the directory is new. Raises CannotJoin."""
     known_address = known.address or known.members.get(member, "") if known else ""
     timeout = AGAIN_S if known_address else FIRST_TIME_S
     given = tuple(addresses)
-    cluster = Cluster(given, timeout, access_of_newcomer(tls, transport))
+    cluster = options.connect(given, timeout)
     deadline = time.monotonic() + timeout
     try:
         leader = cluster.leader(deadline)
@@ -175,7 +174,7 @@ def find_place(
             f"cannot join the cluster: node {member} is not one of its members "
             f"({listed(status.members)}); add it first, with the client's command ADD {member}=<address>"
         )
-    is_lost = not repairs and place.disk != NO_DISK
+    is_lost = not options.repairs and place.disk != NO_DISK
     if is_lost and known is None and (place.is_wiped or not place.is_learner):
         raise CannotJoin(_explain_lost_directory(place))
     if is_lost and known is not None and place.disk not in (b"", known.incarnation) and place.joined >= known.joined:

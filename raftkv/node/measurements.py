@@ -44,6 +44,7 @@ def measure(
         is_disputed=compared.disputed_since is not None,
         agreed_index=compared.agreed_index,
         damaged_files=storage.damage.count,
+        damaged_folders=storage.damage.count_folders(),
     )
 
 

@@ -12,9 +12,8 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
-from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
-from raftkv.node.joining import AGAIN_S, access_of_newcomer
+from raftkv.node.joining import AGAIN_S, JoinOptions
 from raftkv.peers.membership import Membership
 
 _VALID_S: Final = 10.0
@@ -48,7 +47,8 @@ class MemberAddresses:
     def _ask(self) -> None:
         membership = self._membership()
         addresses = dict.fromkeys([*membership.addresses.values(), *self._introduced])
-        with closing(Cluster(addresses, AGAIN_S, access_of_newcomer(membership.tls))) as cluster, suppress(NotApplied):
+        options = JoinOptions(membership.tls, membership.transport)
+        with closing(options.connect(addresses, AGAIN_S)) as cluster, suppress(NotApplied):
             replies = [reply for _, reply in cluster.statuses(time.monotonic() + AGAIN_S) if reply is not None]
             if ours := [reply for reply in replies if membership.cluster_id in (b"", reply.cluster_id)]:
                 newest = max(ours, key=lambda reply: (reply.commit_index, reply.last_log_index))

@@ -154,6 +154,8 @@ class RaftNode:
         self.apis = Apis(config, self.server, listener, self._peer_calls)
         self._stopping = threading.Event()
         self._full_settings = full_settings(config, identity.cluster_id or bytes(16))
+        self._proposing: BlockingCaller | None = None
+        """Gets the outcome of the last settings that were proposed."""
         self._checks = ChecksThread(self, self._replica, storage, config, fail)
         self.compare_state, self.raise_corrupt_alarm = self._checks.answer, self.server.raise_corrupt_alarm
         machine.auth_changed = self.apis.follow_auth
@@ -185,10 +187,9 @@ class RaftNode:
             configuration = raft.configuration
             # If there has been an election, the answers to this member's first requests have its term.
             is_first = not raft.current_term and not raft.knows_cluster and waited > self._config.heartbeat_interval
-            if is_first or configuration.disk_of(raft.id) == raft.disk or len(configuration.voters) == 1:
+            is_needed = raft.id not in configuration.learners and len(configuration.voters) != 1
+            if is_first or not is_needed or (raft.log.last_index and raft.has_vote):
                 return
-            if raft.id in configuration.learners or (raft.log.last_index and not configuration.disks):
-                return  # the cluster does not count on it, or its leader is of an earlier version
             time.sleep(0.01)
         if self._was_empty and raft.knows_cluster:
             others = ", ".join(str(member) for member in sorted(self.membership.addresses) if member != raft.id)
@@ -285,12 +286,19 @@ class RaftNode:
         settings = self._full_settings
         limits = settings.max_history_changes, settings.max_history_bytes
         replica = self._replica
+        if self._proposing is not None and self._proposing.wait(0) is None:
+            return
+        self._proposing = None
         if not replica.raft.is_serving:
             return
         if replica.machine.cluster_version < STATE_VERSION and self._peers.all_apply(STATE_VERSION):
-            self.submit(Write(Proposal(EntryKind.SETTINGS, encode_version(STATE_VERSION)), BlockingCaller()))
+            self._propose(encode_version(STATE_VERSION))
         if replica.machine.history_limits != limits and self._peers.all_apply(REQUESTS_VERSION):
-            self.submit(Write(Proposal(EntryKind.SETTINGS, encode_settings(settings)), BlockingCaller()))
+            self._propose(encode_settings(settings))
+
+    def _propose(self, settings: bytes) -> None:
+        self._proposing = BlockingCaller()
+        self.submit(Write(Proposal(EntryKind.SETTINGS, settings), self._proposing))
 
     @property
     def member_id(self) -> int:

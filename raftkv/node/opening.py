@@ -14,12 +14,11 @@ from typing import Final
 
 from raftkv.api.listener import Listener
 from raftkv.node.config import NodeConfig
-from raftkv.node.joining import CannotJoin, Place, find_place, find_repair, place_of_founder
+from raftkv.node.joining import CannotJoin, JoinOptions, Place, find_place, find_repair, place_of_founder
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.node import Fail, RaftNode, recover
 from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
-from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.state.machine import StateMachine
 from raftkv.storage import Storage
@@ -47,8 +46,8 @@ class Start:
     tls: ServerTls | None
 
     @property
-    def connector(self) -> Connector | None:
-        return None if self.tls is None else self.tls.members
+    def options(self) -> JoinOptions:
+        return JoinOptions(None if self.tls is None else self.tls.members, self.config.transport, self.config.repair)
 
 
 def locate(start: Start) -> Place:
@@ -57,10 +56,10 @@ def locate(start: Start) -> Place:
     refuse_diverged(os.path.abspath(start.directory))
     known, founders = start.known, start.founders
     if founders is not None and known is None:
-        return place_of_founder(start.id, founders, start.connector, start.config.transport, start.config.repair)
+        return place_of_founder(start.id, founders, start.options)
     if founders is not None and known is not None and known.members:
         return Place(known.address or founders[start.id], founders=founders)
-    return find_place(start.id, known, start.addresses, start.connector, start.config.transport, start.config.repair)
+    return find_place(start.id, known, start.addresses, start.options)
 
 
 def build_node(
@@ -99,8 +98,7 @@ def _open_or_clear(start: Start, place: Place, progress: Callable[[int, int], No
             raise CannotJoin(f"{damage.problem}; REPAIR is off: {_BY_HAND}") from None
         directory = DataDirectory(os.path.abspath(start.directory))
         try:
-            how = start.connector, start.config.transport
-            found = find_repair(start.id, start.known, directory.incarnations(), place.address, others, *how)
+            found = find_repair(start.id, start.known, directory.incarnations(), place.address, others, start.options)
         except CannotJoin as error:
             raise CannotJoin(f"{damage.problem}; {error}") from None
         folder = directory.clear()

@@ -114,11 +114,6 @@ class ObedientNode(RaftNode):
         """Have `run_round` called."""
         self.submit(LocalQuery(lambda _: None, BlockingCaller()))
 
-    def propose_settings(self) -> None:
-        """The node proposes them at each call until they are applied. With slow entries, copies would fill the log."""
-        if self._replica.machine.applied_index == self._replica.raft.log.last_index:
-            super().propose_settings()
-
     def _label_entries(self) -> None:
         log = self._replica.raft.log
         if log.last != self._last_labelled:

@@ -19,12 +19,15 @@ member.
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Final
 
 from raftkv.raft.configuration import Bind, ChangeRefused
 from raftkv.raft.configuration_change import change_configuration
 from raftkv.raft.member import Leader, Member
 from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import LOST_DISK, NO_DISK
+
+_NOBODY: Final[frozenset[int]] = frozenset()
 
 
 def review_disks(member: Member, leader: Leader) -> None:
@@ -65,6 +68,9 @@ def _others_can_commit(member: Member, leader: Leader) -> bool:
 def wiped(member: Member) -> frozenset[int]:
     """The voters that this member knows to have lost their data. Safe from any thread."""
     role, configuration = member.role, member.configuration
+    is_repairing = isinstance(role, Leader) and role.has_unsettled_disks
+    if not (is_repairing or member.voteless or LOST_DISK in configuration.disks.values()):
+        return _NOBODY
     found = {voter for voter, disk in configuration.disks.items() if disk == LOST_DISK} | set(member.voteless)
     if isinstance(role, Leader):
         for peer, progress in list(role.progress.items()):

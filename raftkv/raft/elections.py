@@ -7,7 +7,7 @@ configuration, and counts each vote only from the disk that the configuration na
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from raftkv.raft.configuration import encode_configuration
@@ -28,13 +28,34 @@ def start_pre_vote(member: Member) -> None:
     if not _may_start_election(member):
         member.role = Follower(member.draw_election_deadline())
         return
-    if not isinstance(member.role, PreCandidate):  # log this once, not at every further attempt
+    explanation = ""
+    if isinstance(member.role, PreCandidate):
+        explanation = _explain_failure(member, member.role)
+        if explanation and explanation != member.role.explanation:
+            member.note(explanation)
+    else:
         member.note(f"hears no leader in term {member.current_term}, asks for pre-votes")
         member.report("timeout")
-    member.role = PreCandidate(member.draw_election_deadline(), {member.id})
+    member.role = PreCandidate(member.draw_election_deadline(), {member.id}, {member.id}, explanation)
     _request_votes(member, member.current_term + 1, pre_vote=True)
     if is_quorum(member.configuration.voters, member.role.granted_by):
         start_election(member)
+
+
+def _explain_failure(member: Member, attempt: PreCandidate) -> str:
+    """Why an attempt has failed, if voters have lost their data; otherwise empty."""
+    if not member.voteless:
+        return ""
+    silent = member.configuration.voters - member.voteless - attempt.answered_by
+    advice = f"waits for {_named(silent, 'or')}: start it" if silent else "all other members run"
+    return (
+        f"no vote counts from the new data directory of {_named(member.voteless, 'and')} until a leader has brought it "
+        f"up to date; {advice}; if a majority has lost its data, see force-new-cluster in the manual"
+    )
+
+
+def _named(members: Iterable[int], conjunction: str) -> str:
+    return f" {conjunction} ".join(f"node {member}" for member in sorted(members))
 
 
 def _may_start_election(member: Member) -> bool:
@@ -42,7 +63,7 @@ def _may_start_election(member: Member) -> bool:
     own vote does not count, but it must be able to stand, because it may be the only member that can win (dissertation,
     4.2.2)."""
     if member.id in member.configuration.voters:
-        return member.belongs_to(member.configuration)
+        return member.has_vote
     return any(member.id in c.voters and member.belongs_to(c) for c in member.recent_configurations())
 
 
@@ -183,8 +204,11 @@ def _longest_silence(member: Member, follower: Follower) -> float:
 def handle_vote_reply(member: Member, reply: RequestVoteReply) -> None:
     role = member.role
     if not member.configuration.allows_disk(reply.sender, reply.disk):
-        _note_voteless(member, reply.sender)
+        if isinstance(role, PreCandidate):
+            member.voteless.add(reply.sender)
         return
+    if isinstance(role, PreCandidate):
+        role.answered_by.add(reply.sender)
     if not reply.granted:
         return
     if reply.pre_vote:
@@ -200,18 +224,6 @@ def handle_vote_reply(member: Member, reply: RequestVoteReply) -> None:
         elif member.now < role.serve_from:
             role.serve_from = min(role.serve_from, _end_of_promises(member, role.promised_until))
             commit_by_quorum(member, role)
-
-
-def _note_voteless(member: Member, voter: int) -> None:
-    if isinstance(member.role, PreCandidate) and voter not in member.voteless:
-        member.voteless.add(voter)
-        missing = member.configuration.voters - member.voteless - member.role.granted_by
-        names = " or ".join(f"node {other}" for other in sorted(missing))
-        advice = f"waits for {names}: start it" if missing else "too few members have a vote"
-        member.note(
-            f"node {voter} has a new data directory, and no vote until a leader has brought it up to date; {advice}; "
-            "if a majority has lost its data, see force-new-cluster in the manual"
-        )
 
 
 def count_vote(member: Member, candidate: Candidate, voter: int) -> None:

@@ -40,6 +40,10 @@ class PreCandidate:
 
     election_deadline: float
     granted_by: set[int] = field(default_factory=set)
+    answered_by: set[int] = field(default_factory=set)
+    """The voters that have answered at all."""
+    explanation: str = ""
+    """What the member has logged about its earlier attempts."""
 
 
 @dataclass(slots=True)
@@ -299,6 +303,12 @@ class Member:
             return named == self.disk
         is_new_here = self.knows_cluster and not self.log.last_index
         return not is_new_here and configuration.joined.get(self.id, 0) >= self.joined
+
+    @property
+    def has_vote(self) -> bool:
+        """Whether this member, with its present disk, is a voter of its latest configuration."""
+        configuration = self.configuration  # read once
+        return self.id in configuration.voters and self.belongs_to(configuration)
 
     @property
     def is_removed(self) -> bool:

@@ -153,6 +153,9 @@ def _send_entries(member: Member, leader: Leader, peer: int, progress: Progress)
     """Send the next entries, or a snapshot if they have been compacted, unless there are none or too many requests are
     unanswered. Returns whether entries were sent."""
     log = member.log
+    if not progress.disk and progress.next_index <= log.previous.index and _is_unbound_and_silent(member, leader, peer):
+        # Its first reply has to show whether it has entries. One to a snapshot, or to a request for index 0, does not.
+        progress.probe(log.last_index + 1)
     if progress.next_index > log.last_index or not progress.can_send(member.config.max_appends_in_flight):
         return False
     if progress.next_index <= log.previous.index:
@@ -167,6 +170,11 @@ def _send_entries(member: Member, leader: Leader, peer: int, progress: Progress)
     _send_append(member, leader, peer, progress.next_index - 1, entries)
     progress.entries_sent(entries[-1].index, member.now)
     return True
+
+
+def _is_unbound_and_silent(member: Member, leader: Leader, peer: int) -> bool:
+    is_unbound = bool(member.disk) and peer in member.configuration.voters and not member.configuration.disk_of(peer)
+    return is_unbound and not leader.rounds.has_acknowledged(peer, 1)
 
 
 def _send_snapshot(member: Member, leader: Leader, peer: int, progress: Progress) -> None:

@@ -69,8 +69,8 @@ class Status:
     """The last entry that the latest snapshot includes; 0: there is none."""
     configuration: Configuration = NO_MEMBERS
     is_removed: bool = False
-    belongs: bool = True
-    """False if this member's id in `configuration` stands for an earlier member with the same id."""
+    has_vote: bool = True
+    """Whether this member, with its present data directory, is a voter of `configuration`."""
     wiped: frozenset[int] = frozenset()
     """The voters that have lost their data, and have not got their votes back yet."""
     lease_wait_ms: int = 0
@@ -169,7 +169,7 @@ class Replica:
             snapshot_index=self._storage.snapshot.last.index if self._storage.snapshot else 0,
             configuration=raft.configuration,
             is_removed=raft.is_removed,
-            belongs=raft.belongs_to(raft.configuration),
+            has_vote=raft.has_vote,
             wiped=disks.wiped(raft),
             lease_wait_ms=math.ceil(lease_wait * 1000),
         )

@@ -78,6 +78,7 @@ class Measurements(NamedTuple):
     agreed_index: int = 0
     """The last index at which a majority had the state of this member."""
     damaged_files: int = 0
+    damaged_folders: int = 0
 
 
 class Host(Protocol):

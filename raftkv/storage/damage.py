@@ -23,7 +23,7 @@ from raftkv.storage.data_directory import IDENTITY, DataDirectory
 from raftkv.storage.disk import READ_BYTES, Disk, File, disk_errors, replace_file
 from raftkv.storage.interface import SnapshotReader, StorageError
 from raftkv.storage.metadata import decode_identity
-from raftkv.storage.quarantine import set_aside
+from raftkv.storage.quarantine import is_quarantine, set_aside
 from raftkv.storage.segment_format import HEADER_BYTES, SegmentHeader, damaged, decode_frame, decode_frame_header
 from raftkv.storage.segmented_log import SegmentedLog
 
@@ -68,6 +68,12 @@ class DamagedFiles:
         """Path -> a snapshot or segment that is known to be damaged."""
         self.is_pending = False
         self.count = 0
+
+    def count_folders(self) -> int:
+        try:
+            return sum(map(is_quarantine, self._directory.names()))
+        except StorageError:
+            return 0  # the checks of the files report it
 
     def _stored_files(self) -> list[StoredFile]:
         written = sorted(self._directory.written.items())  # the identity first: see `_rewrite`

@@ -123,6 +123,9 @@ class Damage(Protocol):
     def count(self) -> int:
         """How many files were found damaged since the start. Safe from any thread."""
 
+    def count_folders(self) -> int:
+        """How many folders with damaged files the directory has (quarantine.py). Safe from any thread."""
+
     @property
     def needs_snapshot(self) -> bool:
         """Whether the member has to save a snapshot to replace damaged files, even of the same entry as the last."""

@@ -57,7 +57,7 @@ _MAX_PREALLOCATING_BATCH: Final = 1 << 14
 """The largest batch, in bytes, for which the file is preallocated. For larger ones, preallocation would save little
 time, but double the bytes that a busy log writes. With 1,000 writes in flight, the throughput would fall by a third."""
 
-_FILLS_PER_PADDING: Final = 16
+FILLS_PER_PADDING: Final = 16
 """Padding takes a sync of its own but no space, so it grows in larger steps than the zeros that are written."""
 
 _NAME: Final = re.compile(r"log-([1-9][0-9]*)")
@@ -242,7 +242,7 @@ class SegmentedLog:
     def _pad(self, writer: File, number: int, end: int) -> None:
         """Sync the file, with room for a frame's header after `end`. Raises OSError."""
         if self._fill_bytes:
-            step = self._fill_bytes * _FILLS_PER_PADDING
+            step = self._fill_bytes * FILLS_PER_PADDING
             self._file_size = max(self._file_size, end + FRAME_BYTES + -(end + FRAME_BYTES) % step)
             # Also if the file seems long enough: after a failed sync, its length may not be durable.
             writer.truncate(self._file_size)

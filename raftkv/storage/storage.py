@@ -42,7 +42,7 @@ from raftkv.storage.interface import (
     contains,
 )
 from raftkv.storage.metadata import Metadata
-from raftkv.storage.segmented_log import segment_name, segment_numbers
+from raftkv.storage.segmented_log import FILLS_PER_PADDING, segment_name, segment_numbers
 from raftkv.storage.snapshot_file import SnapshotFile, check_snapshot, is_snapshot, new_snapshot_name, snapshot_name
 
 SEGMENT_BYTES: Final = 12 * 2**20
@@ -66,7 +66,7 @@ class Storage:
         members: Mapping[int, str] | None,
         disk: Disk = OS_DISK,
         segment_bytes: int = SEGMENT_BYTES,
-        fill_bytes: int = FILL_BYTES,
+        fill_bytes: int | None = None,
         cache_bytes: int = CACHE_BYTES,
         piece_bytes: int = PIECE_BYTES,
         incarnation: bytes | None = None,
@@ -80,8 +80,9 @@ class Storage:
         `address` is its own address, and `joined` the index of the entry that added it. `incarnation` identifies the
         directory, and is random by default. `joined` and `incarnation` are used only for a new directory.
 
-        A segment ends when it has `segment_bytes`; its file grows by `fill_bytes` at a time. The last `cache_bytes` of
-        the log are kept in memory. Files are removed in steps of `piece_bytes`.
+        A segment ends when it has `segment_bytes`; its file is filled with zeros by `fill_bytes` at a time, by default
+        so that no step of the padding exceeds a segment. The last `cache_bytes` of the log are kept in memory. Files
+        are removed in steps of `piece_bytes`.
 
         Raises StorageError, and changes nothing, if the directory is in use, belongs to another member, or is damaged.
         """
@@ -106,8 +107,9 @@ class Storage:
         with ExitStack() as opened:
             opened.callback(self._directory.lock().release)
             self.identity = self._directory.open(member, joins=members is None)
-            fill_bytes = min(fill_bytes, segment_bytes)
-            self._log = self._directory.open_log(self.identity, fill_bytes)
+            if fill_bytes is None:
+                fill_bytes = min(FILL_BYTES, max(segment_bytes // FILLS_PER_PADDING, 1))
+            self._log = self._directory.open_log(self.identity, min(fill_bytes, segment_bytes))
             opened.callback(self._log.close)
             self.damage = DamagedFiles(self._directory, disk, self._log, self._snapshot_file, self._end_segment)
             self._recover()

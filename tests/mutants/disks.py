@@ -79,6 +79,12 @@ DISKS = [
         _TESTS,
     ),
     one_change(
+        "a member of an upgraded cluster that needs a snapshot is taken for empty",
+        *(_REPLICATION, "_send_entries"),
+        *("progress.probe(log.last_index + 1)", "pass"),
+        _TESTS,
+    ),
+    one_change(
         "a new disk gets entries before the vacancy is committed",
         *(_REPLICATION, "_comes_from_known_disk"),
         *("if not log.configurations.at(log.committed_index).is_vacant(peer):", "if False:"),

@@ -93,7 +93,7 @@ MEMBERSHIP = [
     ),
     Mutant(
         "a node that replaces a voter serves etcd's clients as that voter",
-        (Patch("api/etcd/admission.py", "Admission._find_refusal", "status.belongs and ", ""),),
+        (Patch("raft/member.py", "Member.has_vote", " and self.belongs_to(configuration)", ""),),
         ("tests/node/test_copied_cluster.py",),
     ),
     Mutant(

@@ -17,7 +17,7 @@ import pytest
 from raftkv import Client
 from raftkv.api.listener import Listener
 from raftkv.cli.admin import main as admin
-from raftkv.node.joining import find_place
+from raftkv.node.joining import JoinOptions, find_place
 from raftkv.node.node import RaftNode, recover
 from raftkv.node.settings import listener_limits
 from raftkv.raft.messages import AppendEntries
@@ -81,7 +81,7 @@ def join_a_copy(original: Members, copy: Members, directory: Path, last_index: i
     copy.start(1)
     with Client([copy.addresses[1]]) as client:
         client.add_member(2, copy.addresses[2])
-    place, fail = find_place(2, None, [copy.addresses[1]]), copy.failures[2].append
+    place, fail = find_place(2, None, [copy.addresses[1]], JoinOptions()), copy.failures[2].append
     server = Listener(listener_limits(STEADY), 1, fail)
     server.listen(place.address)
     storage = Storage(

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.node.discovery import find_id
-from raftkv.node.joining import CannotJoin, place_of_founder
+from raftkv.node.joining import CannotJoin, JoinOptions, place_of_founder
 from raftkv.protocol.addresses import AddressError, parse_members
 from tests.support.nodes import QUICK, STEADY, Members
 from tests.support.processes import wait_until
@@ -54,7 +54,7 @@ def test_uncertain_id_is_refused(host_name, words, says):
 
 
 def place_of(id, members):
-    return place_of_founder(id, members.addresses, None, repairs=True)
+    return place_of_founder(id, members.addresses, JoinOptions())
 
 
 def test_member_that_was_added_later_joins(tmp_path):

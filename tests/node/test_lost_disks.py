@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.api.listener import Listener
 from raftkv.client.client import Client
-from raftkv.node.joining import find_place
+from raftkv.node.joining import JoinOptions, find_place
 from raftkv.node.node import RaftNode, recover
 from raftkv.node.settings import listener_limits
 from raftkv.raft.member import Follower
@@ -79,7 +79,7 @@ def test_removed_member_that_returns_has_no_vote(members: Members, tmp_path: Pat
 def join(members: Members, id: int, directory: Path) -> None:
     """Start a node as `--join` does."""
     fail = members.failures[id].append
-    place = find_place(id, read_identity(directory), members.addresses.values())
+    place = find_place(id, read_identity(directory), members.addresses.values(), JoinOptions())
     server = Listener(listener_limits(members.config), len(members.addresses) - 1, fail)
     server.listen(place.address)
     storage = Storage(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from queue import SimpleQueue
@@ -22,7 +22,7 @@ from raftkv.protocol.operations import Batch, Code, Operation, encode_batch, enc
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.raft.messages import AppendEntries, InstallSnapshot
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, HardState, LogPosition, SnapshotMeta
-from raftkv.replica.inputs import Input, Unreachable
+from raftkv.replica.inputs import Input, NotLeader, Unreachable, Write
 from raftkv.server.failures import Failure
 from raftkv.state.etcd import transactions
 from raftkv.state.machine import StateMachine
@@ -181,6 +181,7 @@ def test_watches_follow_new_changes_before_the_same_entry_compacts_them(
 def test_stopped_leader_is_replaced_and_catches_up_later(three: Members) -> None:
     three.start()
     three.ask_leader("SET a 1")
+    three.wait_until_all_vote()
     old = three.leader().membership.me
     three.stop(old)
     three.ask_leader("SET b 2")
@@ -552,3 +553,17 @@ def test_node_responds_unless_a_thread_holds_the_replica_lock_for_long(steady: M
     with node._replica_lock._lock:
         assert not node.responds(0.02)
     assert node.responds(10)
+
+
+def test_settings_are_not_proposed_again_while_they_wait_for_their_commit(tmp_path: Path, monkeypatch) -> None:
+    with closing(Members(tmp_path, 1)) as members:
+        node, proposed = members.open(1), []
+        submit = node.submit
+        monkeypatch.setattr(node, "submit", lambda item: (proposed.append if isinstance(item, Write) else submit)(item))
+        node.start()
+        wait_until(lambda: len(proposed) >= 2, "the version and the limits are proposed")
+        node.propose_settings()
+        assert len(proposed) == 2
+        for write in proposed[:2]:
+            write.caller.answer(NotLeader(0))
+        wait_until(lambda: len(proposed) == 4, "they are proposed again after a failure")

@@ -114,7 +114,7 @@ def test_wiped_member_elects_nobody_and_is_repaired_when_the_other_copy_returns(
     wipe(cluster, 2)
     cluster.start(3)
     assert nobody_leads(cluster)
-    assert said(cluster, "waits for node 1")
+    assert sum("waits for node 1: start it" in line for line in cluster.story) == 1
     assert cluster.members[3].replica.status().wiped == {2}
 
     cluster.start(1)
@@ -122,6 +122,16 @@ def test_wiped_member_elects_nobody_and_is_repaired_when_the_other_copy_returns(
     cluster.crash(1)
     cluster.run_until_serving()
     assert [member.machine.get(b"k") for member in up(cluster)] == [b"acknowledged"] * 2
+
+
+def test_member_that_runs_is_not_waited_for():
+    cluster = running(5)
+    for id in (4, 5):
+        cluster.crash(id)
+    wipe(cluster, 1)
+    assert nobody_leads(cluster)
+    advice = {line.split("; ")[1] for line in cluster.story if "waits for node" in line}
+    assert advice == {"waits for node 4 or node 5: start it"}
 
 
 @pytest.mark.parametrize("compacts", [False, True])
@@ -305,6 +315,18 @@ def test_leader_binds_the_votes_of_an_upgraded_cluster_without_making_any_vacant
     cluster = upgraded(s1=[1, 1], s2=[1, 1], s3=[1])
     assert cluster.run_until(lambda: all_vote(cluster), 2)
     assert not said(cluster, "has no vote")
+
+
+@pytest.mark.parametrize("log", [[1], []])
+def test_unbound_member_that_returns_after_a_compaction_is_taken_for_wiped_only_if_it_is_empty(log):
+    cluster = upgraded(s1=[1, 1], s2=[1, 1], s3=log)
+    cluster.crash(3)
+    assert written(cluster, "SET k v")
+    cluster.compact(1)
+    cluster.run(1)
+    cluster.start(3)
+    assert cluster.run_until(lambda: all_vote(cluster))
+    assert said(cluster, "has come back without its disk") == (not log)
 
 
 def test_empty_member_elects_nobody_in_an_upgraded_cluster():

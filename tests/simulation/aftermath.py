@@ -143,7 +143,7 @@ class Aftermath:
         if leader is None:
             # Members that have stopped may have left too few for an election. Then nobody serves.
             voters = self._checks.configuration.voters
-            able = [m for m in running if m.id in voters and m.status().belongs]
+            able = [m for m in running if m.id in voters and m.status().has_vote]
             return bool(self._objecting) and 2 * len(able) <= len(voters)
         status = leader.status()
         awaited = [self._members[id] for id in status.configuration.members if self._members[id].is_wanted]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from raftkv.client.errors import NotApplied
 from raftkv.node import joining
-from raftkv.node.joining import CannotJoin, Place
+from raftkv.node.joining import CannotJoin, JoinOptions, Place
 from raftkv.peers.membership import Membership, digest_of, members_to_wire
 from raftkv.storage.data_directory import DataDirectory
 from raftkv.storage.interface import Damaged, Identity, StorageError
@@ -66,8 +66,8 @@ class Starter:
         try:
             with self._asking():
                 if founders is None:
-                    return joining.find_place(member.id, None, self._others())
-                place = joining.place_of_founder(member.id, founders, None, repairs=True)
+                    return joining.find_place(member.id, None, self._others(), JoinOptions())
+                place = joining.place_of_founder(member.id, founders, JoinOptions())
         except CannotJoin as error:
             self._world.tell(member.name, f"does not start: {error}")
             return None
@@ -89,7 +89,9 @@ class Starter:
         incarnations = directory.incarnations()
         try:
             with self._asking():
-                found = joining.find_repair(member.id, known, incarnations, self._address, self._others(), None)
+                found = joining.find_repair(
+                    member.id, known, incarnations, self._address, self._others(), JoinOptions()
+                )
         except CannotJoin as error:
             self._world.tell(member.name, f"does not start: {error}")
             return None

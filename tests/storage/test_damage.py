@@ -75,6 +75,7 @@ def test_damaged_file_is_reported_once_replaced_and_kept(disk, storage, name, ha
         assert disk.files(f"{DIRECTORY}/damaged-1") == {name: damaged}
     restarted = reopen_storage(disk, **OPTIONS)
     assert (restarted.hard_state, restarted.last_index(), content_of(restarted)) == (HardState(1), 18, b"a later state")
+    assert restarted.damage.count_folders() == (damaged is not None)
 
 
 @pytest.mark.parametrize("harm", HARMS)

@@ -1,11 +1,13 @@
 """A padded log tells damage from a crash: lost data are never cut off silently, and a power cut is never damage."""
 
 import errno
+from contextlib import closing
 from functools import partial
 from itertools import combinations, count
 
 import pytest
 
+from raftkv.storage import Storage
 from raftkv.storage.interface import StorageError
 from raftkv.storage.segment_format import FRAME_BYTES, HEADER_BYTES
 from tests.support.long_tests import LONG
@@ -243,3 +245,9 @@ def test_padding_is_durable_before_the_batch_that_needs_it():
     append(storage, [entry(3, payload=b"x" * PADDING_BYTES)], entries(4, 4))
     steps = [operation for operation, _ in disk.operations]
     assert steps == ["truncate", "sync", "write", "sync", "write", "sync"]
+
+
+def test_padding_of_a_small_segment_is_no_longer_than_the_segment(tmp_path):
+    with closing(Storage(tmp_path, member_id=1, members={1: "a:1"}, segment_bytes=1 << 16)) as storage:
+        append(storage, entries(1, 3))
+    assert (tmp_path / "log-1").stat().st_size == 1 << 16

@@ -27,7 +27,9 @@ from raftkv.storage.interface import (
 class MemoryStorage:
     """See `LogStorage`."""
 
-    damage = SimpleNamespace(is_pending=False, needs_snapshot=False, affects_snapshot=False, count=0, needed_index=0)
+    damage = SimpleNamespace(
+        is_pending=False, needs_snapshot=False, affects_snapshot=False, count=0, needed_index=0, count_folders=int
+    )
     has_damage = False
 
     def __init__(self, member_id: int = 1, members: Mapping[int, str] | None = None, joined: int = 0) -> None:

@@ -96,6 +96,15 @@ class Members:
         leader = self.leader()
         return [node for node in self.nodes.values() if node is not leader]
 
+    def wait_until_all_vote(self) -> None:
+        """A founding member that has not helped to elect the first leader gets its vote a little later."""
+
+        def all_vote() -> bool:
+            configurations = [node.status().configuration for node in self.nodes.values()]
+            return all(c.disks and not any(map(c.is_vacant, c.voters)) for c in configurations)
+
+        wait_until(all_vote, "all members know that all have their votes")
+
     def wait_until_equal(self) -> None:
         """Wait until all nodes have applied the same log."""
 

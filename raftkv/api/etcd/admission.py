@@ -38,12 +38,9 @@ An `Operation` is a decoded PutRequest."""
 
 
 class Admission:
-    def __init__(
-        self, status: Callable[[], Status], member: int, election_timeout: float, start_s: float = 0.0
-    ) -> None:
+    def __init__(self, status: Callable[[], Status], election_timeout: float, start_s: float = 0.0) -> None:
         """`start_s`: how long a member that has just started may take to hear of a leader."""
         self._status = status
-        self._member = member
         self._patience_s = _PATIENCE * election_timeout
         self._ticked_at = time.monotonic()
         self._leaderless_s = 0.0
@@ -62,7 +59,7 @@ class Admission:
         status = self._status()
         if status.is_removed or self._is_stopped:
             return SERVER_STOPPED
-        return None if status.belongs and status.membership_of(self._member) == "voter" else NOT_FOR_LEARNERS
+        return None if status.has_vote else NOT_FOR_LEARNERS
 
     def _lacks_leader(self, call: AnyCall) -> bool:
         """Whether the call requires a leader, and none is known or expected."""

@@ -48,7 +48,7 @@ class EtcdApi:
         host, backend, background = server.host, server.backend, server.run_in_background
         self._cluster = Cluster(host, backend, server.member_changes, background, listener.has_tls)
         self._maintenance = Maintenance(host, backend, server.kv, background, lambda: list(host.state.alarms))
-        self.admission = Admission(host.status, host.member_id, server.election_timeout, server.timeout)
+        self.admission = Admission(host.status, server.election_timeout, server.timeout)
 
         methods, loop, admit = listener.methods, listener.client_loop, self.admission.stream
         for name, (request_type, method) in self._unary_methods().items():

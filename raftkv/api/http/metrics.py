@@ -250,6 +250,7 @@ def _of_checks(measured: Measurements) -> Iterator[Metric]:
     yield counter(
         "raftkv_damaged_files_total", measured.damaged_files, "Files that this member has found damaged while it ran."
     )
+    yield gauge("raftkv_damaged_folders", measured.damaged_folders, "Folders damaged-* in the data directory.")
 
 
 def _of_peers(measured: Measurements) -> Iterator[Metric]:

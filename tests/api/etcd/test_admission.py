@@ -31,13 +31,15 @@ MEMBER = 2
 @pytest.mark.parametrize("learners", [frozenset({MEMBER}), frozenset()], ids=["known", "before it knows of itself"])
 def test_learner_serves_only_its_own_state_until_it_has_a_vote(request_, learners_answer, learners):
     def status():
-        return Status("follower", 1, 1, 1, 1, 1, serving=False, configuration=configuration)
+        return Status(
+            "follower", 1, 1, 1, 1, 1, False, configuration=configuration, has_vote=MEMBER in configuration.voters
+        )
 
     def answer():
         return [admission.refusal_of(request_, OpenCall()) or "served"]
 
     configuration = Configuration(frozenset({1}), learners)
-    admission = Admission(status, MEMBER, 1.0)
+    admission = Admission(status, 1.0)
     assert answer() == [learners_answer]
     configuration = Configuration(frozenset({1, MEMBER}))
     admission.tick()
@@ -63,7 +65,6 @@ def test_removed_member_ends_watches_and_serves_again_when_it_is_a_member_again(
         lambda: Status(
             "follower", 1, 1, 1, 1, 1, False, configuration=Configuration(frozenset(members)), is_removed=is_removed
         ),
-        MEMBER,
         0.5,
     )
     admission.stream(lambda _: None)(call)
@@ -83,7 +84,7 @@ def test_stream_that_requires_a_leader_outlives_a_pause_of_the_process_but_not_a
     now, leader = 100.0, 1
     monkeypatch.setattr(time, "monotonic", lambda: now)
     members = Configuration(frozenset({1, MEMBER}))
-    admission = Admission(lambda: Status("follower", 1, leader, 1, 1, 1, True, configuration=members), MEMBER, 0.5)
+    admission = Admission(lambda: Status("follower", 1, leader, 1, 1, 1, True, configuration=members), 0.5)
     call = OpenCall()
     call.request.fields[b"hasleader"] = b"true"
     admission.stream(lambda _: None)(call)
@@ -118,7 +119,7 @@ def test_leader_is_expected_only_after_the_start_and_in_a_new_term(monkeypatch):
             return True
         return False
 
-    admission = Admission(status, MEMBER, 0.5, start_s=6.0)
+    admission = Admission(status, 0.5, start_s=6.0)
     call = OpenCall()
     call.request.fields[b"hasleader"] = b"true"
     admission.stream(lambda _: None)(call)

@@ -317,6 +317,7 @@ def test_manual_has_the_names_of_all_findings():
         ('raftkv_peer_state_differs{peer="3"}', ("critical", "state_differs", [3])),
         ("raftkv_state_disputed", ("critical", "state_disputed", [2])),
         ("raftkv_damaged_files_total", ("warning", "damaged_file", [2])),
+        ("raftkv_damaged_folders", ("warning", "damaged_file", [2])),
     ],
 )
 def test_results_of_the_checks_of_state_and_files_are_reported(metric, finding):
