@@ -29,7 +29,7 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, W
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.views import View
 from raftkv.client.methods import Methods
-from raftkv.client.pipeline.calls import CALL, GET, KEYS, SET, BlockingCall
+from raftkv.client.pipeline.calls import CALL, GET, INCREMENT, KEYS, SET, BlockingCall
 from raftkv.client.pipeline.futures import FutureCall, notify_waiters
 from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.client.portal import Portal
@@ -199,7 +199,7 @@ class Client(BaseClient):
 
     def incr_async(self, key: str | bytes, amount: int = 1) -> Future[int]:
         """`incr`, as a future."""
-        return self._begin(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount))
+        return self._begin(INCREMENT, as_bytes("key", key), encoded_amount(amount))
 
     def delete_async(self, key: str | bytes) -> Future[bool]:
         """`delete`, as a future."""

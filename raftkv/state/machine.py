@@ -26,7 +26,6 @@ from raftkv.state.auth.checked_batch import UNCHECKED, split_checked
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.leases import Lease, Leases
 from raftkv.state.history import History
-from raftkv.state.increments import increment
 from raftkv.state.sessions import Session, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
 from raftkv.state.term_settings import TermSettings, decode_settings, decode_version
@@ -293,18 +292,11 @@ class StateMachine(Store):
         ]
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
-        if _INCREMENT in codes:
-            return [
-                increment(self, each[1], each[2])
-                if each[0] == _INCREMENT
-                else self._execute(bytes([each[0]]), [each], is_checked)[0]
-                for each in operations
-            ]
         if _PUT in codes or _REQUEST in codes:
             from raftkv.state.etcd.requests import execute_request  # so that importing machine.py needs no protobuf
 
             return [
-                execute_request(self, each, is_checked) if each[0] >= _PUT else self.execute([each])[0]
+                execute_request(self, each, is_checked) if each[0] in (_PUT, _REQUEST) else self.execute([each])[0]
                 for each in operations
             ]
         return self.execute(operations)

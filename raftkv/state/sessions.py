@@ -41,7 +41,7 @@ class Session:
 
     def keep(self, numbers: range, results: list[Result]) -> None:
         """Store the results of operations with these numbers, which have no results yet."""
-        if results.count(DONE) != len(results):
+        if results != [DONE] * len(results):
             self.answers.update(zip(numbers, map(Result.without_response, results), strict=True))
         elif numbers.start == self.done.stop:
             self.done = range(self.done.start, numbers.stop)

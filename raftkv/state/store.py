@@ -19,6 +19,7 @@ from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, CopyOnWriteDict, ShardedDict
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import CHANGE_BYTES, History
+from raftkv.state.increments import increment
 from raftkv.state.key_index import KeyIndex
 from raftkv.state.record import (
     FLAGS_AT,
@@ -40,6 +41,7 @@ value themselves. All members must use the same number, so it can never change."
 # Plain ints, because a comparison with a member of an Enum takes as long as finding a key.
 _SET: Final = int(Code.SET)
 _DELETE: Final = int(Code.DELETE)
+_INCREMENT: Final = int(Code.INCREMENT)
 _NO_LIMIT: Final = 1 << 64
 """More bytes than a setting can allow."""
 
@@ -197,7 +199,14 @@ class Store:
             old = part.get(key)
             if not is_merged:
                 old = below[slot].get(key) if old is None else old or None
-            if code != _SET:
+            if code == _SET:
+                answer = DONE
+            elif code == _INCREMENT:
+                answer, value = increment(old, value)
+                if not value:
+                    append(answer)
+                    continue
+            else:
                 answer = _judge(code, old, expected)
                 if answer is not DONE:
                     append(answer)
@@ -235,7 +244,7 @@ class Store:
                 replaced_bytes += old_bytes
                 revision += 1
                 created, _, version = unpack_head(old)
-                if version >= LEASED:
+                if version >= LEASED and code != _INCREMENT:
                     version -= LEASED
                     self.leases.detach(lease_of(old), key)
                 record = pack_head(created, revision, version + 1) + value
@@ -246,7 +255,7 @@ class Store:
             note_key(key)
             note_record(record)
             note_previous(old)
-            append(DONE)
+            append(answer)
         self.revision, self.state_bytes, self._key_count = revision, state_bytes, key_count
         history.size += CHANGE_BYTES * (len(history.keys) - begin) + replaced_bytes
         return results

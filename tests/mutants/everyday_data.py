@@ -19,7 +19,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "an increment removes the time to live",
-        (Patch("state/increments.py", "increment", "store.put(key, new, lease,", "store.put(key, new, 0,"),),
+        (Patch("state/store.py", "Store.execute", "LEASED and code != _INCREMENT", "LEASED"),),
         _TEST_DATA,
     ),
     Mutant(

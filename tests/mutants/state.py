@@ -92,7 +92,7 @@ STATE = [
     ),
     one_change(
         "a batch counts as done if one of its operations is",
-        *("state/sessions.py", "Session.keep", "results.count(DONE) != len(results)", "DONE not in results"),
+        *("state/sessions.py", "Session.keep", "results != [DONE] * len(results)", "DONE not in results"),
         _TESTS,
     ),
     one_change(

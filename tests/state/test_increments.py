@@ -6,10 +6,11 @@ import pytest
 
 from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import Code, Operation, Result, Status, encode_operations
-from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.raft.types import EntryKind
 from raftkv.state.auth.checked_batch import batch_with_increments
 from raftkv.state.machine import StateMachine
+from raftkv.state.record import Record, decode_record
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -90,3 +91,17 @@ def test_unchecked_batch_with_an_increment_cannot_change_users():
     driver.apply(EntryKind.SETTINGS, encode_settings(replace(SETTINGS, max_history_changes=9, max_history_bytes=999)))
     add_role = request_operation(RequestKind.ROLE_ADD, rpc.AuthRoleAddRequest(name="role"))
     assert apply(driver, incr(), add_role) == [number(1), failed(RequestError.MALFORMED)]
+
+
+def test_key_keeps_its_lease_and_the_history_has_each_number():
+    driver = Driver()
+    driver.apply(EntryKind.SETTINGS, encode_settings(replace(SETTINGS, max_history_changes=9, max_history_bytes=9999)))
+    grant = request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=7, TTL=60))
+    apply(driver, grant, put_operation(rpc.PutRequest(key=b"n", value=b"9", lease=7)))
+    size = driver.machine.state_bytes
+    assert apply(driver, incr(), incr(b"5")) == [number(10), number(15)]
+    assert decode_record(driver.machine.find(b"n")) == Record(b"15", 1, 3, 3, lease=7)
+    assert [decode_record(record).value for record in driver.machine.history.records] == [b"9", b"10", b"15"]
+    assert driver.machine.state_bytes == size + 1
+    apply(driver, request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=7)))
+    assert (len(driver.machine), driver.machine.state_bytes) == (0, 0)

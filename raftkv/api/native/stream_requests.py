@@ -351,15 +351,15 @@ def _results(
         reply.session = session
     if (session or has_increments) and not statuses_only:
         # The values may be revisions or error numbers instead of a session's id, so send each of them.
-        outcomes = [wire.OperationResult(value=each.value, response=_encoded(each.response)) for each in results]
+        add = reply.results.add  # five times as fast as creating each message first
+        for each in results:
+            outcome = add()
+            outcome.value = each.value
+            if each.response is not None:
+                outcome.response = each.response.SerializeToString()
         for position in refused:
-            outcomes.insert(position, wire.OperationResult())
-        reply.results.extend(outcomes)
+            reply.results.insert(position, wire.OperationResult())
     return reply
-
-
-def _encoded(response: Message | None) -> bytes:
-    return b"" if response is None else response.SerializeToString()
 
 
 def _values(id: int, count: int, values: Sequence[bytes | None], refused: Mapping[int, str]) -> wire.ClientReply:

@@ -86,7 +86,8 @@ def _with_outcomes(finished: Finished, results: Mapping[Call, OperationResult]) 
                 return call.error("UNKNOWN", f"error {result.value}, which this client is too old to know")
             return call.error(_CODE_NAMES[error.status], plain(error.text))
         if call.code == INCREMENT:
-            return result.value - (1 << 64) if result.value >> 63 else result.value
+            number = result.value
+            return number - (1 << 64) if number >> 63 else number
         revision = (result.value & ~CHANGED) + 1
         return RequestOutcome(answer, revision, result.value >= CHANGED, result.response)
 
