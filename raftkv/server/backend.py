@@ -71,7 +71,7 @@ class Backend:
         self.host = host
         self._link = link
         self._timeout = timeout
-        self._entry_bytes = min(_ENTRY_BYTES, max_batch_bytes // 2)  # leaves room for the encoding
+        self.entry_bytes = min(_ENTRY_BYTES, max_batch_bytes // 2)  # leaves room for the encoding
         self._numbers = itertools.count(1)
         self._open: dict[int, Done] = {}
         """Calls without an outcome. The thread that removes a call answers it. Removing is atomic, so no call is
@@ -136,10 +136,11 @@ class Backend:
         """Apply an operation once, and call `done` with its Result."""
         self._collected.append((operation, self._begin(done), auth_revision))
 
-    def write_in_term(self, operation: Operation, term: int, done: Done) -> None:
-        """Write for this member itself, but only if it is the leader of `term`."""
+    def write_in_term(self, operations: list[Operation], term: int, done: Done) -> None:
+        """Propose an entry for this member itself, if it is the leader of `term`. `done` gets the first outcome."""
         auth = self.host.state.auth
-        self._propose_together([(operation, self._begin(done), auth.revision if auth.enabled else 0)], term)
+        number, revision = self._begin(done), auth.revision if auth.enabled else 0
+        self._propose_together([(operation, number, revision) for operation in operations], term)
 
     def _pass_on(self) -> None:
         """Propose the collected writes, or forward them to the leader."""
@@ -160,13 +161,13 @@ class Backend:
         while self._collected:
             writes: list[_Write] = []
             size = 0
-            while self._collected and size < self._entry_bytes and len(writes) < _MAX_OPERATIONS:
+            while self._collected and size < self.entry_bytes and len(writes) < _MAX_OPERATIONS:
                 try:
                     write = self._collected.popleft()
                 except IndexError:  # another thread has taken the last one
                     break
                 grown = len(write[0].key) + len(write[0].value)
-                if writes and (size + grown > self._entry_bytes or write[2] != writes[0][2]):
+                if writes and (size + grown > self.entry_bytes or write[2] != writes[0][2]):
                     self._propose_together(writes)
                     writes, size = [], 0
                 writes.append(write)

@@ -195,12 +195,12 @@ _OF_LEASES = [
     ),
     _mutant(
         "a lease is revoked although a client has granted it again",
-        *(_LEASES, "Leases.end_expired", "present[id].grant is lease.grant", "True"),
+        *(_LEASES, "Leases._end_next", "present[id].grant is lease.grant", "True"),
         _TEST_LEASES,
     ),
     _mutant(
         "a lease is revoked although the log grants it again",
-        *(_LEASES, "Leases.end_expired", "self._backend.host.status().last_log_index", "0"),
+        *(_LEASES, "Leases._end_next", "self._backend.host.status().last_log_index", "0"),
         _TEST_LEASES,
     ),
     _mutant(

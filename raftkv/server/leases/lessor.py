@@ -16,8 +16,6 @@ from typing import Final, NamedTuple
 from raftkv.state.etcd.leases import Lease
 
 _CHECK_INTERVAL_S: Final = 0.5
-MAX_REVOKED: Final = 500
-"""The most leases that are revoked in one check. The next check revokes the others."""
 
 
 class LeaseTable(NamedTuple):
@@ -85,7 +83,7 @@ class Lessor:
         with self._lock:
             overdue = self._find_overdue(term, leases)
         if overdue and not is_corrupt:
-            self._revoke({id: leases[id] for id in overdue[:MAX_REVOKED]}, term)
+            self._revoke({id: leases[id] for id in overdue}, term)
 
     def _find_overdue(self, term: int, leases: Mapping[int, Lease]) -> list[int]:
         now = start = time.monotonic()

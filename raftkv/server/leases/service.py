@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import random
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
@@ -23,6 +24,9 @@ from raftkv.state.machine import StateMachine
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _MAX_TTL_S: Final = 9_000_000_000
+_MAX_REVOKED: Final = 500
+"""The most revocations in an entry. While the leader applies it, it can't send heartbeats."""
+_REVOCATION_BYTES: Final = 64
 _EXPIRED: Final = -1
 """The remaining time of a lease that does not exist."""
 
@@ -45,6 +49,9 @@ class Leases:
         self._leader = leader
         self._lessor = lessor
         self._min_ttl = math.ceil(1.5 * election_timeout)
+        self._most_in_entry = min(_MAX_REVOKED, backend.entry_bytes // _REVOCATION_BYTES) or 1
+        self._expired: deque[tuple[int, Lease]] = deque()
+        """The leases that the latest check has found, and that are still to be revoked."""
         self._random = random.SystemRandom()
 
     def grant(self, request: rpc.LeaseGrantRequest, caller: Caller, reply: Reply) -> None:
@@ -125,25 +132,38 @@ class Leases:
         one with the same id, which must not end. So this waits until the entries that are in the log now are applied,
         and then revokes only the leases that still exist. For clients that revoke a lease after that, see `_end`."""
 
+        self._expired = expired = deque(leases.items())
+        self._end_next(expired, term)
+
+    def _end_next(self, expired: deque[tuple[int, Lease]], term: int) -> None:
+        """Revoke the leases one entry after the other, so that heartbeats and other writes have their turn."""
+
         def find(machine: StateMachine) -> list[int]:
-            present = machine.leases
-            return [id for id, lease in leases.items() if id in present and present[id].grant is lease.grant]
+            present, some = machine.leases, [expired.popleft() for _ in range(min(len(expired), self._most_in_entry))]
+            return [id for id, lease in some if id in present and present[id].grant is lease.grant]
 
         def end(found: list[int] | Failure) -> None:
-            if not isinstance(found, Failure):
-                self._end(found, term)
+            if isinstance(found, Failure):
+                return
+            if found:
+                self._end(found, term, go_on)
+            else:
+                go_on(None)
+
+        def go_on(outcome: object) -> None:
+            if expired and expired is self._expired and not isinstance(outcome, Failure):
+                self._end_next(expired, term)
 
         self._backend.read_after(self._backend.host.status().last_log_index, find, end)
         self._backend.run()
 
-    def _end(self, leases: list[int], term: int, done: Callable[[object], None] = lambda _: None) -> None:
-        """Propose to revoke the leases in `term`. `done` gets the outcome of each revocation. These revocations must
+    def _end(self, leases: list[int], term: int, done: Callable[[object], None]) -> None:
+        """Propose to revoke the leases in `term`. `done` gets the outcome of the first one. These revocations must
         not end a new lease with the same id. The caller holds the replica's lock, and has just found the leases in the
         state, so no client's revocation of them has been answered yet. If a client waits for that answer before it
         grants the id again, its grant enters the log after these revocations, and the new lease stays."""
-        for lease in leases:
-            revocation = request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease))
-            self._backend.write_in_term(revocation, term, done)
+        revocations = [request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=id)) for id in leases]
+        self._backend.write_in_term(revocations, term, done)
         self._backend.run()
 
     def remaining(self, lease: int, done: Done) -> None:

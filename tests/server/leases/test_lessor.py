@@ -131,6 +131,16 @@ def test_lease_ends_after_its_time_and_the_grace_of_a_new_leader(member):
     assert not member.has_lease
 
 
+def test_one_check_ends_thousands_of_leases_in_small_entries(member):
+    for id in range(1000, 3000):
+        member.grant(id)
+    member.pass_time(0)
+    before = member.machine.applied_index
+    member.pass_time(TTL + 1.1)
+    assert not member.machine.leases
+    assert member.machine.applied_index - before == 5
+
+
 def test_expired_lease_is_revoked_after_the_alarm_that_refuses_it(member):
     alarm = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
     member.machine.run(request_operation(RequestKind.ALARM, alarm))
