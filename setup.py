@@ -47,7 +47,7 @@ GROUPS = {
         *("raftkv/client/pipeline/pipeline.py", "raftkv/client/pipeline/sender.py", "raftkv/client/worker.py"),
     ],
     "raftkv._server": [
-        *("raftkv/server/limits.py", "raftkv/server/methods.py"),
+        *("raftkv/server/large_range.py", "raftkv/server/limits.py", "raftkv/server/methods.py"),
         *("raftkv/api/etcd/admission.py", "raftkv/server/backend.py"),
         *("raftkv/server/kv.py", "raftkv/api/etcd/methods.py", "raftkv/api/etcd/decoding.py"),
     ],

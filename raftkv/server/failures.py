@@ -37,6 +37,10 @@ def too_large_message(size: int, limit: int) -> Failure:
     return Failure(_RESOURCE_EXHAUSTED, f"{_LARGER_THAN_MAX} ({size} vs. {limit})")
 
 
+def response_too_large(size: int, limit: int) -> Failure:
+    return Failure(_RESOURCE_EXHAUSTED, f"grpc: trying to send message larger than max ({size} vs. {limit})")
+
+
 def is_too_large(failure: Failure) -> bool:
     """Whether a request was refused because of its size, so that it would be refused again."""
     return failure == TOO_LARGE or failure.text.startswith(_LARGER_THAN_MAX)

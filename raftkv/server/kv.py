@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from raftkv.protocol import checks
@@ -12,8 +13,9 @@ from raftkv.protocol.protobuf import only_header
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
-from raftkv.server.failures import TOO_LARGE, Failure, failure_of, too_large_message
+from raftkv.server.failures import TOO_LARGE, Failure, failure_of, response_too_large, too_large_message
 from raftkv.server.host import RunInBackground
+from raftkv.server.large_range import LargeRange, read_any_range
 from raftkv.server.methods import Reply
 from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, range_of_one_key, read_range, takes_long
 from raftkv.state.etcd.transactions import transact
@@ -29,6 +31,8 @@ _ENCODING_BYTES: Final = 110
 the hash of a password: changes of user accounts are writes, too, and have it in the operation's field `expected`."""
 _MAX_MESSAGE_BYTES: Final = 2 << 20
 """In etcd, the gRPC library refuses larger messages, with an error of its own."""
+_MAX_RESPONSE_BYTES: Final = (1 << 31) - 1
+"""The largest message that protobuf allows."""
 
 
 class Response(Protocol):
@@ -50,6 +54,11 @@ def _attempt(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], tupl
             return failure_of(failed.error)
 
     return attempt
+
+
+def _reply_measured(large: LargeRange, reply: Reply) -> None:
+    large.measure()
+    reply(large if large.size <= _MAX_RESPONSE_BYTES else response_too_large(large.size, _MAX_RESPONSE_BYTES))
 
 
 class KV:
@@ -79,12 +88,14 @@ class KV:
         self._read_ranges([request], lambda store: read_range(store, request), caller, reply, request.serializable)
 
     def encoded_range(self, request: rpc.RangeRequest, caller: Caller, reply: Reply) -> None:
-        """Like `range`, but faster for the usual read of one key, whose response it encodes itself."""
+        """Like `range`, for a client: the response may also be encoded already, or be a measured `LargeRange`."""
         key, is_serializable = request.key, request.serializable
         # Two bytes precede a key of less than 128 bytes, and `serializable` has two. A request with a longer key, or
         # with any other field, has more bytes.
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
-            self.range(request, caller, reply)
+            checks.check_range(request)
+            measuring = partial(self._measure, reply)
+            self._read_ranges([request], partial(read_any_range, request=request), caller, measuring, is_serializable)
             return
         backend = self._backend
 
@@ -92,6 +103,12 @@ class KV:
             return range_of_one_key(backend.encoded_header(machine.revision), key, machine.find(key))
 
         backend.read(read, reply, is_serializable, caller)
+
+    def _measure(self, reply: Reply, outcome: object) -> None:
+        if isinstance(outcome, LargeRange):
+            self._run_in_background(partial(_reply_measured, outcome, reply))
+        else:
+            reply(outcome)
 
     def put(self, request: rpc.PutRequest | Operation, caller: Caller, reply: Reply) -> None:
         if isinstance(request, Operation):

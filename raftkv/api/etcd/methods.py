@@ -9,11 +9,12 @@ from raftkv.api.etcd.admission import Admission, finish
 from raftkv.api.guard import Guard, refusal_of
 from raftkv.protocol.checks import check_request
 from raftkv.protocol.errors import RequestFailed
-from raftkv.rpc.call import AnyCall, Refusal, at_end
+from raftkv.rpc.call import AnyCall, Call, Refusal, at_end
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.callers import Caller, Denied
 from raftkv.server.access.permissions import permissions_of
 from raftkv.server.failures import Failure, failure_of
+from raftkv.server.large_range import LargeRange
 from raftkv.server.methods import Method, Pending, Reply, serve
 from raftkv.server.server import Server
 
@@ -36,6 +37,7 @@ class UnaryMethod:
         self._method = method
         self._callers = server.callers
         self._run_queued = server.backend.run
+        self._run_in_background = server.run_in_background
         self._guard = guard
         self._admission = admission
         self._is_open = is_open
@@ -47,6 +49,8 @@ class UnaryMethod:
                 call.respond(outcome)
             elif isinstance(outcome, Failure):
                 finish(call, outcome)
+            elif isinstance(outcome, LargeRange):
+                self._respond_large(call, outcome)
             elif isinstance(outcome, Exception):
                 refuse(self._path, call, outcome)
             else:
@@ -58,6 +62,12 @@ class UnaryMethod:
             self._begin(call, request, self._callers.unchecked, reply)
         else:
             self._begin_checked(call, request, reply)
+
+    def _respond_large(self, call: Any, response: LargeRange) -> None:
+        if isinstance(call, Call):
+            call.respond_in_pieces(response.size, response.pieces(), self._run_in_background)
+        else:  # grpcio and the JSON gateway need a whole message; `join` releases the interpreter's lock
+            call.respond(b"".join(response.pieces()))
 
     def _begin_checked(self, call: AnyCall, request: Any, reply: Reply) -> None:
         try:

@@ -45,6 +45,7 @@ from raftkv.server.access.callers import Caller, Denied
 from raftkv.server.access.permissions import permissions_of
 from raftkv.server.failures import MALFORMED, UNKNOWN_METHOD, Failure
 from raftkv.server.host import RunInBackground
+from raftkv.server.large_range import LargeRange
 from raftkv.server.limits import ONLY_MEMBERS, invalid
 from raftkv.server.methods import Method
 from raftkv.server.server import Server
@@ -66,7 +67,7 @@ _ONE_FIELD: Final = (
 PATH: Final = "/RaftNode/ServeClientStream"
 _NOT_LEADER: Final = "does not lead any more"
 CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
-    "Range": (rpc.RangeRequest, lambda server: server.kv.range),
+    "Range": (rpc.RangeRequest, lambda server: server.kv.encoded_range),
     "LeaseGrant": (rpc.LeaseGrantRequest, lambda server: server.leases.grant),
     "LeaseRevoke": (rpc.LeaseRevokeRequest, lambda server: server.leases.revoke),
     "LeaseKeepAlive": (rpc.LeaseKeepAliveRequest, lambda server: server.leases.keep_alive),
@@ -195,9 +196,14 @@ class StreamRequests:
             status, text = outcome if isinstance(outcome, Failure) else (0, "")
             if status == StatusCode.UNAVAILABLE.value[0]:  # the client repeats it
                 raise Refusal(StatusCode.UNAVAILABLE, text)
-            response = b"" if status else outcome.SerializeToString()
-            reserved = 0 if request.call in _CHANGES else len(response)
-            self._context.answers.reserve(reserved, self.account)
+            if isinstance(outcome, LargeRange):
+                self._context.answers.reserve(reserved := outcome.size, self.account)
+                response = b"".join(outcome.pieces())
+            else:
+                response = b"" if status else outcome if isinstance(outcome, bytes) else outcome.SerializeToString()
+                self._context.answers.reserve(
+                    reserved := 0 if request.call in _CHANGES else len(response), self.account
+                )
         except Refusal as refusal:
             self.refuse(request.id, refusal.code, refusal.details)
         else:

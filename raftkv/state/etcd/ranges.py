@@ -78,6 +78,13 @@ def bounds_of(request: RangeRequest) -> tuple[bytes, bytes | None]:
 
 def read_range(store: Store | RangeCopy, request: RangeRequest) -> RangeResponse:
     """The answer, without a header. Raises RequestFailed."""
+    response, items = select_range(store, request)
+    add_items(response, items, not request.keys_only)
+    return response
+
+
+def select_range(store: Store | RangeCopy, request: RangeRequest) -> tuple[RangeResponse, Iterable[Item]]:
+    """The answer without header and keys, and its items, which may be read from the store only later."""
     past = _past_revision(store, request.revision - 1) if request.revision > 0 else None
     start, last = bounds_of(request)
     found: Iterable[Item]
@@ -96,17 +103,19 @@ def read_range(store: Store | RangeCopy, request: RangeRequest) -> RangeResponse
         else:
             found = _found_now(store, start, last)
     if request.count_only:
-        return RangeResponse(count=count)
+        return RangeResponse(count=count), ()
     if _filters(request):
         found = [*_filtered(found, request)]
         total = len(found)
     limit = request.limit if 0 < request.limit < total else total
     if _sorts(request):
         found = _sorted(found, request, limit if limit < total else 0)
-    with_value = not request.keys_only
-    response = RangeResponse(more=limit < total, count=count)
+    return RangeResponse(more=limit < total, count=count), islice(found, limit)
+
+
+def add_items(response: RangeResponse, items: Iterable[Item], with_value: bool) -> None:
     add = response.kvs.add  # takes 40% less time than a list of KeyValue messages
-    for key, record in islice(found, limit):
+    for key, record in items:
         created, modified, version = unpack_head(record)
         item = add()  # setting the fields one by one takes less time than passing them
         item.key, item.create_revision, item.mod_revision = key, created + 1, modified + 1
@@ -118,7 +127,6 @@ def read_range(store: Store | RangeCopy, request: RangeRequest) -> RangeResponse
             item.version, item.lease = version & ~LEASED, lease_of(record)
             if with_value:
                 item.value = value_of(record)
-    return response
 
 
 def require_sort_target(request: RangeRequest) -> None:
