@@ -15,3 +15,7 @@ growth.py                          what ten times as many keys, clients, watcher
 rows.py, targets.py, report.py, plots.py    from records to figures, verdicts, tables and plots
 machine.py                         figures from the kernel: processor time, memory, disk flushes
 """
+
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent

@@ -15,13 +15,15 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from benchmarks import ROOT
 from raftkv import Client, Error
-from tests.support.processes import ROOT, Cluster
+from raftkv.local.cluster import LocalCluster
+from raftkv.local.process import wait_until
 
 PROMISED_SHARE: Final = 0.7
 """The share of the write rate that must remain while a member catches up."""
@@ -32,7 +34,7 @@ _SPAN: Final = 10.0
 """The time over which the rate is measured before and after, seconds."""
 
 
-def fill(cluster: Cluster, megabytes: float) -> int:
+def fill(cluster: LocalCluster, megabytes: float) -> int:
     """Write so many megabytes. Returns the number of keys."""
     keys = int(megabytes * 1e6) // (_VALUE_BYTES + 16)
     with cluster.client(timeout=60.0) as client:
@@ -77,7 +79,7 @@ class Load:
         return longest
 
 
-def start_load(cluster: Cluster) -> Load:
+def start_load(cluster: LocalCluster) -> Load:
     path = cluster.directory / "load"
     command = [sys.executable, "-m", "benchmarks.catch_up", "--write", str(path), *cluster.addresses]
     return Load(subprocess.Popen(command, cwd=ROOT, text=True), path)
@@ -108,16 +110,9 @@ def write_all_the_time(path: Path, addresses: Sequence[str]) -> None:
             time.sleep(0.5)
 
 
-def wait_for(condition: Callable[[], bool], seconds: float) -> None:
-    until = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < until, f"not within {seconds} s"
-        time.sleep(0.1)
-
-
 def catch_up(megabytes: float) -> bool:
     """Whether the promise holds. Prints the figures, and the nodes' logs to stderr."""
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
+    with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), 3) as cluster:
         cluster.start()
         cluster.leader()
         keys = fill(cluster, megabytes)
@@ -131,7 +126,7 @@ def catch_up(megabytes: float) -> bool:
             load.process.wait()
 
 
-def _measure(cluster: Cluster, load: Load) -> bool:
+def _measure(cluster: LocalCluster, load: Load) -> bool:
     time.sleep(3.0)
     before = time.monotonic()
     time.sleep(_SPAN)
@@ -146,7 +141,7 @@ def _measure(cluster: Cluster, load: Load) -> bool:
         client.add_member(node.id, node.address)
         node.joins = True
         node.start()
-        wait_for(lambda: "replaces its log" in node.log, 600)
+        wait_until(lambda: "replaces its log" in node.latest_log, "the node has the snapshot", 600)
         installed = time.monotonic()
         cluster.wait_voter(client, node, 600)
         ended = time.monotonic()
@@ -163,7 +158,7 @@ def _measure(cluster: Cluster, load: Load) -> bool:
         print(f"    {rate:8.0f} writes a second {name}")
     print(f"    longest time without a write meanwhile: less than {load.slowest(began, ended) + 0.5:.1f} s")
     print(f"    {rates[2] / rates[0]:.0%} of the writes went on")
-    for line in sorted(line for each in cluster.nodes for line in each.whole_log.splitlines()):
+    for line in sorted(line for each in cluster.nodes for line in each.log.splitlines()):
         print(line, file=sys.stderr)
     return rates[2] >= PROMISED_SHARE * rates[0]
 

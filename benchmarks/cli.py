@@ -24,8 +24,8 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final, NoReturn
 
-from benchmarks import etcd, machine, ours, plots, report
-from benchmarks.clusters import started
+from benchmarks import ROOT, etcd, machine, plots, report
+from benchmarks.clusters import our_version, started
 from benchmarks.plan import (
     LEVELS,
     WATCHED_PER_S,
@@ -43,7 +43,6 @@ from benchmarks.plan import (
 from benchmarks.rows import CLOSED, OPEN, Case, Round, Row, best_twin, pool
 from benchmarks.runner import Failure, Runner
 from benchmarks.singles import kill_all, memory, replay, replay_single
-from tests.support.processes import ROOT
 
 _BUSY: Final = 0.5
 """From this load average on, other processes may distort the figures."""
@@ -66,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     directory = Path(tempfile.mkdtemp(prefix="bench-", dir=options.data))
     try:
         return Bench(options, words, directory).run()
-    except (Failure, AssertionError) as error:
+    except (Failure, AssertionError, RuntimeError, TimeoutError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
@@ -166,7 +165,7 @@ class Bench:
             self._note("PySyncObj is not installed (pip install pysyncobj): its rows are left out")
         if self._options.plots and not plots.are_possible():
             self._note("matplotlib is not installed (pip install '.[bench]'): there are no plots")
-        versions = [f"raftkv {ours.version()}"]
+        versions = [f"raftkv {our_version()}"]
         versions += [f"etcd {etcd_version}"] if etcd_version else []
         versions += [f"PySyncObj {metadata.version('pysyncobj')}"] if has_pysyncobj else []
         self._report.versions = ", ".join(versions)
@@ -254,7 +253,7 @@ class Bench:
         self._say(name)
         try:
             row = measure()
-        except (Failure, AssertionError, OSError, ValueError) as error:
+        except (Failure, AssertionError, RuntimeError, OSError, ValueError) as error:
             self._note(f"{name} failed: {error}")
             return False
         self._singles.append(row)

@@ -18,8 +18,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
 
-from benchmarks import etcd, ours
-from tests.support.processes import ROOT, Cluster, free_addresses, free_port, wait_until
+from benchmarks import ROOT, etcd, ours
+from raftkv.local.cluster import NODE, LocalCluster, ends_of_logs, tied_to_this_process
+from raftkv.local.ports import Port
+from raftkv.local.process import wait_until
 
 START_S: Final = 30.0
 
@@ -27,10 +29,9 @@ START_S: Final = 30.0
 def spawn(command: list[str], log: Path, interactive: bool = False) -> subprocess.Popen[str]:
     """Start a process that is killed when this one ends, with its output in a file. Interactive: stdin and stdout are
     pipes."""
-    dies_with_us = ["setpriv", "--pdeathsig", "KILL", "--"] if shutil.which("setpriv") else []
     with log.open("ab") as file:
         return subprocess.Popen(
-            [*dies_with_us, *command],
+            tied_to_this_process(command),
             cwd=ROOT,
             stdin=subprocess.PIPE if interactive else subprocess.DEVNULL,
             stdout=subprocess.PIPE if interactive else file,
@@ -53,7 +54,12 @@ class System(ABC):
     def __init__(self, directory: Path, members: int) -> None:
         self.directory = directory
         self.members = members
+        self._ports: list[Port] = []
         directory.mkdir(parents=True)
+
+    def _free_addresses(self, count: int) -> list[str]:
+        self._ports += [Port() for _ in range(count)]
+        return [port.address for port in self._ports[-count:]]
 
     def __enter__(self) -> System:
         try:
@@ -65,6 +71,8 @@ class System(ABC):
 
     def __exit__(self, *_: object) -> None:
         self.kill()
+        for port in self._ports:
+            port.close()
         shutil.rmtree(self.directory, ignore_errors=True)
 
     @abstractmethod
@@ -92,43 +100,43 @@ def _by_part(leader: int, pids: dict[int, int]) -> dict[str, int]:
     return {"leader": pids[leader], **{f"follower {i}": pid for i, pid in enumerate(others, start=1)}}
 
 
+def our_version() -> str:
+    """The version of the package that is measured, with "(compiled)" if it is."""
+    done = subprocess.run([sys.executable, *NODE, "--version"], cwd="/", capture_output=True, text=True, check=True)
+    return done.stdout.strip()
+
+
 class Ours(System):
     def __init__(self, directory: Path, members: int, settings: dict[str, object] | None = None) -> None:
         super().__init__(directory, members)
-        self.cluster = Cluster(directory, members, settings)
-        self.cluster.program = ours.NODE
+        self.cluster = LocalCluster(directory, settings=settings, addresses=self._free_addresses(members))
 
     def start(self) -> None:
         try:
             self.cluster.start()
             self.cluster.leader()
-        except AssertionError as error:
-            raise AssertionError(f"{error}\n{self.cluster.last_words(10)}") from None
+        except (RuntimeError, TimeoutError) as error:
+            raise RuntimeError(f"{error}\n{ends_of_logs(self.cluster.nodes, 10)}") from None
 
     def kill(self) -> None:
         self.cluster.kill()
 
-    def __exit__(self, *error: object) -> None:
-        self.cluster.__exit__()
-        super().__exit__(*error)
-
     def addresses(self) -> list[str]:
-        leader = self.cluster.leader()
-        return [leader.address, *(node.address for node in self.cluster.nodes if node is not leader)]
+        return [node.address for node in self.cluster.leader_first()]
 
     def pids(self) -> dict[str, int]:
         return _by_part(self.cluster.leader().id, {node.id: node.pid for node in self.cluster.nodes})
 
     def counters(self) -> Counters:
-        status = self.cluster.leader().status(timeout=5.0)
+        status = self.cluster.leader().status(5.0)
         return Counters(status.last_log_index, ours.syncs_of(status)) if status else Counters()
 
 
 class Etcd(System):
     def __init__(self, directory: Path, members: int) -> None:
         super().__init__(directory, members)
-        self._clients = free_addresses(members)
-        self._peers = free_addresses(members)
+        self._clients = self._free_addresses(members)
+        self._peers = self._free_addresses(members)
         self._processes: dict[int, subprocess.Popen[str]] = {}
 
     def start(self) -> None:
@@ -186,7 +194,7 @@ class PySyncObj(System):
     def __init__(self, directory: Path, members: int, journal: bool) -> None:
         super().__init__(directory, members)
         self._journal = journal
-        self._addresses = free_addresses(members)
+        self._addresses = self._free_addresses(members)
         self._processes: dict[int, subprocess.Popen[str]] = {}
 
     def start(self) -> None:
@@ -260,7 +268,7 @@ class Echo(System):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, 1)
-        self._address = f"127.0.0.1:{free_port()}"
+        [self._address] = self._free_addresses(1)
         self._process: subprocess.Popen[str] | None = None
 
     def start(self) -> None:

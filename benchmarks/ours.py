@@ -8,10 +8,8 @@ unary     no library: ServeClient calls in the text form, one operation each
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from contextlib import AbstractContextManager
-from typing import Any, Final
+from typing import Any
 
 import grpc
 
@@ -19,8 +17,6 @@ import raftkv
 from raftkv.wire import raft_pb2 as wire
 
 TIMEOUT_S = 15.0
-NODE: Final = ["-c", "import sys; from raftkv.cli.node import main; sys.exit(main())"]
-"""Arguments for Python that run a node. raft_node.py would find the package beside it, not that of `--package`."""
 
 
 def client(addresses: list[str], **options: Any) -> AbstractContextManager[Any]:
@@ -63,12 +59,6 @@ class UnaryCaller:
         if not reply.success:
             raise ConnectionError("the member does not lead any more")
         return reply
-
-
-def version() -> str:
-    """The version of the package that is measured, with "(compiled)" if it is."""
-    done = subprocess.run([sys.executable, *NODE, "--version"], cwd="/", capture_output=True, text=True, check=True)
-    return done.stdout.strip()
 
 
 def syncs_of(status: wire.StatusReply) -> int:

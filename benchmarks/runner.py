@@ -54,7 +54,7 @@ class Runner:
         order = self.order(case, rate=rate)
         try:
             return self._measured(case, order)
-        except (Failure, AssertionError, OSError) as error:
+        except (Failure, AssertionError, RuntimeError, OSError) as error:
             return Round(case, self._seconds, [], 0, 1, _one_line(error), rate)
 
     def order(self, case: Case, **more: Any) -> Order:

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks import ROOT
 from benchmarks.clusters import Ours, PySyncObj, System
 from benchmarks.long_log import lengthen
 from benchmarks.machine import memory_mb
@@ -24,7 +25,7 @@ from benchmarks.plan import cluster_of
 from benchmarks.rows import Case, Round, Row, pool
 from benchmarks.runner import Failure, Runner, follow
 from benchmarks.work import Order, Record, reads_in
-from tests.support.processes import ROOT, wait_until
+from raftkv.local.process import wait_until
 
 _FILL_S: Final = 150.0
 """The limit for filling. The row says how much was written by then."""
@@ -96,10 +97,10 @@ def start_on_log(system: Ours, last: int, writes: int) -> Row:
     applied. Raises Failure if it did not start from the log alone."""
     node = system.cluster[1]
     began = time.monotonic()
-    node.start(wait=False)
+    node.launch()
 
     def replayed() -> tuple[float, int] | None:
-        status = node.status(timeout=5.0) if f"node {node.id} ready" in node.output else None
+        status = node.status(5.0) if node.is_ready else None
         if status is None or not status.serving or status.applied_index < last:
             return None
         return time.monotonic() - began, status.snapshot_index

@@ -17,7 +17,7 @@ from concurrent.futures import Future
 from pathlib import Path
 
 from raftkv import Client
-from tests.support.processes import Cluster
+from raftkv.local.cluster import LocalCluster
 
 _VALUE_BYTES = 100
 _ENTRY_BYTES = 150
@@ -32,14 +32,14 @@ def main() -> int:
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=arguments.dir) as directory:
         settings = {"SNAPSHOT_LOG_BYTES": arguments.keys * _ENTRY_BYTES, "SNAPSHOT_LOG_ENTRIES": 10**9}
-        with Cluster(Path(directory, "cluster"), size=arguments.members, settings=settings) as cluster:
+        with LocalCluster(Path(directory, "cluster"), size=arguments.members, settings=settings) as cluster:
             cluster.start()
             with cluster.client(timeout=60.0) as client:
                 _measure(cluster, client, arguments.keys)
     return 0
 
 
-def _measure(cluster: Cluster, client: Client, keys: int) -> None:
+def _measure(cluster: LocalCluster, client: Client, keys: int) -> None:
     began = time.monotonic()
     _fill(client, range(keys))
     print(f"{keys:,} keys written in {time.monotonic() - began:.1f} s")
@@ -47,13 +47,13 @@ def _measure(cluster: Cluster, client: Client, keys: int) -> None:
     waits: list[float] = []
     leader = cluster.leader()
     extra = 0
-    while not (_saves(leader.data_dir) or _saved(leader.log)):  # fill the log up to where the save begins
+    while not (_saves(leader.data_dir) or _saved(leader.latest_log)):  # fill the log up to where the save begins
         _fill(client, range(extra, extra + 1000))
         extra += 1000
     began = time.monotonic()
-    while not _saved(leader.log):
+    while not _saved(leader.latest_log):
         waits.append(_timed_write(client, len(waits)))
-    print(f"saved in {time.monotonic() - began:.1f} s: {_saved(leader.log)}")
+    print(f"saved in {time.monotonic() - began:.1f} s: {_saved(leader.latest_log)}")
     _show("writes while the state is saved and adopted", waits)
     _show("writes afterwards", [_timed_write(client, n) for n in range(2000)])
     leader.kill()

@@ -17,10 +17,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+import grpc
+
 from raftkv import Client
-from tests.support.certificates import LOCAL, Authority
-from tests.support.plain_caller import PlainCaller
-from tests.support.processes import Cluster
+from raftkv.local.certificates import make_certificate, tls_settings
+from raftkv.local.cluster import LocalCluster
+from raftkv.wire.raft_pb2 import ServeClientRequest
+from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 
 _ROUNDS: Final = 15
 _IN_FLIGHT: Final = 200
@@ -29,7 +32,9 @@ Work = Callable[[], int]
 """Makes some calls, and returns how many."""
 
 
-def works(cluster: Cluster, client: Client, caller: PlainCaller) -> dict[str, Work]:
+def works(cluster: LocalCluster, client: Client, channel: grpc.Channel) -> dict[str, Work]:
+    serve = RaftNodeStub(channel).ServeClient
+
     def write_many() -> int:
         for future in [client.set_async(f"k{i}", _VALUE) for i in range(_IN_FLIGHT)]:
             future.result()
@@ -41,9 +46,12 @@ def works(cluster: Cluster, client: Client, caller: PlainCaller) -> dict[str, Wo
         return _IN_FLIGHT
 
     def call_many() -> int:
-        for call in [caller.begin(f"GET k{i}") for i in range(_IN_FLIGHT)]:
+        for call in [serve.future(ServeClientRequest(request=f"GET k{i}"), timeout=5.0) for i in range(_IN_FLIGHT)]:
             call.result()
         return _IN_FLIGHT
+
+    def ask(request: str) -> None:
+        serve(ServeClientRequest(request=request), timeout=5.0)
 
     def connect() -> None:
         with cluster.client() as another:
@@ -55,8 +63,8 @@ def works(cluster: Cluster, client: Client, caller: PlainCaller) -> dict[str, Wo
         "library, one write after the other": lambda: one(client.set, "k1", _VALUE),
         "library, one read after the other": lambda: one(client.get, "k1"),
         f"grpcio, {_IN_FLIGHT} reads in flight": call_many,
-        "grpcio, one write after the other": lambda: one(caller.ask, f"SET k1 {_VALUE}"),
-        "grpcio, one read after the other": lambda: one(caller.ask, "GET k1"),
+        "grpcio, one write after the other": lambda: one(ask, f"SET k1 {_VALUE}"),
+        "grpcio, one read after the other": lambda: one(ask, "GET k1"),
         "library, a new client for each read": lambda: one(connect),
     }
 
@@ -96,16 +104,16 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.2, help="the length of a round")
     seconds = parser.parse_args().seconds
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        authority = Authority(Path(directory))
-        certificate = authority.issue("node", names=(*LOCAL, "member"))
-        files = {"TLS_CERT": certificate.cert, "TLS_KEY": certificate.key, "TLS_CA": authority.ca}
+        cert = make_certificate(Path(directory))
         measured = {}
-        for kind, settings in {"plain": {}, "tls": {**files, "PEER_TLS_NAME": "member"}}.items():
-            cluster = stack.enter_context(Cluster(Path(directory, kind), settings=settings))
-            cluster.ca = authority.ca if settings else None
+        for kind, settings in {"plain": {}, "tls": tls_settings(cert)}.items():
+            cluster = stack.enter_context(LocalCluster(Path(directory, kind), settings=settings))
+            cluster.ca = cert if settings else None
             cluster.start()
             client = stack.enter_context(cluster.client())
-            measured[kind] = works(cluster, client, cluster.caller(cluster.leader().address))
+            address, credentials = cluster.leader().address, grpc.ssl_channel_credentials(cert.read_bytes())
+            channel = grpc.secure_channel(address, credentials) if settings else grpc.insecure_channel(address)
+            measured[kind] = works(cluster, client, stack.enter_context(channel))
         for row in rows(measured, seconds):
             print(row, flush=True)
 

@@ -1,12 +1,13 @@
 """The program `raftkv serve`: runs one node, or a cluster, on this machine until Ctrl-C. The data stays.
 
-Each node is a process of its own that runs `raftkv-node`. The launcher (testing/launcher.py) starts them, and kills
-them if this program is killed. Their logs go to this program's standard error.
+Each node is a process of its own that runs `raftkv-node`. The launcher (local/forks.py) kills them if this program is
+killed. Their logs go to this program's standard error.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import signal
 import sys
@@ -19,8 +20,9 @@ from typing import Final
 from raftkv.cli.arguments import Parser, WrongUsage, default_directory, path, program_name
 from raftkv.cli.startup import STOP_SIGNALS
 from raftkv.client import arguments as client_arguments
+from raftkv.local.forks import Launcher, Program
+from raftkv.local.process import NodeProcess, Process
 from raftkv.node.config import ConfigError, load_config
-from raftkv.testing.launcher import Launcher, Program
 
 _MAX_NODES: Final = 9
 _POLL_S: Final = 0.05
@@ -85,44 +87,46 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     return arguments
 
 
+class _Node(NodeProcess):
+    def __init__(self, launcher: Launcher, id: int, arguments: argparse.Namespace) -> None:
+        data_dir = arguments.data_dir / f"node-{id}" if arguments.nodes > 1 else arguments.data_dir
+        super().__init__(id, arguments.addresses[id - 1], data_dir)
+        self._output_file, self.log_file = launcher.directory / f"{id}.out", Path(os.devnull)
+        self._launcher = launcher
+        self._words = [__name__, *self._arguments(arguments.addresses, arguments.config)]
+
+    def _spawn(self, stdout: int, stderr: int) -> Process:
+        with open(os.devnull) as nothing:
+            return Program(self._launcher, self._words, cwd=Path.cwd(), stdin=nothing.fileno(), stdout=stdout, stderr=2)
+
+
 def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[int]) -> int:
     """Run the nodes until `signals` is no longer empty, or all have ended. A second signal does not wait for them."""
-    nodes: dict[int, Program] = {}
+    nodes = [_Node(launcher, id, arguments) for id in range(1, arguments.nodes + 1)]
     try:
-        for id in range(1, arguments.nodes + 1):
-            nodes[id], is_ready = _start(launcher, id, arguments)
-            if not is_ready:
-                return 2 if nodes[id].wait() == 2 else 1  # it has said why
+        for node in nodes:
+            node.launch()
+            try:
+                node.wait_ready(math.inf)
+            except RuntimeError:
+                return 2 if node.exit_status == 2 else 1  # it has said why
+            with suppress(OSError):  # a closed pipe must not stop the nodes
+                print(node.output, end="", flush=True)
         first = arguments.addresses[0]
         client = program_name() if first == client_arguments.DEFAULT_ADDRESS else f"{program_name()} {first}"
         _note(f"The data is in {arguments.data_dir}. Ctrl-C stops. In another terminal, try: {client} SET colour blue")
         while nodes and not signals:
             time.sleep(_POLL_S)
-            for id in [id for id, node in nodes.items() if node.poll() is not None]:
-                _note(f"node {id} has ended with status {nodes.pop(id).returncode}")
+            for node in [node for node in nodes if not node.is_running]:
+                nodes.remove(node)
+                _note(f"node {node.id} has ended with status {node.exit_status}")
         return 0 if signals else 1
     finally:
-        for node in nodes.values():
+        for node in nodes:
             node.send_signal(signal.SIGCONT)
             node.send_signal(signal.SIGTERM)
-        while len(signals) < 2 and any(node.poll() is None for node in nodes.values()):
+        while len(signals) < 2 and any(node.is_running for node in nodes):
             time.sleep(_POLL_S)
-
-
-def _start(launcher: Launcher, id: int, arguments: argparse.Namespace) -> tuple[Program, bool]:
-    """Start a node, and wait until it is ready or has ended. Returns it, and whether it is ready."""
-    directory = arguments.data_dir / f"node-{id}" if arguments.nodes > 1 else arguments.data_dir
-    words = [__name__, str(id), *arguments.addresses, f"--data-dir={directory}"]
-    if arguments.config:
-        words.append(f"--config={arguments.config}")
-    reader, writer = os.pipe()
-    with open(reader) as output:
-        with open(os.devnull) as nothing, open(writer, "w"):
-            node = Program(launcher, words, cwd=Path.cwd(), stdin=nothing.fileno(), stdout=writer, stderr=2)
-        line = output.readline()
-    with suppress(OSError):  # a closed pipe must not stop the nodes
-        print(line, end="", flush=True)
-    return node, bool(line)
 
 
 def _note(line: str) -> None:
@@ -130,7 +134,7 @@ def _note(line: str) -> None:
         print(line, file=sys.stderr, flush=True)
 
 
-if __name__ == "__main__":  # the process of a node, started by `_start`
+if __name__ == "__main__":  # the process of a node, started by `_Node`
     from raftkv.cli.node import main as run_node
 
     sys.argv[0] = "raftkv-node"

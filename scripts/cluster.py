@@ -20,12 +20,10 @@ import contextlib
 import fcntl
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from local_nodes import (
@@ -51,8 +49,7 @@ if TYPE_CHECKING:
     from raftkv.client.client import Client, ClusterMember
 
 LEADER_SECONDS: Final = 5.0
-"""How long a single node without data looks for a leader that says whether it has to join, and how long all nodes may
-take to follow the leader."""
+"""How long all nodes may take to follow the leader."""
 
 
 class NotStarted(Failure):
@@ -89,7 +86,7 @@ def up(size: int, has_tls: bool) -> None:
         raise Failure(f"the cluster in {where} has no TLS: delete the directory, or choose another size")
     cluster.directory.mkdir(parents=True, exist_ok=True)
     if has_tls and cluster.ca is None:
-        from raftkv.testing.certificates import make_certificate
+        from raftkv.local.certificates import make_certificate
 
         try:
             make_certificate(cluster.directory)
@@ -97,7 +94,7 @@ def up(size: int, has_tls: bool) -> None:
             raise Failure(str(error)) from None
     CURRENT.unlink(missing_ok=True)
     CURRENT.symlink_to(cluster.directory.name)
-    missing = [node for node in cluster.nodes if node.pid() is None]
+    missing = [node for node in cluster.nodes if not node.is_running]
     if missing:
         members = start_members(cluster, missing, seconds)
     else:
@@ -105,7 +102,6 @@ def up(size: int, has_tls: bool) -> None:
         members = wait_for_leader(cluster, seconds)
     # Only the running cluster knows which nodes were removed and added again.
     leave_out([node for node in cluster.nodes if node.id not in members], missing)
-    take_in(missing, members, seconds)
     outside = nodes_outside(cluster, seconds)
     trust = [] if cluster.ca is None else ["--cacert", str(CURRENT.relative_to(ROOT) / cluster.ca.name)]
     table = [sys.executable, str(ROOT / "client.py"), *addresses(cluster), *trust, "-c", "STATUS"]
@@ -131,30 +127,24 @@ def start_members(cluster: Cluster, nodes: Sequence[Node], seconds: float) -> di
     return wait_for_leader(cluster, seconds)
 
 
-def start(nodes: Sequence[Node], seconds: float, are_newcomers: bool = False) -> None:
+def start(nodes: Sequence[Node], seconds: float) -> None:
     """Start these nodes and wait until each is ready. Prints the last line of one that is not; raises Failure."""
     say(f"starting {names(nodes)}")
-    log_ends = {node: node.log.stat().st_size if node.log.exists() else 0 for node in nodes}
     with ctrl_c_waits():
         for node in nodes:
-            node.start(are_newcomers)
-
-    def ready(node: Node) -> bool:
-        return f"node {node.id} ready on " in log_since(node, log_ends[node])
-
-    wait_for(lambda: all(ready(node) or node.pid() is None for node in nodes), seconds)
-    missing = [node for node in nodes if not ready(node)]
-    late = [node for node in missing if node.pid() is not None]
+            node.launch()
+    wait_for(lambda: all(node.is_ready or not node.is_running for node in nodes), seconds)
+    missing = [node for node in nodes if not node.is_ready]
+    late = [node for node in missing if node.is_running]
     stopped = [node for node in missing if node not in late]
     hint = ""
     for node in missing:
-        lines = log_since(node, log_ends[node]).strip().splitlines() or ["it has said nothing"]
         what = f"is not ready after {seconds:g} s" if node in late else "has stopped"
-        say(f"node {node.id} {what}: {lines[-1]}")
-        if "another process uses it" in lines[-1]:
+        say(f"node {node.id} {what}: {node.last_line}")
+        if "another process uses it" in node.last_line:
             hint = "; for a cluster on other ports, see RAFTKV_BASE_PORT in scripts/start_cluster.sh --help"
     if stopped:
-        raise NotStarted(f"{names(stopped)} did not start; the whole log: {stopped[0].log}{hint}", stopped)
+        raise NotStarted(f"{names(stopped)} did not start; the whole log: {stopped[0].log_file}{hint}", stopped)
     if late:
         verbs = "is not ready yet, and goes on" if len(late) == 1 else "are not ready yet, and go on"
         raise Failure(f"{names(late)} {verbs}; see RAFTKV_START_SECONDS in scripts/start_cluster.sh --help")
@@ -164,39 +154,8 @@ def leave_out(removed: Sequence[Node], started: Sequence[Node]) -> None:
     """Stop the removed nodes that have just been started, and print what can be done about each."""
     stop([node for node in removed if node in started])
     for node in removed:
-        what = (
-            f"scripts/node.sh kill {node.id} stops it" if node.pid() is not None else "it does not run, its data stay"
-        )
+        what = f"scripts/node.sh kill {node.id} stops it" if node.is_running else "it does not run, its data stay"
         say(f"node {node.id} is no member of the cluster any more: {what} (ADD {node.id}={node.address} takes it back)")
-
-
-def take_in(started: Sequence[Node], members: Mapping[int, ClusterMember], seconds: float) -> None:
-    """A node that was removed and added again has to join. If it has lost its data, it has just been started as a
-    founding member, which the cluster refuses: start it again."""
-    newcomers = [
-        node for node in started if node.id in members and members[node.id].is_learner and is_unused(node.data)
-    ]
-    if newcomers:
-        say(f"{names(newcomers)} {'was added again and joins' if len(newcomers) == 1 else 'were added again and join'}")
-        stop(newcomers)
-        for node in newcomers:
-            shutil.rmtree(node.data)
-        start(newcomers, seconds, are_newcomers=True)
-
-
-def is_unused(data: Path) -> bool:
-    """Whether a founding member has this directory that has never belonged to a cluster, so that it holds nothing."""
-    # Not at the top: stopping a cluster needs nothing installed.
-    from raftkv.storage.data_directory import read_identity
-
-    identity = read_identity(data)
-    return identity is not None and bool(identity.members) and not identity.cluster_id
-
-
-def log_since(node: Node, offset: int) -> str:
-    with node.log.open("rb") as log:
-        log.seek(offset)
-        return log.read().decode(errors="replace")
 
 
 def wait_for_leader(cluster: Cluster, seconds: float) -> dict[int, ClusterMember]:
@@ -224,7 +183,7 @@ def nodes_outside(cluster: Cluster, seconds: float) -> list[Node]:
         def found() -> list[Node]:
             outside = {row.id for row in client.status() if not row.leader_id}
             outside |= {member.id for member in client.members() if member.is_wiped}
-            return [node for node in cluster.nodes if node.id in outside and not node.paused()]
+            return [node for node in cluster.nodes if node.id in outside and not node.is_paused]
 
         return [] if wait_for(lambda: not found(), LEADER_SECONDS) else found()
 
@@ -245,7 +204,7 @@ def client_of(cluster: Cluster, seconds: float) -> Iterator[Client]:
     except Error as e:
         if e.code == "UNAUTHENTICATED":
             raise Failure(f"the nodes run; to wait for a leader, set RAFTKV_USER and RAFTKV_PASSWORD: {e}") from None
-        paused = [node for node in cluster.nodes if node.paused()]
+        paused = [node for node in cluster.nodes if node.is_paused]
         hint = f"{names(paused)} paused (scripts/node.sh resume <id>)" if paused else f"the logs: {cluster.directory}"
         raise Failure(f"no leader serves after {seconds:g} s: {e}; {hint}") from None
 
@@ -283,13 +242,13 @@ def down() -> None:
 def stop(running: Sequence[Node]) -> None:
     """Stop these nodes, with kill -9 if necessary."""
     for node in running:
-        node.signal(signal.SIGCONT)
-        node.signal(signal.SIGTERM)
-    if not wait_for(lambda: all(node.pid() is None for node in running), STOP_SECONDS):
-        late = [node for node in running if node.pid() is not None]
+        node.resume()
+        node.send_signal(signal.SIGTERM)
+    if not wait_for(lambda: all(not node.is_running for node in running), STOP_SECONDS):
+        late = [node for node in running if node.is_running]
         say(f"{names(late)} did not stop within {STOP_SECONDS:g} s: killed")
         for node in late:
-            kill(node)
+            node.kill()
     for node in running:
         node.pid_file.unlink(missing_ok=True)
 
@@ -300,38 +259,26 @@ def one_node(command: str, node_id: int) -> None:
     if not 1 <= node_id <= cluster.size:
         raise Failure(f"there is no node {node_id}: the cluster has {names(cluster.nodes)}")
     node = cluster.nodes[node_id - 1]
-    if node.pid() is None and command in ("pause", "resume"):
+    if not node.is_running and command in ("pause", "resume"):
         raise Failure(f"node {node_id} is not running: scripts/node.sh start {node_id} starts it")
     if command == "start":
-        if node.pid() is None:
+        if not node.is_running:
             start([node], start_seconds())
-            if is_unused(node.data) and len(cluster.running()) > 1:
-                with contextlib.suppress(Failure):  # without a leader nobody knows
-                    take_in([node], wait_for_leader(cluster, LEADER_SECONDS), start_seconds())
-        say(f"node {node_id} is running on {node.address}" + (", and paused" if node.paused() else ""))
+        say(f"node {node_id} is running on {node.address}" + (", and paused" if node.is_paused else ""))
     elif command == "kill":
-        was_dead = node.pid() is None
-        kill(node)
+        was_dead = not node.is_running
+        node.kill()
         say(f"node {node_id} was dead already" if was_dead else f"node {node_id} is dead")
     elif command == "stop":
-        was_running = node.pid() is not None
+        was_running = node.is_running
         stop([node])
         say(f"stopped node {node_id}" if was_running else f"node {node_id} was not running")
     elif command == "pause":
-        node.signal(signal.SIGSTOP)
-        wait_for(node.paused, STOP_SECONDS)
+        node.pause()
         say(f"node {node_id} is paused")
     else:
-        node.signal(signal.SIGCONT)
-        wait_for(lambda: not node.paused(), STOP_SECONDS)
+        node.resume()
         say(f"node {node_id} goes on")
-
-
-def kill(node: Node) -> None:
-    """kill -9, and wait for the end of the process."""
-    node.signal(signal.SIGKILL)
-    if not wait_for(lambda: node.pid() is None, STOP_SECONDS):
-        raise Failure(f"node {node.id} (process {node.pid()}) survives kill -9: its disk may hang")
 
 
 # ---- The commands ----------------------------------------------------------------------------------------------------
@@ -370,7 +317,7 @@ def main() -> int:
         say(f"{program}: {e}")
         return 1
     except OSError as e:
-        say(f"{program}: {e.filename or DATA}: {e.strerror}")
+        say(f"{program}: {e.filename or DATA}: {e.strerror or e}")
         return 1
     except KeyboardInterrupt:
         say(f"{program}: interrupted; nodes that were started go on (scripts/stop_cluster.sh stops them)")

@@ -8,20 +8,20 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(ROOT))  # stopping a cluster needs nothing installed
+
+from raftkv.local.process import STOP_SECONDS, NodeProcess, process_state, wait_until  # noqa: E402
+
 DATA: Final = ROOT / "data"
 CURRENT: Final = DATA / "current"
 DEFAULT_BASE_PORT: Final = 50051
-STOP_SECONDS: Final = 10.0
-"""The limit for a node to stop after SIGTERM."""
-PROC: Final = Path("/proc/self/cmdline")
-"""Linux shows processes in files; on other systems ps does."""
 
 
 class Failure(Exception):
@@ -32,62 +32,54 @@ class Failure(Exception):
 
 
 @dataclass(frozen=True)
-class Node:
-    id: int
-    address: str
-    cluster: Cluster
+class Detached:
+    """A node's process that outlives the command that has started it. Its exit status is not known."""
 
-    @property
-    def data(self) -> Path:
-        return self.cluster.directory / f"node-{self.id}"
+    pid: int
+    node: Node
 
-    @property
-    def log(self) -> Path:
-        return self.data.with_suffix(".log")
+    def poll(self) -> int | None:
+        words = command_line(self.pid)
+        return None if f"raft_node.py {self.node.id} " in words and f" --data-dir {self.node.data_dir} " in words else 0
 
-    @property
-    def pid_file(self) -> Path:
-        return self.data.with_suffix(".pid")
+    def wait(self, timeout: float | None = None) -> int:
+        if not wait_for(lambda: self.poll() is not None, timeout or STOP_SECONDS):
+            raise Failure(f"node {self.node.id} (process {self.pid}) survives kill -9: its disk may hang")
+        return 0
 
-    def pid(self) -> int | None:
-        """The node's process; None if it does not run."""
-        try:
-            pid = int(self.pid_file.read_text())
-        except (OSError, ValueError):
-            return None
-        return pid if f" {self.id} --data-dir {self.data} " in command_line(pid) else None
-
-    def start(self, is_newcomer: bool = False) -> None:
-        """Start the process and return at once. It outlives this one, and does not get its Ctrl-C. `is_newcomer`: it
-        has no data, and joins the running cluster."""
-        program = [sys.executable, str(ROOT / "raft_node.py"), str(self.id), "--data-dir", str(self.data)]
-        if is_newcomer or has_joined(self.data):
-            command = [*program, "--join", *(node.address for node in self.cluster.nodes if node != self)]
-        else:
-            command = [*program, *addresses(self.cluster)]
-        with self.log.open("ab") as log:
-            process = subprocess.Popen(
-                command,
-                cwd=ROOT,
-                env={**os.environ, **self.cluster.settings},
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        self.pid_file.write_text(f"{process.pid}\n")
-        # The kernel shows a new process's command line a moment later.
-        wait_for(lambda: self.pid() is not None or process.poll() is not None, STOP_SECONDS)
-
-    def signal(self, number: int) -> None:
-        """Send a signal, if the node runs."""
-        if (pid := self.pid()) is not None:
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, number)
+                os.kill(self.pid, number)
 
-    def paused(self) -> bool:
-        pid = self.pid()
-        return pid is not None and process_state(pid) == "T"
+
+class Node(NodeProcess):
+    """A node that each command finds again by its pid file."""
+
+    def __init__(self, node_id: int, cluster: Cluster) -> None:
+        super().__init__(node_id, f"127.0.0.1:{cluster.base_port + node_id - 1}", cluster.directory / f"node-{node_id}")
+        self._cluster = cluster
+        self._output_file = self.log_file
+        self.pid_file = self.data_dir.with_suffix(".pid")
+        with contextlib.suppress(OSError, ValueError):
+            self.process = Detached(int(self.pid_file.read_text()), self)
+        self.is_paused = self.is_running and process_state(self.pid) == "T"
+
+    def _spawn(self, stdout: int, stderr: int) -> Detached:
+        process = subprocess.Popen(
+            [sys.executable, str(ROOT / "raft_node.py"), *self._arguments(addresses(self._cluster))],
+            cwd=ROOT,
+            env={**os.environ, **self._cluster.settings},
+            stdin=subprocess.DEVNULL,
+            stdout=stdout,
+            stderr=stderr,
+            start_new_session=True,  # so it does not get this command's Ctrl-C
+        )
+        self.pid_file.write_text(f"{process.pid}\n")
+        detached = Detached(process.pid, self)
+        # The kernel shows a new process's command line a moment later.
+        wait_for(lambda: detached.poll() is None or process.poll() is not None, STOP_SECONDS)
+        return detached
 
 
 @dataclass(frozen=True)
@@ -111,7 +103,7 @@ class Cluster:
         """The nodes' settings as environment variables, besides config.ini."""
         if self.ca is None:
             return {}
-        from raftkv.testing.certificates import tls_settings  # not at the top: stopping a cluster needs no packages
+        from raftkv.local.certificates import tls_settings  # not at the top: stopping a cluster needs no packages
 
         return {f"RAFTKV_{key}": value for key, value in tls_settings(self.ca).items()}
 
@@ -121,12 +113,12 @@ class Cluster:
         match = re.fullmatch(r"cluster-([0-9]+)(?:-([0-9]+))?", directory.name)
         return Cluster(int(match[1]), int(match[2] or DEFAULT_BASE_PORT)) if match else None
 
-    @property
+    @cached_property
     def nodes(self) -> list[Node]:
-        return [Node(i + 1, f"127.0.0.1:{self.base_port + i}", self) for i in range(self.size)]
+        return [Node(node_id, self) for node_id in range(1, self.size + 1)]
 
     def running(self) -> list[Node]:
-        return [node for node in self.nodes if node.pid() is not None]
+        return [node for node in self.nodes if node.is_running]
 
 
 def clusters() -> list[Cluster]:
@@ -154,25 +146,13 @@ def current_cluster() -> Cluster:
 
 def command_line(pid: int) -> str:
     """The command of a process, with a space after each word; empty if there is no such process."""
-    if PROC.exists():
+    if Path("/proc/self/cmdline").exists():
         try:
             return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).replace("\0", " ")
         except OSError:
             return ""
     shown = subprocess.run(["ps", "-ww", "-o", "command=", "-p", str(pid)], capture_output=True, text=True, check=False)
     return shown.stdout.strip() + " "
-
-
-def process_state(pid: int) -> str:
-    """The process state as ps shows it, one letter: T is stopped. Empty if there is no such process."""
-    if PROC.exists():
-        try:
-            # The name before it is in parentheses, and may contain anything.
-            return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-        except OSError:
-            return ""
-    shown = subprocess.run(["ps", "-o", "state=", "-p", str(pid)], capture_output=True, text=True, check=False)
-    return shown.stdout.strip()[:1]
 
 
 @contextlib.contextmanager
@@ -191,12 +171,10 @@ def ctrl_c_waits() -> Iterator[None]:
 
 def wait_for(condition: Callable[[], bool], seconds: float) -> bool:
     """Whether the condition holds within so many seconds."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.02)
-    return True
+    try:
+        return wait_until(condition, "", seconds)
+    except TimeoutError:
+        return False
 
 
 def say(line: str) -> None:
@@ -207,15 +185,6 @@ def names(nodes: Sequence[Node]) -> str:
     """`node 1`, `nodes 1, 2 and 3`."""
     ids = [str(node.id) for node in nodes]
     return f"node {ids[0]}" if len(ids) == 1 else f"nodes {', '.join(ids[:-1])} and {ids[-1]}"
-
-
-def has_joined(data: Path) -> bool:
-    """Whether the directory belongs to a node that was added to the running cluster, and so needs --join."""
-    # Not at the top: stopping a cluster needs nothing installed.
-    from raftkv.storage.data_directory import read_identity
-
-    identity = read_identity(data)
-    return identity is not None and not identity.members
 
 
 def addresses(cluster: Cluster) -> list[str]:

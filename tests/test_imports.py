@@ -18,7 +18,8 @@ from pathlib import Path
 PACKAGE = Path(__file__).resolve().parent.parent / "raftkv"
 LAYERS = {
     "": (
-        *("playground", "testing", "cli", "node", "api", "server", "doctor", "client", "peers", "view", "replica"),
+        *("playground", "testing", "local", "cli", "node", "api", "server", "doctor", "client", "peers"),
+        *("view", "replica"),
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
     "api": ("http", "standard", "native", "etcd"),

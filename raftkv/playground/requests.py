@@ -9,7 +9,7 @@ import threading
 from collections import deque
 from typing import Final, TypedDict
 
-from raftkv.testing.calls import NoAnswer
+from raftkv.local.calls import NoAnswer
 from raftkv.testing.member import Node
 from raftkv.wire import raft_pb2 as wire
 

@@ -14,20 +14,17 @@ from typing import Any, Final
 from raftkv.client.access.access import Access, make_access
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client
-from raftkv.raft.types import NO_DISK
-from raftkv.testing.calls import NoAnswer
-from raftkv.testing.certificates import make_certificate, tls_settings
-from raftkv.testing.launcher import node_launcher
-from raftkv.testing.member import START_SECONDS, Node
-from raftkv.testing.ports import Port
-from raftkv.testing.process import wait_until
+from raftkv.local.calls import NoAnswer
+from raftkv.local.certificates import make_certificate, tls_settings
+from raftkv.local.cluster import ends_of_logs, is_settled, leader_among, write_config
+from raftkv.local.forks import node_launcher
+from raftkv.local.ports import Port
+from raftkv.local.process import START_SECONDS, wait_until
+from raftkv.testing.member import Node
 from raftkv.wire.etcd import rpc_pb2 as etcd
-from raftkv.wire.raft_pb2 import StatusReply
 
 SETTINGS: Final = {"ELECTION_TIMEOUT": 0.25, "HEARTBEAT_INTERVAL": 0.05, "LEASE_DURATION": 0.2, "PEER_BACKOFF": 0.2}
 """These settings are shorter than the defaults, so that tests need not wait long for a new leader."""
-_LOG_LINES: Final = 50
-"""The number of lines from each node's log in the report of a failed test."""
 _ROOT: Final = "root"
 """The name of a user and its role, and the user's password unless the test chooses one."""
 _EVERYTHING: Final = "everything"
@@ -110,8 +107,7 @@ class RaftCluster:
                 self.ca = Path(str(settings["TLS_CA"]))
             if self._users is not None:
                 settings = {"BCRYPT_COST": 4, **settings}
-            lines = [f"{key} = {value}\n" for key, value in settings.items()]
-            (directory / "config.ini").write_text("[DEFAULT]\n" + "".join(lines), encoding="utf-8")
+            write_config(directory / "config.ini", settings)
             for _ in range(self._size):
                 self._ports.append(Port())
             self.nodes = [self._node_type(id, directory, self._ports) for id in range(1, self._size + 1)]
@@ -229,9 +225,7 @@ class RaftCluster:
         return [node for node in self.nodes if node is not leader and node.is_running]
 
     def _find_leader(self) -> Node | None:
-        replies = [reply for node in self.nodes if self._has_majority(node) and (reply := node.status())]
-        leaders = [(reply.term, reply.id) for reply in replies if reply.serving]
-        return self.nodes[max(leaders)[1] - 1] if leaders else None
+        return leader_among(filter(self._has_majority, self.nodes))
 
     def _has_majority(self, node: Node) -> bool:
         """Whether the node reaches a majority. `leader` must not return a node that was just cut off, though it still
@@ -281,7 +275,7 @@ class RaftCluster:
         for node in self.nodes:
             if not node.is_running:
                 raise node.ended()
-        replies = [reply for node in self.nodes if (reply := node.status()) and _is_settled(reply)]
+        replies = [reply for node in self.nodes if (reply := node.status()) and is_settled(reply)]
         # A leader of an earlier term may not know yet that an election is going on.
         return len(replies) == len(self.nodes) and max((reply.term, reply.serving) for reply in replies)[1]
 
@@ -306,10 +300,4 @@ class RaftCluster:
 
     def logs(self) -> str:
         """The ends of the nodes' logs."""
-        parts = [f"--- log of node {node.id}\n" + "\n".join(node.log.splitlines()[-_LOG_LINES:]) for node in self.nodes]
-        return "\n".join(parts)
-
-
-def _is_settled(reply: StatusReply) -> bool:
-    has_all_votes = all(member.disk != NO_DISK for member in reply.members)
-    return reply.serves_requests and has_all_votes
+        return ends_of_logs(self.nodes)

@@ -1,8 +1,8 @@
 """Runs a node for a test, like `raftkv-node`, but the test can cut its connections to other members.
 
-The first argument lists the ports that this node can't reach at first. The test sends commands on standard input. Each
-is a line with a serial number and the new list of ports, and is written back to standard output once it is carried out.
-The node exits when standard input is closed. To inject other faults too, a program extends `Links`, and calls `run`.
+The first argument lists the ports that this node can't reach at first. Standard input is a socket on which the test
+sends commands. Each is a line with a serial number and the new list of ports, and is sent back once it is carried out.
+The node exits when the socket is closed. To inject other faults too, a program extends `Links`, and calls `run`.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Links:
             *complete, lines = (lines + data).split(b"\n")
             for line in complete:
                 self.carry_out(line.decode().partition(" ")[2])
-                os.write(1, line + b"\n")
+                os.write(0, line + b"\n")
         os._exit(1)
 
 

@@ -84,7 +84,7 @@ def _options(request: pytest.FixtureRequest, common: dict[str, Any]) -> dict[str
 
 
 def _new_cluster(options: dict[str, Any]) -> RaftCluster:
-    from raftkv.testing.launcher import node_launcher
+    from raftkv.local.forks import node_launcher
 
     node_launcher()  # call this first: the launcher's process starts up during the next import
     from raftkv.testing.cluster import RaftCluster

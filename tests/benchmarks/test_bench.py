@@ -565,10 +565,10 @@ def test_a_lengthened_log_equals_that_of_single_writes(tmp_path: Path) -> None:
 
 def test_a_start_from_a_snapshot_is_no_replay() -> None:
     class Node:
-        id, output = 1, "node 1 ready"
+        id, is_ready = 1, True
         snapshot_index = 0
 
-        def start(self, wait: bool) -> None: ...
+        def launch(self) -> None: ...
 
         def status(self, timeout: float) -> wire.StatusReply:
             return wire.StatusReply(serving=True, applied_index=2000, snapshot_index=self.snapshot_index)

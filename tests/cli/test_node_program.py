@@ -255,7 +255,6 @@ def test_wrong_arguments_give_an_error_of_one_line_and_status_2(
     ],
 )
 def test_options_may_stand_anywhere(words: list[str]):
-    """scripts/cluster.py puts --data-dir between the id and the addresses."""
     given = parse(words)
     assert (given.id, given.addresses, given.data_dir) == (1, ["h:1", "h:2"], Path("d"))
 

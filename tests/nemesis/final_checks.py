@@ -89,7 +89,7 @@ class FinalChecks:
             self._cluster.start()
             read_everything(self._cluster.addresses, keys, self._recorder, "after kill -9 of all")
             self._cluster.wait_caught_up(_CATCH_UP_SECONDS)
-        except (AssertionError, Error) as error:
+        except (AssertionError, TimeoutError, Error) as error:
             self._find("the cluster makes progress after the schedule", False, str(error))
         self._judge()
         self._compare_states()

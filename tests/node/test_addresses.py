@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from raftkv import Client
-from raftkv.testing.calls import call
+from raftkv.local.calls import call
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.nodes import Members
 from tests.support.processes import ROOT, free_port

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.local.calls import NoAnswer
+from raftkv.local.process import wait_until
 from raftkv.playground.cluster import Impossible
 from raftkv.playground.requests import MAX_WAITING, Requests
-from raftkv.testing.calls import NoAnswer
-from raftkv.testing.process import wait_until
 
 
 @pytest.mark.parametrize(("key", "value"), [("\ud800", "v"), ("k", "\ud800"), ("k" * 1001, "v"), ("k", "ü" * 501)])

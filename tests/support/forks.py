@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-from raftkv.testing import launcher
-from raftkv.testing.launcher import Launcher, Program
+from raftkv.local import forks as launcher
+from raftkv.local.forks import Launcher, Program
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = tuple(str(ROOT / name) for name in ("raft_node.py", "client.py", "storage.py"))

@@ -11,9 +11,11 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import Client, Error
-from raftkv.testing import RaftCluster, launcher, ports
-from raftkv.testing.calls import call
-from raftkv.testing.certificates import make_certificate
+from raftkv.local import forks as launcher
+from raftkv.local import ports
+from raftkv.local.calls import call
+from raftkv.local.certificates import make_certificate
+from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from raftkv.wire.raft_pb2 import StatusReply
 from tests.support.long_tests import slow_test

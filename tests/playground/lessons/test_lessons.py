@@ -5,9 +5,9 @@ import re
 
 import pytest
 
+from raftkv.local.process import wait_until
 from raftkv.playground import requests
 from raftkv.playground.cluster import Impossible
-from raftkv.testing.process import wait_until
 from tests.support.long_tests import long_test
 
 SECONDS = 30

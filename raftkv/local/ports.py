@@ -6,7 +6,7 @@ import socket
 import sys
 from typing import Final
 
-from raftkv.testing.launcher import close_in_forks
+from raftkv.local.forks import close_in_forks
 
 HOST: Final = "127.0.0.1"
 

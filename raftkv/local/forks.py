@@ -94,7 +94,7 @@ class Launcher:
 
 
 class Program:
-    """A running program, with the methods of `subprocess.Popen` that tests use."""
+    """A running program, with some methods of `subprocess.Popen`."""
 
     def __init__(
         self,
