@@ -155,7 +155,7 @@ def _aligned(table: Sequence[Sequence[str]], right: set[int]) -> list[str]:
 
 
 def markdown(run: Run) -> str:
-    """The report for docs/performance.md, between its marks."""
+    """The report in Markdown, between two marks."""
     verdicts = [[v.target.name, v.bound_in_words, v.figure_in_words, _emphasis(v.word)] for v in judge(run.rows)]
     parts = [
         BEGIN,

@@ -23,6 +23,7 @@ rm -r raftkv
 mv built/raftkv raftkv
 ln -s raftkv/wire generated
 ln -s "$root/.venv" .venv
+export PYTHONPATH=$copy # otherwise forked nodes would import the plain package of .venv
 [ $# -gt 0 ] || set -- -n 2 --dist worksteal tests/raft tests/peers tests/replica tests/state tests/storage tests/rpc \
     tests/node tests/api tests/etcd tests/client tests/cli/test_node_program.py tests/processes
 .venv/bin/python -m pytest -p no:cacheprovider "$@"

@@ -213,7 +213,8 @@ def test_compiled_modules_pass_the_tests(wheel: Path, tmp_path: Path) -> None:
 
     def run_tests(*paths: str) -> None:
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *paths]
-        done = run(command, copy, SECONDS, env={**os.environ, "RAFTKV_LONG_TESTS": "0"})
+        # Without PYTHONPATH, forked nodes would import the plain package of this environment.
+        done = run(command, copy, SECONDS, env={**os.environ, "RAFTKV_LONG_TESTS": "0", "PYTHONPATH": str(copy)})
         assert done.status == 0, done.stdout + done.stderr
 
     services = ("tests/api/etcd", "tests/api/http")

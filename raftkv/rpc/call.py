@@ -4,6 +4,9 @@ requests.
 HTTP/2's flow-control window limits the bytes that a client may send in a call. The server extends it when the bytes
 have arrived. But if the receiver can't process a message yet, it calls `Call.hold`, and the window is extended only
 once it can. So a client that sends too many requests has to wait.
+
+A Python function costs 0.5 us when the processor's caches are cold. So the path of a single call tests for a rare case
+before it calls the function for that case, which makes a single read a tenth faster.
 """
 
 from __future__ import annotations

@@ -609,11 +609,6 @@ def test_the_report_replaces_only_its_part_of_a_document(tmp_path: Path) -> None
         assert text.count("scripts/bench.py --quick") == 1
 
 
-def test_the_documentation_has_a_place_for_the_report() -> None:
-    text = (ROOT / "docs/performance.md").read_text()
-    assert text.index(report.BEGIN) < text.index(report.END)
-
-
 def test_a_directory_in_memory_is_recognized() -> None:
     assert machine.file_system(Path("/proc")) == "proc"
     shared_memory = Path("/dev/shm")

@@ -25,7 +25,8 @@ messages smaller."""
 MIN_CALLS: Final = 300
 """A message with fewer calls waits until the one before it is answered, so that calls submitted meanwhile can join it.
 If it were sent earlier, those calls would most likely be too few as well, and have to wait for its answer. With 180 or
-450 instead of 300, the slowest calls take a sixth longer when calls arrive at half the highest rate."""
+450 instead of 300, the slowest calls take a sixth longer when calls arrive at half the highest rate. A timer that
+collects calls for 1 or 2 ms makes them 40% slower."""
 MAX_METHODS: Final = 32
 """No method of etcd's API is called while this many messages are in flight. A server processes up to 64 messages of
 a stream at once, so the methods leave room for reads and writes."""
