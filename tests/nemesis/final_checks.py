@@ -121,7 +121,7 @@ class FinalChecks:
             True,
             f"a write was acknowledged after {written:.1f} s, all nodes had the same log after {caught_up:.1f} s",
         )
-        replies = [node.status() for node in self._cluster.nodes]
+        replies = [node.status(_PROGRESS_SECONDS) for node in self._cluster.nodes]
         states = {(reply.applied_index, reply.revision, reply.keys) for reply in replies if reply}
         self._find("all nodes say that they are in the same state", len(states) == 1, str(sorted(states)))
 

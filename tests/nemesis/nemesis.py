@@ -41,6 +41,7 @@ OPERATIONS_PER_SECOND: Final = 250.0
 
 _PAUSE_SECONDS: Final = (0.5, 4.0)
 """Between two faults of a lane: sometimes too short for an election, sometimes long enough for clients to continue."""
+_WARM_UP_SECONDS: Final = 60.0
 
 SETTINGS: Final = {"SEGMENT_BYTES": 1 << 15, "SNAPSHOT_LOG_BYTES": 1 << 16, "KEPT_LOG_BYTES": 1 << 14}
 """Short segments and frequent snapshots, so that faults meet new segments, saves, and members that need a snapshot. All
@@ -82,6 +83,14 @@ class FaultSchedule:
             at = done_fault.began - self._ends_at + self._seconds
             end = ", had no effect" if had_no_effect else ""
             tell(f"{at:7.1f} s  {done_fault.fault} ({done_fault.ended - done_fault.began:.1f} s{end})")
+
+
+def _warm_up(workload: Workload) -> None:
+    """Wait until all clients work. Programs that start keep the machine busy, and the faults of a short run may leave
+    no calm moment. If some client never works, the report says so."""
+    deadline = time.monotonic() + _WARM_UP_SECONDS
+    while time.monotonic() < deadline and not report.all_are_answered(workload.recorder.history()):
+        time.sleep(0.2)
 
 
 def _shuffled_for_ever(chosen: Sequence[Fault], rng: random.Random) -> Iterator[Fault]:
@@ -126,12 +135,13 @@ class Run:
             programs = LockPrograms(cluster.addresses, random.Random(f"{self._seed}/locks"), self._directory)
             workers = JobPrograms(cluster.addresses, self._directory)
             context.programs = programs.programs + workers.programs
-            schedule = FaultSchedule(context, lanes, self._seconds)
             workload.start()
             etcd_clients.start()
             programs.start()
             workers.start()
             try:
+                _warm_up(workload)
+                schedule = FaultSchedule(context, lanes, self._seconds)
                 schedule.run(workload)
                 self._undo_faults(context)
             finally:

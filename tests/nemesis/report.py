@@ -50,6 +50,12 @@ def too_seldom(done_faults: Sequence[DoneFault], kinds: Collection[str], seconds
     return [f"too seldom: {kind}, {count[kind]} of {least} times" for kind in sorted(kinds) if count[kind] < least]
 
 
+def all_are_answered(history: Sequence[Operation], times: int = 30) -> bool:
+    """Whether each kind of client has got so many answers."""
+    answers = Counter(_kind_of(operation.client) for operation in answered(history))
+    return bool(history) and all(answers[_kind_of(operation.client)] >= times for operation in history)
+
+
 def hardly_answered(history: Sequence[Operation]) -> list[str]:
     """A line for each kind of client (`reader-1` and `reader-2` are of one) that got hardly any answers to many calls,
     so that its work was not really tested."""

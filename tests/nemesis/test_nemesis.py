@@ -75,25 +75,11 @@ class NemesisRun:
         self._process.wait()
 
 
-@pytest.fixture(scope="module")
-def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, NemesisRun]]:
-    """The runs of the selected tests, all started at the beginning, since they mostly wait."""
-    needed = [item for item in request.session.items if item.name in RUNS]
-    if sandbox.why_not():
-        needed = [item for item in needed if needs_namespaces.mark not in item.iter_markers("skipif")]
-    begun: dict[str, NemesisRun] = {}
-    try:
-        for item in needed:
-            begun[item.name] = NemesisRun(tmp_path_factory.mktemp("nemesis"), RUNS[item.name])
-        yield begun
-    finally:
-        for run in begun.values():
-            run.end()
-
-
 @pytest.fixture
-def run_of_its_own(runs: dict[str, NemesisRun], request: pytest.FixtureRequest) -> NemesisRun:
-    return runs[request.node.name]
+def run_of_its_own(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NemesisRun]:
+    run = NemesisRun(tmp_path, RUNS[request.node.name])
+    yield run
+    run.end()
 
 
 @long_test
