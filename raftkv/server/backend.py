@@ -181,11 +181,11 @@ class Backend:
         self.propose(batch, writes[0][2], _Writers(self, writes, term))
 
     def read(
-        self, read: Callable[[StateMachine], T], done: Done, serializable: bool = False, caller: Caller | None = None
+        self, read: Callable[[StateMachine], T], caller: Caller | None, done: Done, serializable: bool = False
     ) -> None:
         """Call `done` with what `read` returns. The state that `read` gets has every write that was acknowledged before
-        this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock. `caller`
-        has to be given if a client gets the result and would need a user for it."""
+        this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock. It fails
+        if the caller is unchecked and that state needs users. `caller` is None if anyone may see the result."""
         number = self._begin(done)
         guarded = _guarded(read, caller is not None and caller.is_unchecked)
         if serializable:

@@ -102,7 +102,7 @@ class KV:
         def read(machine: StateMachine) -> bytes:
             return range_of_one_key(backend.encoded_header(machine.revision), key, machine.find(key))
 
-        backend.read(read, reply, is_serializable, caller)
+        backend.read(read, caller, reply, is_serializable)
 
     def _measure(self, reply: Reply, outcome: object) -> None:
         if isinstance(outcome, LargeRange):
@@ -174,7 +174,7 @@ class KV:
             else:
                 self._reply(*outcome, reply)
 
-        self._backend.read(_attempt(read), answer, caller=caller)
+        self._backend.read(_attempt(read), caller, answer)
 
     def _read_ranges(
         self,
@@ -205,7 +205,7 @@ class KV:
             else:
                 self._reply(found, revision, reply)
 
-        self._backend.read(_attempt(attempt), answer, is_serializable, caller)
+        self._backend.read(_attempt(attempt), caller, answer, is_serializable)
 
     def _read_copy(self, copy: RangeCopy, read: Callable[[RangeCopy], R], reply: Reply) -> None:
         try:

@@ -70,7 +70,7 @@ class MemberChanges:
     def _learn_changes(self, seconds: float) -> bool:
         """Wait until this member has everything that the leader has committed. Returns whether it has."""
         answer = Slot[object]()
-        self._backend.read(lambda _: True, answer.answer)
+        self._backend.read(lambda _: True, None, answer.answer)
         self._backend.run()
         return answer.wait(seconds) is True
 

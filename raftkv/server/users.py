@@ -107,7 +107,7 @@ class Users:
                 header = self._backend.header()
                 reply(rpc.AuthenticateResponse(header=header, token=self._tokens.make(request.name, auth)))
 
-        self._backend.read(lambda machine: machine.auth, take)  # linearizable: another member may have added the user
+        self._backend.read(lambda machine: machine.auth, None, take)  # linearizable: the user may be new
 
     def add_user(self, request: rpc.AuthUserAddRequest, caller: Caller, reply: Reply) -> None:
         kind, named = RequestKind.USER_ADD, rpc.AuthUserAddRequest(name=request.name, options=request.options)
@@ -218,7 +218,7 @@ class Users:
         if self._auth() == NO_AUTH:
             # Earlier versions can read the log until it has an entry about users. So do not add the first one if it
             # changes nothing.
-            self._backend.read(lambda machine: machine.auth, write_if_needed)
+            self._backend.read(lambda machine: machine.auth, caller, write_if_needed)
         else:
             write()
 

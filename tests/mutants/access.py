@@ -24,6 +24,11 @@ def _mutant(name: str, module: str, place: str, old: str, new: str, test: str) -
 
 ACCESS = [
     _mutant(
+        "a lagging follower changes the members for a user who has lost the role root",
+        *("api/etcd/cluster.py", "Cluster._catch_up", "Authorization(caller, [Administer()]).check()", "pass"),
+        "tests/api/access/test_switching.py",
+    ),
+    _mutant(
         "a read of etcd's API that began without a user is answered after users have to log in",
         *("server/backend.py", "_guarded", "if is_unchecked and", "if False and"),
         _TEST_GUARD,

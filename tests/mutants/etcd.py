@@ -271,7 +271,7 @@ _SERVICES = [
     ),
     _mutant(
         "a read of one key does not ask the leader",
-        *("server/kv.py", "KV.encoded_range", "read, reply, is_serializable", "read, reply, True"),
+        *("server/kv.py", "KV.encoded_range", "read, caller, reply, is_serializable", "read, caller, reply, True"),
         "tests/server/test_kv.py",
     ),
     _mutant(

@@ -150,7 +150,7 @@ def test_calls_of_etcds_api_time_out_while_the_disk_hangs(tmp_path: Path) -> Non
     backend._timeout = 0.5
     with node._replica_lock._lock:
         node._replica.machine.index.changed.append(b"k")
-        backend.read(lambda _: None, outcomes.append)
+        backend.read(lambda _: None, None, outcomes.append)
         backend.run()
         wait_until(lambda: outcomes, "the call has timed out")
     assert isinstance(outcomes[0], Failure)

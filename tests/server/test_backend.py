@@ -17,7 +17,7 @@ def test_bug_in_a_read_fails_that_call_alone():
     backend = Backend(host, link=None, timeout=10.0)
     outcomes = []
     for serializable in (True, False):
-        backend.read(lambda machine: machine.missing, outcomes.append, serializable)
+        backend.read(lambda machine: machine.missing, None, outcomes.append, serializable)
     backend.read_as_leader(lambda machine: machine.missing, outcomes.append)
     assert outcomes == [failures.INTERNAL] * 3
 

@@ -65,7 +65,7 @@ def test_update_is_not_repeated_after_another_client_has_removed_the_member(monk
         attempts.append(change)
         return Unknown("the leader has stopped")
 
-    def read(read: Any, done: Any) -> None:
+    def read(read: Any, caller: Any, done: Any) -> None:
         host.status().configuration = Configuration(frozenset({1, 2}))
         done(read(None))
 

@@ -9,7 +9,9 @@ from typing import Any, Final
 from raftkv.protocol.addresses import AddressError, check_address, is_wildcard, known_spelling
 from raftkv.raft.configuration import Add, Remove
 from raftkv.server import failures
-from raftkv.server.access.callers import Caller
+from raftkv.server.access.authorize import Authorization
+from raftkv.server.access.callers import Caller, Denied
+from raftkv.server.access.permissions import Administer
 from raftkv.server.backend import Backend
 from raftkv.server.failures import Failure
 from raftkv.server.host import Host, RunInBackground
@@ -44,7 +46,7 @@ class Cluster:
             reply(outcome if isinstance(outcome, Failure) else rpc.MemberListResponse(**self._answer()))
 
         if request.linearizable:
-            self._backend.read(lambda _: None, answer)
+            self._backend.read(lambda _: None, None, answer)
         else:
             answer(None)
 
@@ -61,13 +63,13 @@ class Cluster:
             def answer() -> rpc.MemberAddResponse:
                 return rpc.MemberAddResponse(member=self._member(id, address, is_learner=True), **self._answer())
 
-            self._change(Add(id, address), answer, reply)
+            self._catch_up(caller, lambda: self._change(Add(id, address), answer, reply), reply)
 
     def member_remove(self, request: rpc.MemberRemoveRequest, caller: Caller, reply: Reply) -> None:
         def remove() -> None:
             self._change(Remove(request.ID), lambda: rpc.MemberRemoveResponse(**self._answer()), reply)
 
-        self._if_member(request.ID, remove, reply)
+        self._if_member(request.ID, caller, remove, reply)
 
     def member_update(self, request: rpc.MemberUpdateRequest, caller: Caller, reply: Reply) -> None:
         def update() -> None:
@@ -78,7 +80,7 @@ class Cluster:
                 change = Add(request.ID, address)
                 self._change(change, lambda: rpc.MemberUpdateResponse(**self._answer()), reply, is_update=True)
 
-        self._if_member(request.ID, update, reply)
+        self._if_member(request.ID, caller, update, reply)
 
     def member_promote(self, request: rpc.MemberPromoteRequest, caller: Caller, reply: Reply) -> None:
         """Change nothing: a learner becomes a voter automatically as soon as it has caught up."""
@@ -90,19 +92,34 @@ class Cluster:
         else:
             reply(failures.MEMBER_NOT_FOUND)
 
-    def _if_member(self, id: int, go_on: Callable[[], None], reply: Reply) -> None:
+    def _if_member(self, id: int, caller: Caller, go_on: Callable[[], None], reply: Reply) -> None:
         """Call `go_on` if there is a member with this id. A follower first has to learn of all earlier changes: if it
         asked the leader to change the address of a removed member, the leader would add that member again."""
 
-        def check(outcome: object) -> None:
-            if isinstance(outcome, Failure):
-                reply(outcome)
-            elif id in self._host.status().configuration.members:
+        def check() -> None:
+            if id in self._host.status().configuration.members:
                 go_on()
             else:
                 reply(failures.MEMBER_NOT_FOUND)
 
-        self._backend.read(lambda _: None, check)
+        self._catch_up(caller, check, reply)
+
+    def _catch_up(self, caller: Caller, go_on: Callable[[], None], reply: Reply) -> None:
+        """Call `go_on` once this member has applied all that is committed, if the caller may still change the members.
+        The leader trusts this member, and a change carries no auth revision that the state machine could refuse."""
+
+        def check(outcome: object) -> None:
+            if isinstance(outcome, Failure):
+                reply(outcome)
+                return
+            try:
+                Authorization(caller, [Administer()]).check()
+            except Denied as denied:
+                reply(denied.failure)
+            else:
+                go_on()
+
+        self._backend.read(lambda _: None, caller, check)
 
     def _change(
         self, change: Add | Remove, answer: Callable[[], object], reply: Reply, is_update: bool = False

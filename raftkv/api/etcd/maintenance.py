@@ -151,7 +151,7 @@ class Maintenance:
             except RequestFailed as failed:
                 return failure_of(failed.error)
 
-        self._backend.read(read, take, serializable=True, caller=caller)
+        self._backend.read(read, caller, take, serializable=True)
 
     def snapshot(self, read: Callable[[Callable[[StateMachine], Contents]], Contents | None]) -> Iterator[Message]:
         """Yield the state as a database file of etcd, in pieces, and its checksum at the end. `read` calls a function

@@ -73,7 +73,7 @@ class Pages:
         elif not is_serializable and not self._host.status().leader_id:
             answer(NO_LEADER)
         else:
-            self._backend.read(lambda machine: {kind for _, kind in machine.alarms}, answer, is_serializable)
+            self._backend.read(lambda machine: {kind for _, kind in machine.alarms}, None, answer, is_serializable)
 
     def _show_metrics(self, _: Request, response: Response) -> None:
         response.respond(200, self._metrics.text().encode(), _TEXT)

@@ -74,10 +74,10 @@ class Probes:
         def problem(machine: StateMachine) -> str | None:
             return "alarm activated: CORRUPT" if any(kind == CORRUPT for _, kind in machine.alarms) else None
 
-        self._backend.read(problem, done, serializable=True)
+        self._backend.read(problem, None, done, serializable=True)
 
     def _read_locally(self, done: Done) -> None:
-        self._backend.read(lambda _: None, done, serializable=True)
+        self._backend.read(lambda _: None, None, done, serializable=True)
 
     def _read_through_leader(self, done: Done) -> None:
         status = self._host.status()
@@ -88,7 +88,7 @@ class Probes:
         elif status.lease_wait_ms:
             done(f"this leader waits {status.lease_wait_ms} ms more until the lease of an earlier leader has ended")
         else:
-            self._backend.read(lambda _: None, done)
+            self._backend.read(lambda _: None, None, done)
 
     def _check_vote(self, done: Done) -> None:
         done(NOT_FOR_LEARNERS if self._refusal() is NOT_FOR_LEARNERS else None)

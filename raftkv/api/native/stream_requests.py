@@ -165,7 +165,7 @@ class StreamRequests:
         if not server.host.is_leader:
             answer(None)
         elif request.read_index:
-            server.backend.read(lambda machine: machine.applied_index, answer)
+            server.backend.read(lambda machine: machine.applied_index, None, answer)
         elif request.keep_alive:
             server.leases.renew(request.keep_alive, answer)
         else:

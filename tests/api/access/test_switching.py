@@ -19,10 +19,11 @@ from raftkv.server.users import Users
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.api.access.members import DISABLE, ENABLE, change_users, members_with_users, token_of
+from tests.api.access.test_guard import Call
 from tests.state.etcd.test_auth_changes import Machine
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.fake_host import UNCHECKED
-from tests.support.processes import wait_until
+from tests.support.processes import free_port, wait_until
 
 
 def test_open_streams_end_when_authentication_is_enabled(caplog):
@@ -110,7 +111,7 @@ def test_read_is_repeated_if_authentication_is_enabled_again_before_its_answer(m
             answer = backend._Reader.answer
             monkeypatch.setattr(backend._Reader, "answer", answer_once_enabled)
             with nullcontext() if user else pytest.raises(Error, match="user name is empty"):
-                client._call(CALL, method, message.SerializeToString())
+                client._wait_for(CALL, method, message.SerializeToString())
             enabling[0].join()
 
 
@@ -135,6 +136,34 @@ def test_change_of_users_by_a_lagging_member_fails_once_authentication_is_on(is_
     kv.run()
     assert ("eve" in machine.auth.users) == (not is_enabled)
     assert (replies == [AUTH_CHANGED]) == is_enabled
+
+
+@pytest.mark.parametrize("user", ["", "alice"])
+def test_lagging_follower_changes_no_members_for_a_caller_who_may_not_any_more(user):
+    """Authentication has been enabled, or alice has lost the role root, while the follower's disk was slow."""
+    as_root = {"name": "alice", "role": "root"}
+    granted = RequestKind.USER_GRANT_ROLE, rpc.AuthUserGrantRoleRequest(user="alice", role="root"), b""
+    revoked = RequestKind.USER_REVOKE_ROLE, rpc.AuthUserRevokeRoleRequest(**as_root), b""
+    requests = {
+        "MemberAdd": rpc.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_port()}"]),
+        "MemberUpdate": rpc.MemberUpdateRequest(ID=3, peerURLs=[f"http://127.0.0.1:{free_port()}"]),
+        "MemberRemove": rpc.MemberRemoveRequest(ID=3),
+    }
+    with members_with_users(3) as members:
+        leader, follower = members.nodes[1], members.nodes[2]
+        change_users(leader, granted if user else DISABLE)
+        wait_until(lambda: follower.state.auth == leader.state.auth, "the follower knows")
+        before, token = leader.status().configuration, token_of(members, user) if user else ""
+        calls = {name: Call(token=token) for name in requests}
+        with follower._replica_lock._lock:
+            change_users(leader, revoked if user else ENABLE)
+            for name, request in requests.items():
+                method = follower._listener.methods.find(f"/etcdserverpb.Cluster/{name}")
+                method.begin(calls[name]).received(request.SerializeToString())
+        wait_until(lambda: all(call.outcome for call in calls.values()), "the calls end", seconds=30)
+        expected = "etcdserver: permission denied" if user else "etcdserver: authentication has been enabled"
+        assert [call.outcome[1] for call in calls.values()] == [expected] * 3
+        assert leader.status().configuration.addresses == before.addresses
 
 
 @pytest.mark.parametrize("has_watch", [False, True])

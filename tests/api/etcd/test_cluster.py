@@ -31,7 +31,7 @@ class Follower:
     def header(self, revision: int = 1) -> rpc.ResponseHeader:
         return rpc.ResponseHeader(revision=revision)
 
-    def read(self, read: Any, done: Any) -> None:
+    def read(self, read: Any, caller: Any, done: Any) -> None:
         """As `Backend.read` does, get all entries that the leader has applied."""
         self.configuration = Configuration(frozenset({1, 2, 4}), addresses={1: "one:1", 2: "moved:2", 4: "four:4"})
         done(None)
