@@ -129,9 +129,13 @@ class ChecksThread:
                     tick_at = began + TICK
                     self._every_tick()
                 elif jobs:
+                    # A hash waits for no disk. If the wait for a busy processor counted as work, the state would stay
+                    # frozen many times as long, while the log grows.
+                    clock = time.thread_time if jobs is self._hashes else time.monotonic
+                    began = clock()
                     if next(jobs[0], _FINISHED) is _FINISHED:
                         jobs.popleft()
-                    time.sleep(pause_after(time.monotonic() - began))
+                    time.sleep(pause_after(clock() - began))
                 else:
                     self._wake.wait(tick_at - began)
             for steps in [*self._file_checks]:

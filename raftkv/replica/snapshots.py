@@ -39,8 +39,9 @@ _BYTES_PER_KEY: Final = 128
 _MERGED_AT_ONCE: Final = 4000
 """The number of keys that each round merges while a request, a repair or a comparison waits: about a millisecond's
 work."""
-_MOST_HELD_BACK: Final = 4
-"""A save that is held back begins all the same when the log has grown by this many times its limit."""
+_MOST_HELD_BACK: Final = 8
+"""A save that is held back begins all the same when the log has grown by this many times its limit. Under sustained
+writes it may grow by three times during this member's own last save, and again while another member finishes one."""
 _MERGED_EACH_SECOND: Final = 100_000
 """While there are few writes, the rounds merge up to about this many keys per second, which takes 1% or 2% of the
 time. A read of a large range copies all keys, which takes several times as long while some are not merged."""

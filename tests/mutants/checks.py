@@ -46,7 +46,7 @@ CHECKS = [
     _mutant("the hash of a replaced state is used", _COMPARISON, "Comparison.hashed", "job is not self._job", "False"),
     _mutant("the state stays frozen after a hash", _LENDING, "Snapshots.take_back", "self._machine.thaw()", "pass"),
     _mutant("an announcement holds back no snapshot", _LENDING, "Snapshots.hold_back", "= until", "= 0.0"),
-    _mutant("snapshots are held back without a limit", _LENDING, "", "_BACK: Final = 4", "_BACK: Final = 400"),
+    _mutant("snapshots are held back without a limit", _LENDING, "", "_BACK: Final = 8", "_BACK: Final = 800"),
     _mutant("members that save are not waited for", _COMPARISON, "Comparison._announce_or_invite", "waits or ", ""),
     _mutant("a save that hangs is waited for", _COMPARISON, "", "_BUSY_TIMEOUT: Final = 30.0", "_BUSY_TIMEOUT = 1e9"),
     _mutant("hashes of two versions are compared", _EXCHANGE, "", " or request.hash_version != HASH_VERSION", ""),
