@@ -200,6 +200,8 @@ class ClientCall:
 class ServerCall:
     """A call as the services see it (rpc.call.Call)."""
 
+    is_member = False
+
     def __init__(self, client: ClientCall, path: str, requires_leader: bool) -> None:
         self.path = path
         self.request = SimpleNamespace(path=path, fields={b"hasleader": b"true"} if requires_leader else {})
@@ -227,6 +229,9 @@ class ServerCall:
             self._receiver.closed()
 
     # ---- for the services --------------------------------------------------------------------------------------------
+
+    def metadata(self, name: str) -> str:
+        return self.request.fields.get(name.encode(), b"").decode()
 
     def is_active(self) -> bool:
         return not self.is_over
