@@ -30,7 +30,7 @@ _Steps = Generator[None, None, None]
 _FINISHED: Final = object()
 
 
-class Host(Protocol):
+class ChecksHost(Protocol):
     """The part of the node that this module uses. All methods are safe from any thread."""
 
     @property
@@ -52,7 +52,7 @@ class ChecksThread:
 
     def __init__(
         self,
-        host: Host,
+        host: ChecksHost,
         replica: Replica,
         storage: LogStorage,
         config: NodeConfig,

@@ -409,7 +409,7 @@ class RaftNode:
         """Tell the replica that a request to the peer, or a snapshot for it, has failed. Safe from any thread."""
         self.submit(Unreachable(peer))
 
-    # ---- the interface for sending snapshots (snapshot_sender.Host) --------------------------------------------------
+    # ---- the interface for sending snapshots (snapshot_sender.SenderHost) --------------------------------------------
 
     def open_snapshot(self, meta: SnapshotMeta) -> SnapshotReader | None:
         return self._replica.snapshots.open() if self._storage.snapshot == meta else None

@@ -36,7 +36,7 @@ _INSTALL_TIMEOUT: Final = 60.0
 """Seconds that the replica may take to install a snapshot that is durable."""
 
 
-class Host(Protocol):
+class ReceiverHost(Protocol):
     """The part of the node that this module uses."""
 
     @property
@@ -50,7 +50,7 @@ class Host(Protocol):
 class SnapshotReceiver:
     def __init__(
         self,
-        host: Host,
+        host: ReceiverHost,
         incoming: IncomingSnapshot,
         note: Callable[[str], None],
     ) -> None:

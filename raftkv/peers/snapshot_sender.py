@@ -41,7 +41,7 @@ _PAUSE_AFTER_REFUSAL: Final = 60.0
 """Seconds in which a follower that has refused a snapshot gets no other one: it would most likely refuse again."""
 
 
-class Host(Protocol):
+class SenderHost(Protocol):
     """The part of the node that this module uses."""
 
     @property
@@ -68,7 +68,7 @@ class _TransferFailed(Exception):
 class SnapshotSenders:
     def __init__(
         self,
-        host: Host,
+        host: SenderHost,
         timeout: float,
         note: Callable[[str], None],
         fail: Callable[[BaseException], None],
@@ -156,7 +156,7 @@ class _Transfer:
 
     def __init__(
         self,
-        host: Host,
+        host: SenderHost,
         message: InstallSnapshot,
         address: str,
         reader: SnapshotReader,

@@ -30,7 +30,7 @@ from raftkv.rpc.tls.server import ServerTls
 _READ_BYTES: Final = 1 << 16
 _EARLY_BYTES: Final = 1000
 """A connection that sends more bytes than this before its first call is not from a member of the cluster. It moves to
-the loop for clients (`Host.default_loop`), because the server's first loop is reserved for members."""
+the loop for clients (`ConnectionHost.default_loop`), because the server's first loop is reserved for members."""
 _MAX_PIPELINED_BYTES: Final = 1 << 20
 """How much an HTTP/1.1 client may send while it waits for an answer. The server keeps this data in memory until it
 has answered."""
@@ -57,7 +57,7 @@ class Method:
     """Whether its calls may stay open for as long as the client likes."""
 
 
-class Host(Protocol):
+class ConnectionHost(Protocol):
     """The connection's server."""
 
     default_loop: Loop | None
@@ -115,7 +115,7 @@ class _Refusing:
 
     tls: ServerTls | None = None
 
-    def __init__(self, host: Host, reason: str) -> None:
+    def __init__(self, host: ConnectionHost, reason: str) -> None:
         self.default_loop, self.speak_http1, self.pinged = host.default_loop, host.speak_http1, host.pinged
         self.note_bug, self.admit, self.forget = host.note_bug, host.admit, host.forget
         self._reason = reason
@@ -135,7 +135,9 @@ class _Refusing:
 
 
 class ServerConnection(Carrier):
-    def __init__(self, connected: socket.socket, peer: str, limits: Limits, host: Host, loop: Loop, now: float) -> None:
+    def __init__(
+        self, connected: socket.socket, peer: str, limits: Limits, host: ConnectionHost, loop: Loop, now: float
+    ) -> None:
         super().__init__(connected, peer, limits)
         self.loop = loop
         self.heard_at = now

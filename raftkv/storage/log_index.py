@@ -17,7 +17,7 @@ from raftkv.raft.types import ORIGIN, LogPosition
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class EntryLocation:
     """Where the entries first..last are: in which segment (file of the log), and in which frame (one encoded batch) of
     it. The frame may also hold entries before and after them."""
 
@@ -66,7 +66,7 @@ class LogIndex:
         """The number of batches that are still needed."""
         return len(self._first)
 
-    def append(self, place: Place, terms: list[int], configurations: Iterable[int] = ()) -> None:
+    def append(self, place: EntryLocation, terms: list[int], configurations: Iterable[int] = ()) -> None:
         """Add a batch, which replaces all entries from its first one on. `terms` has the term of each entry, and
         `configurations` the indexes of those of the kind CONFIGURATION."""
         assert self.previous.index < place.first <= self.last_index + 1, f"{place} does not fit {self}"
@@ -106,13 +106,15 @@ class LogIndex:
             return self._run_term[-1]
         return self._run_term[bisect_right(self._run_first, index) - 1]
 
-    def places(self, first: int, last: int) -> Iterator[Place]:
+    def places(self, first: int, last: int) -> Iterator[EntryLocation]:
         """The places of the entries first..last, in order. The log must not change meanwhile."""
         batch = bisect_right(self._first, first) - 1
         while first <= last:
             is_last = batch + 1 == len(self._first)
             end = self.last_index if is_last else self._first[batch + 1] - 1
-            yield Place(self._segment[batch], self._offset[batch], self._frame_bytes[batch], first, min(end, last))
+            yield EntryLocation(
+                self._segment[batch], self._offset[batch], self._frame_bytes[batch], first, min(end, last)
+            )
             first = end + 1
             batch += 1
 

@@ -33,7 +33,7 @@ from raftkv.raft.types import ORIGIN, Entry, EntryKind, LogPosition
 from raftkv.storage.disk import READ_BYTES, Disk, File, disk_error, disk_errors, read_file, replace_file
 from raftkv.storage.durations import Durations
 from raftkv.storage.interface import Damaged, StorageError
-from raftkv.storage.log_index import LogIndex, Place
+from raftkv.storage.log_index import EntryLocation, LogIndex
 from raftkv.storage.segment_format import (
     FRAME_BYTES,
     HEADER_BYTES,
@@ -193,7 +193,7 @@ class SegmentedLog:
         """
         first, last = self.index.last_index + 1, previous.index
         if first <= last:
-            self.index.append(Place(0, 0, 0, first, last), [previous.term] * (last - first + 1))
+            self.index.append(EntryLocation(0, 0, 0, first, last), [previous.term] * (last - first + 1))
 
     def _recover_frame(self, path: str, header: FrameHeader, body: bytes) -> None:
         if header.batch != self._last_batch + 1:
@@ -292,7 +292,7 @@ class SegmentedLog:
 
     def _add_to_index(self, header: FrameHeader, terms: list[int], configurations: Iterable[int]) -> None:
         frame_bytes, commit_index, first = header.frame_bytes, header.commit_index, header.first_index
-        place = Place(self.last_segment, self._end, frame_bytes, first, first + header.entries - 1)
+        place = EntryLocation(self.last_segment, self._end, frame_bytes, first, first + header.entries - 1)
         self.index.append(place, terms, configurations)
         if commit_index > self.commit_index:
             self.commit_index = commit_index
@@ -368,10 +368,10 @@ def _announced_bytes(data: bytes, segment: SegmentHeader, offset: int) -> int:
     return 0 if header is None else header.frame_bytes
 
 
-def _chunks(places: Iterable[Place], chunk_bytes: int) -> Iterator[list[Place]]:
+def _chunks(places: Iterable[EntryLocation], chunk_bytes: int) -> Iterator[list[EntryLocation]]:
     """Group the places of batches that are adjacent in a file, so that each group needs only one read. A group has up
     to `chunk_bytes`, or a single batch that is larger."""
-    chunk: list[Place] = []
+    chunk: list[EntryLocation] = []
     segment = start = end = 0
     """The extent of the chunk."""
     for place in places:

@@ -22,7 +22,7 @@ STORAGE = [
     ),
     one_change(
         "a batch is written over the end of the one before",
-        *(_INDEX, "Place.end", "self.offset + self.frame_bytes", "self.offset + self.frame_bytes - 1"),
+        *(_INDEX, "EntryLocation.end", "self.offset + self.frame_bytes", "self.offset + self.frame_bytes - 1"),
         "tests/storage",
     ),
     one_change(

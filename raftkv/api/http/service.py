@@ -8,7 +8,7 @@ from raftkv.api.http.gateway import Gateway
 from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.origins import Origins
 from raftkv.api.http.pages import Pages
-from raftkv.api.http.session import Connection, Request, Response, Session
+from raftkv.api.http.session import Connection, Http1Connection, Request, Response
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.methods import Methods
 from raftkv.server.server import Server
@@ -22,8 +22,8 @@ class HttpApi:
         self._origins = Origins(cors, lambda: server.host.membership.addresses.values())
         self._pages = pages
 
-    def begin_http1(self, connection: Connection) -> Session:
-        return Session(connection, self._handle)
+    def begin_http1(self, connection: Connection) -> Http1Connection:
+        return Http1Connection(connection, self._handle)
 
     def begin_http2(self, call: Call) -> Receiver:
         return Http2Exchange(call, self._handle)

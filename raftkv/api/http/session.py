@@ -135,7 +135,7 @@ class Response:
 Handle = Callable[[Request, Response], None]
 
 
-class Session:
+class Http1Connection:
     """Receives the connection's bytes (rpc.call.Receiver)."""
 
     def __init__(self, connection: Connection, handle: Handle) -> None:

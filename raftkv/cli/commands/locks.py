@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftkv.cli.commands.programs import CHECK_INTERVAL_S, Held, Holding, NotFree, environment_of
-from raftkv.cli.replies import HeldLock, Place, Value
+from raftkv.cli.replies import HeldLock, LockWaiter, Value
 from raftkv.cli.words import Mistake
 from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
@@ -79,7 +79,7 @@ def elect(
 def _held(
     client: Client, holding: Lock | Election, variable: str, name: bytes, program: Sequence[bytes], ttl: int
 ) -> Held | Iterator[Value]:
-    place = Place(holding.compare().key, holding.token)
+    place = LockWaiter(holding.compare().key, holding.token)
     if not program:
         return until_lost(holding, place)
     environment = environment_of(client)

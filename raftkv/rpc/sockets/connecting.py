@@ -29,7 +29,7 @@ _HEAD_START_S: Final = 0.25
 _MOST_LOOKUPS: Final = 4
 """The most threads that wait for the address of one name."""
 
-Place = tuple[int, int, int, str, tuple[Any, ...]]
+SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
 """An address, as `socket.getaddrinfo` returns it."""
 
 
@@ -55,7 +55,7 @@ def avoid(address: str) -> None:
         _names.latest[host, int(port)] = latest, False
 
 
-def _race(places: list[Place], deadline: float) -> socket.socket:
+def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
     failure: OSError = TimeoutError()
     head_start = min(_HEAD_START_S, (deadline - time.monotonic()) / len(places))
     attempts: dict[int, socket.socket] = {}
@@ -84,7 +84,7 @@ def _race(places: list[Place], deadline: float) -> socket.socket:
             attempt.close()
 
 
-def _begin(place: Place) -> socket.socket:
+def _begin(place: SocketAddress) -> socket.socket:
     family, kind, protocol, _, address = place
     attempt = socket.socket(family, kind, protocol)
     attempt.setblocking(False)
@@ -100,18 +100,18 @@ class _Names:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._lookups: dict[tuple[str, int], Future[list[Place]]] = {}
+        self._lookups: dict[tuple[str, int], Future[list[SocketAddress]]] = {}
         """The latest lookup in progress for each name. All callers that need the name wait for it."""
         self._threads: Counter[tuple[str, int]] = Counter()
         """The number of lookups in progress for each name."""
-        self._known: dict[tuple[str, int], list[Place]] = {}
+        self._known: dict[tuple[str, int], list[SocketAddress]] = {}
         """The last answer for each name."""
         self.latest: dict[tuple[str, int], tuple[str, bool]] = {}
         """Name -> the address of the last connection, and whether it was the right one (see `avoid`). If it was, the
         next connection tries it first, so that all connections to a name lead to the same server. If not, the next
         connection begins with the address after it."""
 
-    def resolve(self, host: str, port: int, seconds: float) -> list[Place]:
+    def resolve(self, host: str, port: int, seconds: float) -> list[SocketAddress]:
         """Return the addresses in the order in which to try them."""
         try:
             return _look_up(host, port, socket.AI_NUMERICHOST)
@@ -134,7 +134,7 @@ class _Names:
         first = hosts.index(latest) + (not is_right) if latest in hosts else 0
         return places[first:] + places[:first]
 
-    def _begin(self, key: tuple[str, int]) -> Future[list[Place]]:
+    def _begin(self, key: tuple[str, int]) -> Future[list[SocketAddress]]:
         with self._lock:
             lookup = self._lookups.get(key)
             if lookup is None:
@@ -147,14 +147,14 @@ class _Names:
                 self._threads[key] += 1
             return lookup
 
-    def _give_up(self, key: tuple[str, int], lookup: Future[list[Place]]) -> None:
+    def _give_up(self, key: tuple[str, int], lookup: Future[list[SocketAddress]]) -> None:
         """Let the next caller begin another lookup. After a lost packet, this one may take many seconds."""
         with self._lock:
             if self._lookups.get(key) is lookup and self._threads[key] < _MOST_LOOKUPS:
                 del self._lookups[key]
 
-    def _run(self, key: tuple[str, int], lookup: Future[list[Place]]) -> None:
-        places: list[Place] = []
+    def _run(self, key: tuple[str, int], lookup: Future[list[SocketAddress]]) -> None:
+        places: list[SocketAddress] = []
         failure: Exception | None = None
         try:
             places = _look_up(*key)
@@ -170,7 +170,7 @@ class _Names:
             lookup.set_exception(failure)
 
 
-def _look_up(host: str, port: int, flags: int = 0) -> list[Place]:
+def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
     return [*socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)]
 
 

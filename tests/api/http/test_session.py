@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftkv.api.http.session import Session
+from raftkv.api.http.session import Http1Connection
 
 REQUEST = b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -37,7 +37,7 @@ def connection():
 
 
 def test_many_requests_that_arrive_together_are_answered_in_order(connection):
-    session = Session(connection, connection.answer)
+    session = Http1Connection(connection, connection.answer)
     session.received(b"".join(REQUEST % number for number in range(1000)))
     answers = b"".join(each for each in connection.done if isinstance(each, bytes))
     assert re.findall(rb"\r\n\r\n/(\d+)", answers) == [b"%d" % number for number in range(1000)]
@@ -51,7 +51,7 @@ HEAD = b"HEAD / HTTP/1.1\r\nHost: a\r\n"
     [(HEAD + b"Transfer-Encoding: chunked\r\n\r\nno size\r\n", b""), (HEAD + b"\r\nno request\r\n\r\n", b"illegal")],
 )
 def test_refusal_has_a_body_unless_the_request_is_head(connection, received, body):
-    Session(connection, connection.answer).received(received)
+    Http1Connection(connection, connection.answer).received(received)
     assert connection.done[-1] == "left"
     refusal = b"".join(each for each in connection.done if isinstance(each, bytes)).rpartition(b"HTTP/1.1 400")[2]
     assert refusal.partition(b"\r\n\r\n")[2][:7] == body
@@ -60,7 +60,7 @@ def test_refusal_has_a_body_unless_the_request_is_head(connection, received, bod
 def test_bytes_after_the_last_request_do_not_end_it(connection):
     """Some clients send a newline after the body."""
     responses = []
-    session = Session(connection, lambda request, response: responses.append(response))
+    session = Http1Connection(connection, lambda request, response: responses.append(response))
     session.received(b"POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 1\r\n\r\n1\n")
     session.received(b"\n")
     assert connection.done == [True]
@@ -71,7 +71,7 @@ def test_bytes_after_the_last_request_do_not_end_it(connection):
 
 def test_request_is_over_before_its_client_has_the_answer(connection):
     """The client's next request may arrive at once, and must not be taken for the one that is over."""
-    Session(connection, connection.answer).received(REQUEST % 1)
+    Http1Connection(connection, connection.answer).received(REQUEST % 1)
     assert connection.done[:2] == [True, False]
 
 
@@ -86,7 +86,7 @@ def test_next_piece_may_be_sent_as_soon_as_one_has_been_taken(connection):
         response.send(b"piece", response.end)
 
     connection.write = write
-    Session(connection, answer).received(REQUEST % 1)
+    Http1Connection(connection, answer).received(REQUEST % 1)
     assert connection.done[-1] == b"0\r\n\r\n"
 
 
@@ -98,7 +98,7 @@ def test_late_piece_of_a_stream_that_has_ended_is_not_sent(connection):
         response.begin()
         responses.append(response)
 
-    session = Session(connection, answer)
+    session = Http1Connection(connection, answer)
     session.received(REQUEST % 1)
     first = responses[0]
     first.end()
@@ -114,7 +114,7 @@ def test_late_piece_of_a_stream_that_has_ended_is_not_sent(connection):
 def test_request_that_waits_when_its_client_disconnects_does_not_begin(connection):
     """Nobody would end it."""
     responses = []
-    session = Session(connection, lambda request, response: responses.append(response))
+    session = Http1Connection(connection, lambda request, response: responses.append(response))
     session.received(REQUEST % 1 + REQUEST % 2)
     session.closed()
     responses[0].respond(200, b"too late")
@@ -128,6 +128,6 @@ def test_response_is_ended_if_the_client_disconnects_while_it_begins(connection)
         session.closed()
         response.ended = lambda: ended.append(request.path)
 
-    session = Session(connection, answer)
+    session = Http1Connection(connection, answer)
     session.received(REQUEST % 1)
     assert ended == ["/1"]
