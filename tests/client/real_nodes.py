@@ -1,8 +1,10 @@
 """A cluster of three nodes for all tests of a module that do not harm it, and its clients."""
 
+import grpc
 import pytest
 
 from raftkv import Client
+from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.processes import Cluster
 
 
@@ -23,3 +25,15 @@ def addresses(nodes):
 def client(addresses):
     with Client(addresses) as client:
         yield client
+
+
+def call_lease(client, method, **fields):
+    """Call a method of etcd's service Lease, as another program would."""
+    with grpc.insecure_channel(client.members()[0].address) as channel:
+        request = getattr(rpc, f"{method}Request")(**fields).SerializeToString()
+        response = channel.unary_unary(f"/etcdserverpb.Lease/{method}")(request, timeout=30)
+    return getattr(rpc, f"{method}Response").FromString(response)
+
+
+def leases(client):
+    return {lease.ID for lease in call_lease(client, "LeaseLeases").leases}

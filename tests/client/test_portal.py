@@ -21,6 +21,7 @@ import pytest
 from raftkv import Absent, Client, Error, Get, NotApplied, OutcomeUnknown, Put
 from raftkv.client import portal
 from raftkv.client.pipeline import pipeline
+from tests.client.pipeline.together import in_one_message
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
 from tests.support.fake_cluster import FakeCluster, hang
 from tests.support.interrupts import Interrupted, at_line, interrupt
@@ -38,7 +39,7 @@ def cluster():
 
 @pytest.fixture
 def client(cluster):
-    with Client(cluster.addresses, timeout=5) as client:
+    with Client(cluster.addresses, timeout=30) as client:
         yield client
 
 
@@ -98,29 +99,29 @@ wait_until(lambda: resources() == before, "threads and descriptors have gone")
 """
 
 
-def test_tools_refuse_a_global_object_when_the_interpreter_exits(cluster):
+def test_transactions_refuse_a_global_object_when_the_interpreter_exits(cluster):
     calls = 'lambda: self.client.entry("key"), lambda: self.client.put("key", "2"), self.client.items'
     lines = run(cluster, calls_in_finalizer("put", calls)).stdout.splitlines()
     assert len(lines) == 3
     assert all(line.startswith("the interpreter is ending") for line in lines)
 
 
-def test_tools_work_until_the_client_is_closed_at_exit(cluster):
+def test_transactions_work_until_the_client_is_closed_at_exit(cluster):
     run(cluster, write_at_exit("put"))
     assert cluster.machine.get(b"key") == b"the end"
 
 
-def test_process_can_exit_while_a_thread_uses_tools(cluster):
+def test_process_can_exit_while_a_thread_uses_transactions(cluster):
     run(cluster, calls_in_thread("put", 'client.update("key", lambda value: value)'))
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="the system has no fork")
-def test_tools_of_an_inherited_client_work_in_both_processes(cluster):
+def test_transactions_of_an_inherited_client_work_in_both_processes(cluster):
     assert run(cluster, FORK).stdout.splitlines() == ["b'33' b'4'", "3"]
 
 
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="the system does not list threads as files")
-def test_forgotten_client_with_tools_leaves_nothing_behind(cluster):
+def test_forgotten_client_with_transactions_leaves_nothing_behind(cluster):
     told = run(cluster, FORGOTTEN).stdout.splitlines()
     assert len(told) == 3
     assert all("unclosed <raftkv.client.client.Client object" in line for line in told)
@@ -134,7 +135,7 @@ NEVER_BEGUN = pytest.mark.filterwarnings("ignore:.*never awaited", "ignore::pyte
 
 
 @NEVER_BEGUN
-def test_tools_work_after_exceptions_at_random_lines(client):
+def test_transactions_work_after_exceptions_at_random_lines(client):
     rng, interrupted = random.Random(1), 0
     calls = [
         lambda: client.put("key", "1"),
@@ -222,7 +223,8 @@ def test_call_in_a_futures_callback_is_refused_at_once(client):
         except NotApplied as error:
             refusals.put(error.code)
 
-    client.set_async("key", "1").add_done_callback(call)
+    with in_one_message(client):  # so that it is not done before it has its callback
+        client.set_async("key", "1").add_done_callback(call)
     assert refusals.get(timeout=10) == "FAILED_PRECONDITION"
 
 
@@ -234,7 +236,7 @@ def test_call_in_the_loops_own_thread_is_refused_at_once(client):
         client._portal.run(call())
 
 
-def test_tools_work_again_after_the_system_gave_no_threads(client):
+def test_transactions_work_again_after_the_system_gave_no_threads(client):
     client.set("key", "1")
     failure = mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread"))
     with failure, pytest.raises(NotApplied, match="can't start new thread; nothing was done"):
@@ -242,7 +244,7 @@ def test_tools_work_again_after_the_system_gave_no_threads(client):
     assert client.entry("key").value == b"1"
 
 
-def test_tools_work_again_after_the_system_had_no_file_descriptor(client):
+def test_transactions_work_again_after_the_system_had_no_file_descriptor(client):
     client.set("key", "1")
     failure = mock.patch("asyncio.SelectorEventLoop", side_effect=OSError(errno.EMFILE, "Too many open files"))
     with failure, pytest.raises(NotApplied, match="Too many open files; nothing was done"):

@@ -84,7 +84,7 @@ LOCKS = [
     ),
     Mutant(
         "a waiter that gives up stays in the queue",
-        (Patch(_HOLDING, "AsyncHolding._take", "self._renewer.drop(ticket.lease)", "None"),),
+        (Patch(_HOLDING, "AsyncHolding._withdraw", "self._renewer.drop(ticket.lease)", "None"),),
         _TEST_LOCKS,
     ),
     Mutant(

@@ -43,7 +43,7 @@ def main(name: str, log: str, *addresses: str) -> None:
                 id = uuid4().hex
                 _write(told, "put", id, partial(queue.put, id))
             with suppress(Error):
-                if job := queue.take(timeout=0.05):
+                if job := queue.take(timeout=rng.choice([0, 0, 0.05])):
                     time.sleep(rng.choice([0.0, 0.05, 0.3]))  # so that faults meet jobs that are held
                     if rng.random() < 0.1:
                         job.release()

@@ -26,7 +26,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _ANSWER_S: Final = 1.0
 """If the cluster has not answered an attempt for this long, it counts as unavailable, and no longer as slow."""
-_LEAVE_S: Final = 0.05
+_WITHDRAWAL_S: Final = 0.05
 """How long an attempt that has timed out waits for the deletion of its key. That goes on in the background."""
 _ANY_LEASE: Final = 1
 """Any lease id. Reading its time to live only shows whether the cluster answers."""
@@ -78,8 +78,6 @@ class AsyncHolding:
         self._is_taken = asyncio.Event()
         """Set while there is a `_ticket`, and while the task that holds `_gate` waits because another client holds the
         lock (Ticket.is_behind)."""
-        self._leaving: asyncio.Task[None] | None = None
-        """Removes the ticket of an attempt that has failed."""
         self._owner: object = None
         self._depth = 0
         """How often the owner has acquired the reentrant lock again."""
@@ -146,17 +144,17 @@ class AsyncHolding:
             self.give_back()  # the owner acquires the lock again, so it need not release the lost one
         waits, is_timed = blocking and timeout != 0, blocking and timeout > 0
         if not waits:
-            await self._await_leaving(_ANSWER_S)
+            await self._await_withdrawals(_ANSWER_S)
         taking = self._take(owner, value, waits)
         is_held = await (self._within(timeout, taking) if is_timed else taking)
         if not is_held:
-            await self._await_leaving(_LEAVE_S if is_timed else _ANSWER_S)
+            await self._await_withdrawals(_WITHDRAWAL_S if is_timed else _ANSWER_S)
         return is_held
 
-    async def _await_leaving(self, seconds: float) -> None:
+    async def _await_withdrawals(self, seconds: float) -> None:
         """Until the key of a failed attempt is deleted, the next attempt of any client would find the lock taken."""
-        if self._leaving is not None and not self._leaving.done():
-            await asyncio.wait({self._leaving}, timeout=seconds)
+        if self._renewer.withdrawals:
+            await asyncio.wait({*self._renewer.withdrawals}, timeout=seconds)
 
     async def _within(self, timeout: float, taking: Coroutine[Any, Any, bool]) -> bool:
         attempt = asyncio.ensure_future(taking)
@@ -205,12 +203,17 @@ class AsyncHolding:
                 finally:
                     if self._ticket is None:
                         self._is_taken.clear()
-                        leaving = self._renewer.drop(ticket.lease)
-                        self._leaving = leaving if ticket.key else None
+                        self._withdraw(ticket)
         finally:
             if self._ticket is None:
                 self._gate.release()
         return self._ticket is not None
+
+    def _withdraw(self, ticket: Ticket) -> None:
+        task = self._renewer.drop(ticket.lease)
+        if task is not None and ticket.key:
+            self._renewer.withdrawals.add(task)
+            task.add_done_callback(self._renewer.withdrawals.discard)
 
     def _hold(self, ticket: Ticket, owner: object) -> None:
         self._ticket, self._owner = ticket, owner  # both before the next `await`, else the previous owner could reenter

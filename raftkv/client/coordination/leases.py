@@ -238,6 +238,8 @@ class LeaseRenewer:
         self._task: asyncio.Task[None] | None = None
         self._jobs: set[asyncio.Task[Any]] = set()
         """The running tasks of `start`. They need a reference, since the event loop keeps none."""
+        self.withdrawals: set[asyncio.Task[None]] = set()
+        """The tasks that are deleting the keys of failed attempts to get a lock."""
         self._idle: list[AsyncLease] = []
         """Leases without keys, for the next locks."""
         self._few = asyncio.Semaphore(_MAX_RENEWALS)

@@ -47,8 +47,8 @@ def test_end_of_the_block_deletes_the_keys(client, put):
 def test_lease_outlives_its_time(client, put):
     with client.lease(ttl=3) as lease:
         put(b"kept", lease)
-        first = lease._twin._until
-        wait_until(lambda: lease._twin._until > first + lease.ttl, "its whole time has passed", 20)
+        client.set("not renewed", "", ttl=lease.ttl + 1)
+        wait_until(lambda: client.get("not renewed") is None, "its whole time has passed", 30)
         assert client.get("kept") == b"v"
 
 

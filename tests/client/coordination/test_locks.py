@@ -10,6 +10,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, Delete, Error, NotApplied, NotHeld, Put
 from raftkv.client.coordination import leases
+from tests.client.real_nodes import call_lease
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.processes import wait_until
 
@@ -220,7 +221,7 @@ def test_holder_is_notified_when_its_lease_is_revoked(client, other):
     lock = client.lock("revoked", ttl=2, on_lost=told.set)
     lock.acquire()
     (ticket,) = client.keys("revoked/")
-    other._portal.run(other._portal.store.revoke(int(ticket.rpartition(b"/")[2], 16)))
+    call_lease(other, "LeaseRevoke", ID=int(ticket.rpartition(b"/")[2], 16))
     assert told.wait(10)
     assert lock.lost.is_set()
     assert not lock.locked()
@@ -318,7 +319,7 @@ def test_lock_is_lost_when_its_time_is_over_even_before_a_timer_runs(client, mon
 def test_lock_gets_a_new_lease_if_the_cluster_has_ended_the_one_that_the_client_keeps(client, other):
     with client.lock("kept"):
         (ticket,) = client.keys("kept/")
-    other._portal.run(other._portal.store.revoke(int(ticket.rpartition(b"/")[2], 16)))
+    call_lease(other, "LeaseRevoke", ID=int(ticket.rpartition(b"/")[2], 16))
     with client.lock("kept") as lock:
         assert lock.locked()
 

@@ -9,12 +9,8 @@ from queue import SimpleQueue
 import pytest
 
 from raftkv import Absent, AsyncClient, Client, NotApplied, Put, WrongType, WrongValue
+from tests.client.real_nodes import leases
 from tests.support.processes import Cluster, wait_until
-
-
-def leases(client):
-    return {*client._portal.run(client._portal.store.leases())}
-
 
 # ---- incr ------------------------------------------------------------------------------------------------------------
 

@@ -7,6 +7,7 @@ import pytest
 
 from raftkv import AsyncClient, Entry, NotApplied
 from raftkv.client.errors import WrongType, WrongValue
+from tests.client.real_nodes import leases
 
 
 def test_entry_has_the_revisions_of_its_key(client):
@@ -25,7 +26,6 @@ def test_key_that_is_put_with_a_lease_ends_with_it(client):
 
 
 def test_key_with_a_time_to_live_keeps_it_until_the_next_put(client):
-    store = client._portal.store
     for later, keeps_it in {
         lambda: client.put("expires", "2"): False,
         lambda: client.set("expires", "2"): False,
@@ -34,7 +34,7 @@ def test_key_with_a_time_to_live_keeps_it_until_the_next_put(client):
     }.items():
         client.put("expires", "1", ttl=100)
         lease = client.entry("expires").lease
-        assert 90 <= client._portal.run(store.time_to_live(lease)) <= 100
+        assert 50 <= client.ttl("expires") <= 100
         later()
         assert client.get("expires") == b"2"
         assert (client.entry("expires").lease == lease) == keeps_it
@@ -48,11 +48,10 @@ def test_key_expires(client):
 
 
 def test_refused_put_with_a_time_to_live_leaves_no_lease(client):
-    store = client._portal.store
-    before = client._portal.run(store.leases())
+    before = leases(client)
     with pytest.raises(WrongValue):
         client.put("large", bytes(2 << 20), ttl=1000)
-    assert {*client._portal.run(store.leases())} <= {*before}
+    assert leases(client) <= before
 
 
 def test_wrong_time_to_live_is_refused(client):

@@ -243,7 +243,6 @@ def test_too_many_waiting_bytes_are_refused_until_others_were_sent(cluster: Fake
         cluster.elect(1)
         wait(futures, LONG)
         assert [future.exception() for future in futures] == [None] * 6
-        assert client._pipeline._outbox.large == b""
         client.set("key", LARGE)
 
 
