@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import warnings
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from raftkv.client.access.access import Access, FilePath, make_access
@@ -105,7 +105,7 @@ class BaseClient(Inheritable):
     def _new_pipeline(self, cluster: Cluster) -> Pipeline:
         raise NotImplementedError
 
-    async def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+    def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Awaitable[Any]:
         """Send an operation through the pipeline, and return its result."""
         raise NotImplementedError
 

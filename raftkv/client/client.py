@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Coroutine
+import types
+from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import CancelledError, Future, TimeoutError
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
+from itertools import starmap
+from operator import methodcaller
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, TypeVar, overload
 
@@ -48,6 +51,7 @@ T = TypeVar("T")
 
 __all__ = ["Client", "ClusterMember", "Error", "NodeStatus", "NotApplied", "OutcomeUnknown", "WrongType", "WrongValue"]
 
+_FIRST_STEP: Final = methodcaller("send", None)
 _GRACE_S: Final = 0.2
 """How long after its deadline a caller still waits for the client's background thread (worker.py) to end the call. That
 thread is late only if a future's callback blocks it, or the machine is suspended."""
@@ -59,7 +63,9 @@ def _inline(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Ca
     @wraps(method)
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
-            method(self, *args, **kwargs).send(None)
+            # `method(...).send(None)`, but with no Python code between the two steps. If Ctrl-C came between them,
+            # Python would warn of a coroutine that was never awaited.
+            next(map(_FIRST_STEP, starmap(partial(method, self, *args, **kwargs), [()])))
         except StopIteration as end:
             result: T = end.value
             return result
@@ -277,7 +283,9 @@ class Client(BaseClient):
         # This is twice as fast, because it does not pass through the event loop's thread.
         return RangeResponse.FromString(self._wait_for(CALL, b"Range", request.SerializeToString()))
 
-    async def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+    @types.coroutine  # unlike `async def`, this does not warn if Ctrl-C drops it
+    def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Generator[Any, None, Any]:
+        yield from ()
         return self._wait_for(code, key, value, expected)
 
     def _wait_for(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:

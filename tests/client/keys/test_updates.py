@@ -9,6 +9,7 @@ import pytest
 from raftkv import AsyncClient, Client, Error, NotApplied
 from raftkv.client.keys import updates
 from raftkv.client.keys.updates import Update
+from tests.client.pipeline.together import in_one_message
 from tests.client.timeouts import timeout_of, times_out
 from tests.support.interrupts import Interrupted, interrupt
 from tests.support.long_tests import slow_test
@@ -113,5 +114,6 @@ def test_update_in_a_futures_callback_is_refused_though_others_wait(client):
             refusals.put(error.code)
 
     begin_and_forget(client, "callback")
-    client.set_async("key", "1").add_done_callback(call)
+    with in_one_message(client):  # so that it is not done before it has its callback
+        client.set_async("key", "1").add_done_callback(call)
     assert refusals.get(timeout=10) == "FAILED_PRECONDITION"

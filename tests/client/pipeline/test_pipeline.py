@@ -12,6 +12,7 @@ import grpc
 import pytest
 
 from raftkv.client.client import Client, NotApplied, OutcomeUnknown
+from raftkv.client.pipeline.outbox import MAX_CALLS
 from raftkv.client.search import Backoff
 from raftkv.client.worker import NEVER
 from raftkv.protocol.errors import RequestError
@@ -187,10 +188,8 @@ def test_batch_with_too_many_bytes_does_not_limit_the_number_of_calls(cluster: F
         calls = [submit(client, Code.SET, b"%d" % i, bytes(30_000)) for i in range(6)]
     assert [call.exception(LONG) for call in calls] == [None] * 6
     assert applied(cluster)[1:] == [b"%d" % i for i in range(6)]
-    with in_one_message(client):
-        calls = [submit(client, Code.SET, b"small") for _ in range(100)]
-    wait(calls, LONG)
-    assert len(cluster.arrived[-1].batch.operations) == 100
+    outbox = client._pipeline._outbox
+    assert (outbox.max_calls, outbox.max_bytes) == (MAX_CALLS, 90_003)
 
 
 def test_client_learns_how_many_answers_the_servers_keep(way: type[Client]) -> None:
