@@ -1,9 +1,9 @@
 """Compares this member's state with those of the others, by their hashes at the same log index.
 
 A member begins a comparison after its start, after a change of the leader, and regularly. The state can be frozen for
-only one purpose at a time, and under sustained writes a member is nearly always saving a snapshot. So the member first
-announces the comparison, and all hold back their next snapshots. When none is saving any more, it invites the others to
-an index that they are about to apply. Each freezes its state there, hashes it in the background, asks the others for
+only one purpose at a time, and under sustained writes a member is nearly always saving a snapshot. So the member
+finishes its save and announces the comparison, and all hold back their next ones. When none is saving, it invites them
+to an index that they are about to apply. Each freezes its state there, hashes it in the background, asks the others for
 their hashes, and draws its own conclusion. Nothing is written to the log. A member that is past the index, is still
 saving, or runs an earlier version gives no hash, and a missing hash never counts against a member.
 
@@ -191,7 +191,8 @@ class Comparison:
         elif self._can_join(request):
             self._open(request.index)
         if self._is_open and request.index == self._index and not request.stops:
-            self._replies.pop(sender, None)  # it takes part, whatever it has replied before
+            if sender not in self._hashes():
+                self._replies.pop(sender, None)  # it takes part, whatever it has replied before
             self._freeze(has_partner=True)
         return HashReply(self._index, self._hash)
 
@@ -221,10 +222,11 @@ class Comparison:
 
     def _announce_or_invite(self, index: int) -> None:
         self._replica.snapshots.hold_back(self._now + _RESERVATION)
+        if not self._replica.machine.can_freeze:
+            return  # if this member's save hangs, it must not hold back those of the others
         if self._announced_at is None:
             self._announced_at, self._busy = self._now, set(self._peers)
-        waits = not self._busy.isdisjoint(self._peers) and self._now < self._announced_at + _BUSY_TIMEOUT
-        if waits or not self._replica.machine.can_freeze:
+        if not self._busy.isdisjoint(self._peers) and self._now < self._announced_at + _BUSY_TIMEOUT:
             self._ask(self._peers, announces=True)
         else:
             self._open(index)

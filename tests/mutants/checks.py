@@ -47,8 +47,15 @@ CHECKS = [
     _mutant("the state stays frozen after a hash", _LENDING, "Snapshots.take_back", "self._machine.thaw()", "pass"),
     _mutant("an announcement holds back no snapshot", _LENDING, "Snapshots.hold_back", "= until", "= 0.0"),
     _mutant("snapshots are held back without a limit", _LENDING, "", "_BACK: Final = 8", "_BACK: Final = 800"),
-    _mutant("members that save are not waited for", _COMPARISON, "Comparison._announce_or_invite", "waits or ", ""),
+    _mutant("members that save are not waited for", _COMPARISON, "Comparison.replied", "if reply.is_busy", "if False"),
+    _mutant(
+        "a member whose save hangs holds back those of the others",
+        *(_COMPARISON, "Comparison._announce_or_invite", "not self._replica.machine.can_freeze", "False"),
+    ),
     _mutant("a save that hangs is waited for", _COMPARISON, "", "_BUSY_TIMEOUT: Final = 30.0", "_BUSY_TIMEOUT = 1e9"),
+    _mutant(
+        "a request erases its sender's hash", _COMPARISON, "Comparison.answer", "sender not in self._hashes()", "True"
+    ),
     _mutant("hashes of two versions are compared", _EXCHANGE, "", " or request.hash_version != HASH_VERSION", ""),
     _mutant("hashes of two clusters are compared", _EXCHANGE, "", "not is_of_cluster or ", ""),
     _mutant(

@@ -49,7 +49,7 @@ class Member:
             *(cluster.configuration, self.id, Config(lease_duration=0.0), self.storage, machine),
             *(random.Random(self.id), cluster.now, cluster.send, lambda _: None, cluster.policy, self.saver),
         )
-        self.comparison = Comparison(self.replica, INTERVAL, self, self.notes.append, cluster.now)
+        self.comparison = Comparison(self.replica, cluster.interval, self, self.notes.append, cluster.now)
         self.is_up, self.jobs = True, []
 
     def run(self, *inputs):
@@ -88,7 +88,8 @@ class Member:
 
 
 class Cluster:
-    def __init__(self, values, down=(), policy=None):
+    def __init__(self, values, down=(), policy=None, interval=INTERVAL):
+        self.interval = interval
         self.policy = policy or SnapshotPolicy()
         ids = range(1, len(values) + 1)
         self.configuration = Configuration(frozenset(ids))
@@ -275,31 +276,33 @@ def test_backup_waits_for_a_hash_and_a_hash_for_a_backup():
     assert member.hashes == 2
 
 
-def always_saving(values, *save_seconds):
-    """With a write in each step, the next snapshot is due before a save ends."""
-    cluster = Cluster(values, policy=SnapshotPolicy(log_entries=40))
+def saving(log_entries, *save_seconds):
+    """Returns a cluster that has compared once, and has had a write in each step for the last 6 s of the interval."""
+    cluster = Cluster("aaa", policy=SnapshotPolicy(log_entries=log_entries), interval=8.0)
     for member, seconds in zip(cluster.members, save_seconds, strict=True):
         member.save_seconds = seconds
-    return cluster.run(INTERVAL - 10, writes=1)
+    return cluster.run(3).run(6, writes=1)
 
 
 def test_members_that_are_always_saving_compare_regularly():
-    cluster = always_saving("aaa", 2.1, 2.7, 3.3)
-    before = [(member.hashes, member.comparison.agreed_index) for member in cluster.members]
-    cluster.run(25, writes=1)
-    for member, (hashes, agreed_index) in zip(cluster.members, before, strict=True):
-        assert member.hashes == hashes + 1
-        assert member.comparison.agreed_index > agreed_index
+    cluster = saving(25, 1.4, 2.1, 4.9)
+    before = [member.comparison.agreed_index for member in cluster.members]
+    cluster.run(8, writes=1)
+    assert [member.hashes for member in cluster.members] == [2, 2, 2]
+    assert all(member.comparison.agreed_index > index for member, index in zip(cluster.members, before, strict=True))
 
 
-def test_member_whose_save_hangs_stops_neither_the_comparison_nor_the_snapshots_of_others():
-    cluster = Cluster("aaa", policy=SnapshotPolicy(log_entries=40)).run(3)
-    cluster[1].save_seconds = cluster[2].save_seconds = 0.1
-    cluster.run(INTERVAL, writes=1)
-    saved, agreed_index = cluster[1].saved, cluster[1].comparison.agreed_index
-    cluster.run(20, writes=1)
-    assert cluster[1].saved > saved
-    assert cluster.run(20, writes=1)[1].comparison.agreed_index > agreed_index
+def test_member_whose_save_hangs_stops_neither_the_snapshots_nor_the_comparison_of_others():
+    cluster = saving(10, 0.1, 0.1, math.inf).run(1)
+    member = cluster[1]
+    saved, agreed_index = member.saved, member.comparison.agreed_index
+    cluster.run(5, writes=1)
+    assert member.saved > saved
+    cluster.run(38)
+    assert member.comparison.agreed_index == cluster[2].comparison.agreed_index > agreed_index
+    saved = member.saved
+    cluster.run(1, writes=1)
+    assert member.saved > saved
 
 
 def test_hash_of_a_state_that_a_snapshot_has_replaced_is_not_used():
