@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine
-from functools import partial, wraps
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from functools import partial, update_wrapper
+from typing import Any, Concatenate, ForwardRef, Generic, ParamSpec, TypeVar
 
 from raftkv.client.portal import Portal
 
@@ -33,9 +33,23 @@ class Blocking(Generic[A]):
 def own_methods(cls: type[T]) -> type[T]:
     """Give the methods that were made here the name of their new class, under which pickle looks for them."""
     for name, method in vars(cls).items():
-        if hasattr(method, "__wrapped__"):
+        if hasattr(method, "__signature__"):
             method.__module__, method.__qualname__ = cls.__module__, f"{cls.__name__}.{name}"
     return cls
+
+
+def like(method: Callable[..., Any]) -> Callable[[T], T]:
+    """`functools.wraps` without `__wrapped__`, by which a Mock would take a blocking method for a coroutine."""
+
+    def describe(call: Any) -> Any:
+        update_wrapper(call, method)
+        del call.__wrapped__
+        call.__signature__ = inspect.signature(method)
+        hints = method.__annotations__.items()  # `get_type_hints` must look up their names in the method's module
+        call.__annotations__ = {name: ForwardRef(hint, module=method.__module__) for name, hint in hints}
+        return call
+
+    return describe
 
 
 def blocking(
@@ -44,7 +58,7 @@ def blocking(
 ) -> Callable[Concatenate[Any, P], T]:
     """A method that waits for this one of the twin. `undo` gets the twin and the result, as in `Portal.run`."""
 
-    @wraps(method)
+    @like(method)
     def call(self: Blocking[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._portal.run(method(self._twin, *args, **kwargs), undo and partial(undo, self._twin))
 
@@ -54,7 +68,7 @@ def blocking(
 def delegated(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
     """A method that calls this one of the twin, which must be safe from any thread."""
 
-    @wraps(method)
+    @like(method)
     def call(self: Blocking[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return method(self._twin, *args, **kwargs)
 
@@ -66,7 +80,7 @@ def wrapped(
 ) -> Callable[Concatenate[Any, P], T]:
     """Like `delegated`, for a method that returns an asyncio object. `wrap` makes the blocking twin of that."""
 
-    @wraps(method)
+    @like(method)
     def call(self: Blocking[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return wrap(self._portal, method(self._twin, *args, **kwargs))
 

@@ -12,7 +12,7 @@ import types
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import CancelledError, Future, TimeoutError
 from contextlib import suppress
-from functools import partial, wraps
+from functools import partial
 from itertools import starmap
 from operator import methodcaller
 from types import TracebackType
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, T
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.arguments import as_bytes, checked_key, encoded_amount
 from raftkv.client.base import BaseClient
-from raftkv.client.blocking import own_methods, wrapped
+from raftkv.client.blocking import like, own_methods, wrapped
 from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import Election
 from raftkv.client.coordination.leases import Lease
@@ -60,7 +60,7 @@ thread is late only if a future's callback blocks it, or the machine is suspende
 def _inline(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
     """Make a method of `Client` from one of `Methods`. All that it awaits blocks, so it ends in its first step."""
 
-    @wraps(method)
+    @like(method)
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
             # `method(...).send(None)`, but with no Python code between the two steps. If Ctrl-C came between them,
@@ -69,6 +69,10 @@ def _inline(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Ca
         except StopIteration as end:
             result: T = end.value
             return result
+        except RuntimeError as error:
+            if error.__cause__ and str(error) == "coroutine raised StopIteration":  # from the caller's function
+                raise error.__cause__ from None
+            raise
         raise AssertionError(f"{method.__name__} has awaited something that needs an event loop")
 
     return call

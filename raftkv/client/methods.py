@@ -37,7 +37,7 @@ from raftkv.client.coordination.semaphores import (
     is_free,
 )
 from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
-from raftkv.client.errors import Error, WrongType, WrongValue
+from raftkv.client.errors import Error, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.transactions import (
@@ -300,18 +300,26 @@ class Methods(BaseClient):
     ) -> bool:
         """Call `function` in one of all processes that make this call with this name, while the others wait. If it
         raises, or its process dies, the next process calls it. Once it has returned, no process calls it any more.
-        Returns whether this process has called it. `ttl` and `on_lost` are as for a lock. Raises NotHeld if the lock
-        was lost before the function returned: then another process calls it too. With an `AsyncClient`, `function` may
-        be a coroutine function."""
-        once = Once(self._store, _lock(self._queues, name, ttl, on_lost), _name(name), function)
+        Returns whether this process has called it. `ttl` and `on_lost` are as for a lock. Raises OutcomeUnknown if the
+        function has returned but this could not be recorded, as when the lock was lost: then another process may call
+        it too. With an `AsyncClient`, `function` may be a coroutine function."""
+        lock = _lock(self._queues, name, ttl, on_lost)
+        once = Once(self._store, lock, _name(name), function)
         try:
-            if is_due := await self._run(once.begin()):
-                if self._is_blocking:
-                    _refuse_coroutine(function())
-                elif inspect.isawaitable(result := function()):
-                    await result
+            while not lock.is_held():  # it may be lost again before `begin` returns
+                if not await self._run(once.begin()):
+                    return False
+            if self._is_blocking:
+                _refuse_coroutine(function())
+            elif inspect.isawaitable(result := function()):
+                await result
+            try:
                 await self._run(once.complete())
-            return is_due
+            except Error as error:
+                reason = str(error).partition(";")[0]  # the rest would say that nothing was done
+                text = f"the function has run, but may run again, since recording that has failed: {reason}"
+                raise OutcomeUnknown(text, error.code) from error
+            return True
         finally:
             with suppress(Error):  # the client is closed
                 await self._run(once.end())

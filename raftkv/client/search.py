@@ -210,14 +210,6 @@ class Search:
         """No leader is known, and a whole round has found none."""
         return self.leader is None and self._has_found_none
 
-    @property
-    def has_failed(self) -> bool:
-        """Whether the members have shown that no leader can be reached. It is not enough that they are slow."""
-        if self.leader is not None:
-            return bool(self.leader.error) and self.trusted() is None
-        errors = [member.error for member in self.members]
-        return NOT_ASKED not in errors and (self._has_found_none or all(errors))
-
     def _close(self) -> None:
         for member in self.members:
             if member.call is not None:

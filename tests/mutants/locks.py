@@ -74,7 +74,7 @@ LOCKS = [
     ),
     Mutant(
         "a lock is reported as taken although the cluster has not answered",
-        (Patch(_HOLDING, "AsyncHolding._within", "attempt.done() or self._is_taken.is_set()", "True"),),
+        (Patch(_HOLDING, "AsyncHolding._within", "raise self._no_answer(max(timeout, _ANSWER_S))", "pass"),),
         ("tests/client/coordination/test_locks_and_failures.py",),
     ),
     Mutant(

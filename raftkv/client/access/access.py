@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.protocol.member_call import MemberCall, OpenStream, is_token_refused
+from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.rpc.stream import Stream
 from raftkv.rpc.transports import BUILTIN, TRANSPORTS, stream_type
 
@@ -85,6 +86,8 @@ def make_access(
     chosen = transport or os.environ.get("RAFTKV_TRANSPORT", "").lower() or BUILTIN
     if chosen not in TRANSPORTS:
         raise _invalid(f"{'transport' if transport else 'RAFTKV_TRANSPORT'} must be builtin or grpcio, not {chosen!r}")
+    if chosen != BUILTIN and has_green_threads():
+        raise _invalid('the transport grpcio would hang under gevent or eventlet: use transport="builtin"')
     if key is not None and cert is None:
         raise _invalid("key is given without cert, the certificate that it belongs to")
     files = [_checked_path(name, path) for name, path in (("ca", ca), ("cert", cert), ("key", key))]

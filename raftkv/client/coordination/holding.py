@@ -25,7 +25,7 @@ from raftkv.client.store import NOT_DONE
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _ANSWER_S: Final = 1.0
-"""If the cluster has not answered an attempt for this long, it counts as unavailable, and no longer as slow."""
+"""An attempt with a shorter timeout waits this long to learn whether the lock is free: the cluster may only be slow."""
 _WITHDRAWAL_S: Final = 0.05
 """How long an attempt that has timed out waits for the deletion of its key. That goes on in the background."""
 _ANY_LEASE: Final = 1
@@ -162,7 +162,10 @@ class AsyncHolding:
         try:
             await asyncio.wait([attempt], timeout=timeout)
             if not (attempt.done() or self._is_taken.is_set()):
-                self._check_cluster(timeout)
+                await self._await_answer(attempt, _ANSWER_S - timeout)
+            await self._await_sent()
+            if not (attempt.done() or self._is_taken.is_set()):
+                raise self._no_answer(max(timeout, _ANSWER_S))
             is_held = attempt.done() and attempt.result()
         finally:
             if not attempt.done():
@@ -172,14 +175,24 @@ class AsyncHolding:
                 self.give_back()  # this task was cancelled just when it got the lock
         return is_held
 
-    def _check_cluster(self, waited: float) -> None:
-        """Raise NotApplied if an attempt has no answer because the cluster is unavailable."""
+    async def _await_answer(self, attempt: asyncio.Future[bool], seconds: float) -> None:
+        """Wait until the attempt has ended, or is known to be behind another holder."""
+        hearing = asyncio.ensure_future(self._is_taken.wait())
+        either: list[asyncio.Future[Any]] = [attempt, hearing]
+        try:
+            await asyncio.wait(either, timeout=max(0.0, seconds), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            hearing.cancel()
+
+    async def _await_sent(self) -> None:
+        """Wait for a request of the attempt whose effect can't be withdrawn. A lock has none."""
+
+    def _no_answer(self, waited: float) -> NotApplied:
         search = self._renewer.store.cluster.search
-        if waited >= _ANSWER_S or search.has_failed:
-            code, text = "UNAVAILABLE", gave_up("the cluster does not answer", waited)
-            if search.leader is None:
-                code, text = search.why_no_leader(waited)
-            raise NotApplied(f"{text}; {NOT_DONE}", code)
+        code, text = "UNAVAILABLE", gave_up("the cluster does not answer", waited)
+        if search.leader is None:
+            code, text = search.why_no_leader(waited)
+        return NotApplied(f"{text}; {NOT_DONE}", code)
 
     async def _take(self, owner: object, value: bytes, waits: bool) -> bool:
         if (self._gate.locked() or self._queued) and not waits:

@@ -34,9 +34,9 @@ class AsyncLock(AsyncHolding):
 
     async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`: at most `timeout` seconds, or for ever if that is -1.
-        Returns whether the lock is held. Raises an Error instead of returning False if the cluster can't be reached, or
-        has not answered for a second. Without `blocking`, or with the timeout 0, this asks the cluster once, and may
-        take as long as any call of the client."""
+        Returns whether the lock is held. It takes up to a second even with a shorter timeout, while the cluster has
+        not said whether the lock is free; without an answer it raises an Error. Without `blocking`, or with the timeout
+        0, this asks the cluster once, and may take as long as any call of the client."""
         return await self.take(caller(), blocking, timeout)
 
     def locked(self) -> bool:

@@ -6,12 +6,17 @@ still holds the lock. The later ones find that key.
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
+from typing import Final
 
 from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.errors import Error, WrongType
 from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+_AGAIN_S: Final = 0.2
+"""The pause before a failed write of the key is repeated."""
 
 
 class Once:
@@ -30,7 +35,14 @@ class Once:
         return not await self._is_done()
 
     async def complete(self) -> None:
-        await self._lock.set(self._done, b"")
+        """Write the key. No other process can begin while the lock is held, so wait that long for the cluster."""
+        while True:
+            try:
+                return await self._lock.set(self._done, b"")
+            except Error as error:
+                if error.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED") or not self._lock.is_held():
+                    raise
+            await asyncio.sleep(_AGAIN_S)
 
     async def end(self) -> None:
         """Let the next process go on."""

@@ -1,7 +1,8 @@
 """Work queues (`client.queue`): a job stays in the queue until a worker acknowledges it.
 
-Each job is a key `<name>/jobs/<id>`. A worker holds it like a lock (holding.py), by a key `<name>/taken/<id>` with its
-lease. The acknowledgement deletes both keys. If the worker dies, only the second one goes, and the job is free again.
+Each job is a key `<name>/.jobs/<id>`. A worker holds it like a lock (holding.py), by a key `<name>/.taken/<id>` with
+its lease. The acknowledgement deletes both keys. If the worker dies, only the second one goes, and the job is free
+again. The dots keep these keys apart from those of a queue or lock with a name like `<name>/jobs`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from raftkv.client.blocking import Blocking, blocking, forwarded
 from raftkv.client.coordination.holding import AsyncHolding, Holding, caller, unless_failed
 from raftkv.client.coordination.leases import OnLost
 from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
-from raftkv.client.errors import NotApplied, NotHeld
+from raftkv.client.errors import NotApplied, NotHeld, WrongValue
 from raftkv.client.keys.codecs import Codec
 from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put
 from raftkv.client.watches.change import next_change
@@ -33,8 +34,11 @@ class _Jobs(Generic[V]):
     """The keys of one queue."""
 
     def __init__(self, queues: WaitQueues, name: bytes, codec: Codec[V], ttl: int) -> None:
+        if {b".jobs", b".taken"} & {*name.split(b"/")}:
+            text = "the parts .jobs and .taken of a name are reserved for the keys of queues; nothing was done"
+            raise WrongValue(text, "INVALID_ARGUMENT")
         self.queues, self.name, self.codec, self.ttl = queues, name, codec, ttl
-        self.jobs, self.taken = bounds(name + b"/jobs"), bounds(name + b"/taken")
+        self.jobs, self.taken = bounds(name + b"/.jobs"), bounds(name + b"/.taken")
 
     async def free(self) -> tuple[list[bytes], int]:
         """Return the ids of the oldest jobs that no worker holds, and a revision that is not later than the reads."""
@@ -51,10 +55,11 @@ class _Jobs(Generic[V]):
 class _JobTicket(Ticket):
     """A worker's hold on a job."""
 
-    def __init__(self, jobs: _Jobs[Any]) -> None:
+    def __init__(self, jobs: _Jobs[Any], sending: asyncio.Lock) -> None:
         super().__init__(jobs.queues, jobs.name, jobs.ttl)
         self.job = KeyValue()
         self._jobs = jobs
+        self._sending = sending
         self._is_finished = False
 
     async def reach_front(self, waits: bool = True) -> bool:
@@ -65,10 +70,11 @@ class _JobTicket(Ticket):
             for id in ids:
                 if await self._take(id):
                     return self.lease.is_alive
+                self.is_behind.set()
             if not (ids or waits):
                 return False
-            self.is_behind.set()  # from now on, the end of the timeout means that there was no job
             if not ids:
+                self.is_behind.set()  # from now on, the end of the timeout means that there was no job
                 with next_change(self._queues.store, start, revision, end) as change:
                     await change.outcome
 
@@ -81,7 +87,8 @@ class _JobTicket(Ticket):
             success=[Put(self.key, b"", self.lease.id).operation(), count, Get(job).operation()],
         )
         try:
-            response = await self._queues.store.transact(request)
+            async with self._sending:
+                response = await self._queues.store.transact(request)
         except NotApplied as refusal:
             if refusal.code != "NOT_FOUND":
                 raise
@@ -107,7 +114,9 @@ class AsyncJob(AsyncHolding, Generic[V]):
     """`Job` for the tasks of an event loop."""
 
     def __init__(self, jobs: _Jobs[V], on_lost: OnLost | None) -> None:
-        super().__init__(jobs.queues.renewer, lambda _: _JobTicket(jobs), on_lost)
+        self._sending = sending = asyncio.Lock()
+        """Locked while the request that takes a job has no answer."""
+        super().__init__(jobs.queues.renewer, lambda _: _JobTicket(jobs, sending), on_lost)
         self._codec = jobs.codec
         self._job = KeyValue()
         self._value: list[V] = []
@@ -152,6 +161,10 @@ class AsyncJob(AsyncHolding, Generic[V]):
         """Return the job to its position in the queue."""
         self._is_settled = True
         await super().release()
+
+    async def _await_sent(self) -> None:
+        async with self._sending:  # else `attempts` would count a job that no worker has got
+            pass
 
     def _hold(self, ticket: Ticket, owner: object) -> None:
         self._job = cast(_JobTicket, ticket).job

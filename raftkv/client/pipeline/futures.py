@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future, InvalidStateError, TimeoutError
@@ -28,6 +29,8 @@ from raftkv.rpc.sockets.portable import start_thread
 _LOG: Final = logging.getLogger("concurrent.futures")
 _PENDING: Final = object()
 _CANCELLED: Final = object()
+_STUCK_S: Final = 0.01
+"""How long a future whose lock is held may delay the next one."""
 
 _watched: Final[set[FutureCall]] = set()
 """The futures whose base class has its fields, and is still pending."""
@@ -55,6 +58,7 @@ class FutureCall(Future[Any], Call):
         return f"<Future at {id(self):#x} state={state}>"
 
     def done(self) -> bool:
+        self._end_if_lost()
         return self._outcome is not _PENDING
 
     def running(self) -> bool:
@@ -84,6 +88,7 @@ class FutureCall(Future[Any], Call):
         return outcome if isinstance(outcome, Error) else None
 
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        self._end_if_lost()
         self._callbacks.append(fn)
         if self._outcome is not _PENDING:
             self.run_callbacks(Exception)
@@ -197,9 +202,18 @@ def notify_waiters() -> None:
     holds one may be in a signal handler that waits for another call, so the client's threads must not wait for it."""
     if _unpublished:
         try:
-            start_thread("notify", _publish_all)
+            start_thread("notify", _supervise)
         except RuntimeError:  # the system cannot start a thread
             _publish_all()
+
+
+def _supervise() -> None:
+    """A thread may block for ever on a future whose `wait` was interrupted. Then another one takes the rest."""
+    with suppress(RuntimeError):  # the system cannot start a thread
+        while len(_unpublished) > 1:
+            start_thread("notify", _publish_all)
+            time.sleep(_STUCK_S)
+    _publish_all()
 
 
 def _publish_all() -> None:

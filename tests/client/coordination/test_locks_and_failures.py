@@ -8,7 +8,6 @@ from contextlib import suppress
 import pytest
 
 from raftkv import AsyncClient, Client, Error, NotApplied
-from raftkv.client.coordination import holding
 from tests.support.long_tests import LONG
 from tests.support.processes import Cluster, free_port, wait_until
 
@@ -40,18 +39,14 @@ def test_timeout_without_an_answer_from_the_cluster_is_an_error(take):
 
 
 @pytest.mark.parametrize("take", [lambda c, t: c.lock("late").acquire(timeout=t), lambda c, t: c.queue("late").take(t)])
-def test_timed_attempt_does_not_wait_for_a_cluster_that_hangs(nodes, monkeypatch, take):
-    monkeypatch.setattr(holding, "_ANSWER_S", 3600.0)
+def test_timed_attempt_gives_up_on_a_cluster_that_hangs(nodes, take):
     with nodes.client(timeout=3600) as client:
         with client.lock("late"):  # its lease is kept, so the next attempt sends its key at once
             pass
         for node in nodes.nodes:
             node.pause()
-        with suppress(NotApplied):
-            assert not take(client, 0.1)
-        monkeypatch.undo()
         with pytest.raises(NotApplied):
-            take(client, 1.0)
+            take(client, 0.1)
         for node in nodes.nodes:
             node.resume()
         assert client.lock("late").acquire(timeout=30)

@@ -9,7 +9,9 @@ from uuid import uuid4
 
 import pytest
 
-from raftkv import AsyncClient, Client, NotHeld, WrongType, WrongValue
+from raftkv import AsyncClient, Client, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.coordination import holding
+from raftkv.client.coordination.once import Once
 from tests.support.processes import ROOT
 
 
@@ -127,9 +129,72 @@ def test_function_runs_elsewhere_after_a_death_or_an_exception(addresses, client
         client.run_once(name, lambda: 1 / 0)
     with pytest.raises(WrongType, match="use an AsyncClient"):
         client.run_once(name, lambda: asyncio.sleep(0))
-    with pytest.raises(NotHeld):
+    with pytest.raises(StopIteration):
+        client.run_once(name, iter(()).__next__)
+    with pytest.raises(OutcomeUnknown, match=r"the function has run[^;]*$"):
         client.run_once(name, lambda: client.delete(*client.keys(name)))
     assert [client.run_once(name, print), client.run_once(name, print)] == [True, False]
+
+
+@pytest.mark.parametrize("kind", [NotApplied, OutcomeUnknown])
+def test_completion_is_recorded_once_the_cluster_is_back(client, name, monkeypatch, kind):
+    async def fail_once(_):
+        monkeypatch.undo()
+        raise kind("no member answers", "UNAVAILABLE")
+
+    assert client.run_once(name, lambda: monkeypatch.setattr(client._store, "transact", fail_once), ttl=600)
+    assert not client.run_once(name, print)
+
+
+def test_function_does_not_begin_without_the_lock(client, name, monkeypatch):
+    async def lose_meanwhile(once):
+        answer = await is_done(once)
+        if once._lock.is_held():
+            monkeypatch.undo()
+            client._queues.renewer.lose(once._lock.holder().lease)
+            await once._lock.set(name + "/done", "")  # as the next holder would
+        return answer
+
+    is_done = Once._is_done
+    monkeypatch.setattr(Once, "_is_done", lose_meanwhile)
+    assert not client.run_once(name, pytest.fail)
+
+
+def test_nested_names_do_not_share_jobs(client, name):
+    for inner in ("/jobs", "/taken"):
+        client.queue(name + inner).put("inner")
+        client.run_once(name + inner, print)
+        assert (client.queue(name).count(), client.queue(name).take(0)) == (0, None)
+        assert client.queue(name + inner).take(0).value == "inner"
+    assert [client.run_once(name + inner, print) for inner in ("/done", "")] == [True, True]
+    for inner in ("/.jobs", "/.taken/more"):
+        with pytest.raises(WrongValue, match="reserved"):
+            client.queue(name + inner)
+
+
+def test_short_timeout_waits_for_the_first_answer(addresses, name, monkeypatch):
+    monkeypatch.setattr(holding, "_ANSWER_S", 3600.0)
+    with Client(addresses, timeout=30) as client:
+        assert client.lock(name).acquire(timeout=1e-6)
+        assert not client.lock(name).acquire(timeout=1e-6)
+        assert client.queue(name).take(1e-6) is None
+        client.queue(name).put("job")
+        assert client.queue(name).take(1e-6).attempts == 1
+
+
+def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch):
+    async def answer_late(request):
+        is_sent.set()
+        return await transact(request)
+
+    async def give_up_once_sent(*_):
+        await is_sent.wait()
+
+    client.queue(name).put("job")
+    is_sent, transact = asyncio.Event(), client._store.transact
+    monkeypatch.setattr(client._store, "transact", answer_late)
+    monkeypatch.setattr(holding.AsyncHolding, "_await_answer", give_up_once_sent)
+    assert client.queue(name).take(1e-6).attempts == 1
 
 
 def test_asyncio_has_the_same(addresses, name):

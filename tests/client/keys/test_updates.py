@@ -117,3 +117,8 @@ def test_update_in_a_futures_callback_is_refused_though_others_wait(client):
     with in_one_message(client):  # so that it is not done before it has its callback
         client.set_async("key", "1").add_done_callback(call)
     assert refusals.get(timeout=10) == "FAILED_PRECONDITION"
+
+
+def test_stop_iteration_of_the_function_reaches_the_caller(addresses):
+    with Client(addresses) as client, pytest.raises(StopIteration):
+        client.update("stopped", lambda _: next(iter(())))

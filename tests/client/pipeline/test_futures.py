@@ -368,6 +368,17 @@ def test_end_of_a_with_block_waits_no_longer_than_the_timeout(cluster: FakeClust
     assert error.code == "DEADLINE_EXCEEDED"
 
 
+def test_interrupted_wait_does_not_affect_other_futures(cluster: FakeCluster) -> None:
+    with Client(cluster.addresses, timeout=LONG) as client:
+        for line in range(1, 80):
+            with in_one_message(client):
+                interrupted, other = (client.set_async("key", "") for _ in range(2))
+                assert not wait([other], 0).done
+                with suppress(Interrupted), at_line(line, interrupt, concurrent.futures):
+                    wait([interrupted], 0)
+            assert wait([other], LONG).done
+
+
 def test_waiter_is_told_though_no_thread_can_be_started(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.client.pipeline.futures.start_thread", Mock(side_effect=RuntimeError))
     with Client(cluster.addresses) as client:

@@ -87,6 +87,26 @@ def test_child_has_the_client_and_its_mirror_but_not_what_the_parent_holds(addre
     run(addresses, PATCHES[kind], IMPORT, program)
 
 
+def test_inherited_future_is_done_in_the_child():
+    program = """
+        import socket
+        silent = socket.create_server(("127.0.0.1", 0))
+        client = Client(f"127.0.0.1:{silent.getsockname()[1]}", timeout=600)
+        polled, wrapped = client.get_async(name), client.get_async(name)
+
+        async def wait():
+            await asyncio.wait_for(asyncio.wrap_future(wrapped), 30)
+
+        def child():
+            assert polled.done()
+            assert "stays with the parent process" in refusal(lambda: asyncio.run(wait()))
+
+        in_child(child)
+        client.close()
+    """
+    run([], IMPORT, program)
+
+
 def test_inherited_mirror_calls_back_although_the_child_never_uses_the_client(addresses):
     program = """
         client, seen = Client(addresses, timeout=30), []
@@ -204,6 +224,16 @@ ORDERS = {
 @pytest.mark.parametrize("order", [pytest.param(o, marks=[slow_test] * ("client" in o)) for o in ORDERS])
 def test_two_clients_work_among_greenlets(addresses, library, order):
     run(addresses, *ORDERS[order](PATCHES[library]), EVERYTHING, warnings="not greened")
+
+
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+def test_grpcio_is_refused_among_greenlets(addresses, library):
+    create = 'create = lambda: Client(addresses, transport="grpcio"); early = create()'
+    check = """
+        for call in (create, lambda: early.get(name)):
+            assert 'use transport="builtin"' in refusal(call)
+    """
+    run(addresses, IMPORT, create, PATCHES[library], check, warnings="not greened")
 
 
 @slow_test
