@@ -167,7 +167,10 @@ def test_frame_that_arrives_in_tiny_pieces_takes_no_more_memory_than_in_large_on
     try:
         for start in range(0, len(data) - 2, 2):
             server.receive(data[start : start + 2])
-        assert tracemalloc.get_traced_memory()[0] < 2 * http2.MAX_FRAME_BYTES
+        # Other threads of this process allocate, too.
+        files = [tracemalloc.Filter(True, file) for file in (__file__, http2.__file__, frames.__file__)]
+        kept = sum(trace.size for trace in tracemalloc.take_snapshot().filter_traces(files).traces)
+        assert http2.MAX_FRAME_BYTES / 2 < kept < 2 * http2.MAX_FRAME_BYTES
     finally:
         tracemalloc.stop()
     assert not server.events
