@@ -1,4 +1,4 @@
-"""The program `raftkv`, also run as `python -m raftkv`: starts a server or the interactive client."""
+"""The program `raftkv`, also run as `python -m raftkv`: starts a server, a tool or the interactive client."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     match [word.lower() for word in words[:2]]:
         case ["help"]:
             words = ["--help"]
-        case ["help", "serve" | "playground" as name]:
+        case ["help", "serve" | "playground" | "restore" as name]:
             words = [name, "--help"]
     match [word.lower() for word in words[:1]]:
         case ["serve"]:
@@ -28,6 +28,10 @@ def main(argv: Sequence[str] | None = None) -> int:
             from raftkv.playground.main import main as playground
 
             return playground(words[1:])
+        case ["restore"]:
+            from raftkv.cli.admin import main as admin
+
+            return admin(["restore", *words[1:]], "raftkv")
     from raftkv.cli.client import main as client
 
     return client(words)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fuzzes the parsers of HTTP/2, HPACK, protobuf and the files: see tests/fuzz/cli.py, and --help."""
+"""Fuzzes the parsers of HTTP/2, HPACK, protobuf, the files and bbolt: see tests/fuzz/cli.py, and --help."""
 
 import sys
 from pathlib import Path

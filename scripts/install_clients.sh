@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the programs with which tests/clients and tests/etcd call a node as others do: gRPC's clients for Go and Node,
-# nghttp and h2load, etcd's clients, Prometheus' promtool, the proxy Traefik, and for tests/browser Chromium and the
-# accessibility checker axe. They go to .venv-clients, except for the system's packages.
+# nghttp and h2load, etcd with its clients, Prometheus' promtool, the proxy Traefik, and for tests/browser Chromium and
+# the accessibility checker axe. They go to .venv-clients, except for the system's packages.
 # Prints one line that names what could not be installed; the tests that need it are skipped. Later runs install only
 # what is missing.
 
@@ -39,13 +39,13 @@ go_client() {
         go build -o "$place/$1" "$root/$2" >/dev/null 2>&1 || missing+=("$1")
 }
 
-# prometheus_tool: only this program of the package, which would also start a server.
-prometheus_tool() {
-    command -v promtool >/dev/null || [ -x "$place/promtool" ] && return
-    (cd "$place" && { apt-get download prometheus || { apt-get update && apt-get download prometheus; }; } &&
-        dpkg-deb --fsys-tarfile prometheus_*.deb | tar -x --strip-components=3 ./usr/bin/promtool) >/dev/null 2>&1
-    rm -f "$place"/prometheus_*.deb
-    [ -x "$place/promtool" ] || missing+=(promtool)
+# packaged_program NAME PACKAGE: only this program of Debian's package, which would also start a server.
+packaged_program() {
+    command -v "$1" >/dev/null || [ -x "$place/$1" ] && return
+    (cd "$place" && { apt-get download "$2" || { apt-get update && apt-get download "$2"; }; } &&
+        dpkg-deb --fsys-tarfile "$2"_*.deb | tar -x --strip-components=3 "./usr/bin/$1") >/dev/null 2>&1
+    rm -f "$place/$2"_*.deb
+    [ -x "$place/$1" ] || missing+=("$1")
 }
 
 # traefik_proxy: only for the long tests. Debian has no package of it.
@@ -64,7 +64,8 @@ for name in nghttp h2load etcdctl chromium; do
     command -v "$name" >/dev/null || missing+=("$name")
 done
 
-prometheus_tool
+packaged_program promtool prometheus
+packaged_program etcd etcd-server
 traefik_proxy
 python_client etcd3 'etcd3==0.12.0' 'protobuf<3.21' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'

@@ -1,7 +1,7 @@
 """The program `python -m raftkv.admin`, which shows, creates and changes data directories of stopped nodes.
 
     dump                prints a data directory, as storage.py does in a clone
-    restore             creates the data directory of one member of a new cluster from a backup
+    restore             creates the data directory of one member of a new cluster from a backup or etcd's snapshot
     force-new-cluster   creates a cluster of one member from a member's directory, if the majority is lost for ever
     set-addresses       changes all members' addresses in one member's directory, after all members have moved
 
@@ -15,10 +15,12 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
+from raftkv.cli import id_exchange
 from raftkv.cli.arguments import (
     ADMIN,
     SET_ADDRESSES,
@@ -30,8 +32,9 @@ from raftkv.cli.arguments import (
     path,
 )
 from raftkv.cli.dump import add_dump_arguments, print_directory
-from raftkv.cli.replies import shown_keys, write
+from raftkv.cli.replies import TransientLine, shown_keys, write
 from raftkv.cli.restore import (
+    Backup,
     Survivor,
     Unusable,
     bumped,
@@ -47,50 +50,57 @@ from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.protocol.addresses import AddressError, canonical, check_reachable, parse_members
 from raftkv.raft.log import configurations_of
 from raftkv.raft.types import Configuration
+from raftkv.state.machine import FrozenState
 
 CONFIRMATION: Final = "--accept-that-acknowledged-writes-may-be-lost"
 _MAX_BUMP_DIGITS: Final = 12
 """Small enough that the revision still fits into 64 bits after many restores."""
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def main(argv: Sequence[str] | None = None, program: str = ADMIN) -> int:
     """Run the command. Returns the exit status: 0 done, 1 failed, 2 wrong arguments, 130 ended by Ctrl-C."""
     try:
         leave_ctrl_c()
-        arguments = _parser().parse_args(argv)
+        arguments = _parser(program).parse_args(argv, argparse.Namespace(program=program))
         if arguments.run is None:
             return print_directory(ADMIN, str(arguments.directory), arguments.full)
         lines: list[str] = arguments.run(arguments)
     except (AddressError, WrongUsage) as error:
-        return _complain(error, 2)
+        return _complain(program, error, 2)
     except Unusable as error:
-        return _complain(error, 1)
+        return _complain(program, error, 1)
     except KeyboardInterrupt:
         return INTERRUPTED
     try:
         if sys.stdout is not None:  # None: the program was started with its standard output closed
             write(sys.stdout, os.fsencode("\n".join(lines)) + b"\n")  # a file name can have any bytes
     except OSError as error:
-        return int(give_up_output(f"{ADMIN}: done, but cannot write what to do next", error))
+        return int(give_up_output(f"{program}: done, but cannot write what to do next", error))
     return 0
 
 
-def _complain(error: Exception, status: int) -> int:
-    print(f"{ADMIN}: {error}", file=sys.stderr)
+def _complain(program: str, error: Exception, status: int) -> int:
+    print(f"{program}: {error}", file=sys.stderr)
     return status
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = Parser(prog=ADMIN, description="Creates and changes data directories of nodes that are not running.")
+def _parser(program: str) -> argparse.ArgumentParser:
+    parser = Parser(prog=program, description="Creates and changes data directories of nodes that are not running.")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
     dump = commands.add_parser("dump", help="print a member's identity, metadata and log")
     add_dump_arguments(dump)
     dump.set_defaults(run=None)
-    restore = commands.add_parser("restore", help="make a member of a new cluster out of a backup")
-    restore.add_argument("backup", type=path, metavar="BACKUP", help="a file written by the client's command BACKUP")
+    restore = commands.add_parser("restore", help="make a member of a new cluster out of a backup or etcd's snapshot")
+    restore.add_argument(
+        "backup", type=path, metavar="BACKUP", help="a file of BACKUP or of `etcdctl snapshot save`, or member/snap/db"
+    )
     restore.add_argument("id", type=member_id, help="the id of the member to restore")
     restore.add_argument("addresses", nargs="+", metavar="address", help="host:port of each member of the new cluster")
-    restore.add_argument("--cluster-id", type=_cluster_id, help="as printed when the first member was restored")
+    source = restore.add_mutually_exclusive_group()
+    source.add_argument(
+        "--together", action="store_true", help="all members are restored at the same time, and agree on a cluster id"
+    )
+    source.add_argument("--cluster-id", type=_cluster_id, help="as printed when the first member was restored")
     restore.add_argument("--data-dir", type=path, help="the directory to make (default: data/node-<id>)")
     restore.set_defaults(run=_restore)
     force = commands.add_parser(
@@ -144,36 +154,81 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
     member = arguments.id
     check_is_member(member, members)
     check_reachable(members)
-    backup = str(arguments.backup)
     directory = str(arguments.data_dir or default_directory(member))
     check_directory(directory)
-    found, bump = read_backup(backup), arguments.bump_revision
-    # All members need the same bump. It is part of the checksum in the cluster's id, so a different bump is refused.
-    fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
-    cluster_id = arguments.cluster_id or new_cluster_id(fingerprint, members)
-    check_cluster_id(cluster_id, fingerprint, members)
-    state = bumped(found.state, bump)
-    make_directory(directory, state, state.applied_term, member, members, cluster_id)
-    keys = shown_keys(len(state.records))
+    found, state, cluster_id = _make_member(arguments, members, directory)
     lines = [
-        f"restored {keys}, as entry {state.applied_index} of the log left them, into {directory}",
+        f"restored {_describe(found, state)}, into {directory}",
         f"it belongs to member {member} of the new cluster {cluster_id.hex()}",
     ]
     others = [other for other in sorted(members) if other != member]
-    if others and arguments.cluster_id is None:
+    if others and arguments.cluster_id is None and not arguments.together:
         lines += ["now the same for the other members, each on its machine, with a copy of the backup:"]
         for other in others:
-            words = [backup, str(other), *arguments.addresses, "--cluster-id", cluster_id.hex()]
-            if bump:
-                words += ["--bump-revision", str(bump)]
+            words = [str(arguments.backup), str(other), *arguments.addresses, "--cluster-id", cluster_id.hex()]
+            if arguments.bump_revision:
+                words += ["--bump-revision", str(arguments.bump_revision)]
             if arguments.data_dir:
                 words += ["--data-dir", _directory_of(other, member, arguments.data_dir)]
-            lines.append(f"  {ADMIN} restore {shlex.join(words)}")
+            lines.append(f"  {arguments.program} restore {shlex.join(words)}")
     return [
         *lines,
         f"when all are restored, start member {member} with",
         f"  {_start(member, arguments.addresses, directory)}",
     ]
+
+
+def _make_member(
+    arguments: argparse.Namespace, members: Mapping[int, str], directory: str
+) -> tuple[Backup, FrozenState, bytes]:
+    """Returns what was read, what was written, and the cluster's id."""
+    member, bump = arguments.id, arguments.bump_revision
+    first, *others = sorted(members)
+    with ExitStack() as opened:
+        line = opened.enter_context(closing(TransientLine(sys.stderr)))
+
+        def progress(step: str, done: int, total: int) -> None:
+            line.show(f"{step}: {min(100 * done // total, 99)}%" if total else step)
+
+        def say(text: str) -> None:
+            line.close()
+            print(f"{arguments.program}: {text}", file=sys.stderr)
+
+        hands_out = arguments.together and member == first and others
+        listener = opened.enter_context(id_exchange.listen(members[first])) if hands_out else None
+        found = read_backup(str(arguments.backup), progress)
+        # All members need the same bump. It is part of the checksum in the cluster's id, so another one is refused.
+        fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
+        if arguments.together and member != first:
+            say(f"waits for the same command of member {first} at {members[first]}")
+            cluster_id = id_exchange.fetch(
+                members[first], member, lambda id: check_cluster_id(id, fingerprint, members)
+            )
+        else:
+            cluster_id = arguments.cluster_id or new_cluster_id(fingerprint, members)
+            check_cluster_id(cluster_id, fingerprint, members)
+        state = bumped(found.state, bump)
+        make_directory(directory, state, state.applied_term, member, members, cluster_id, progress)
+        for warning in found.warnings:
+            say(f"warning: {warning}")
+        if listener is not None:
+            instead = f"--cluster-id {cluster_id.hex()}"
+            say(f"member {member} is restored, and waits for the same command of the others (or give them {instead})")
+            if missing := id_exchange.hand_out(listener, cluster_id, others):
+                raise Unusable(f"no restore of member {missing[0]} has asked for the id; give it {instead} instead")
+    return found, state, cluster_id
+
+
+def _describe(found: Backup, state: FrozenState) -> str:
+    keys = shown_keys(len(state.records))
+    if not found.is_from_etcd:
+        return f"{keys}, as entry {state.applied_index} of the log left them"
+    auth = state.auth
+    return (
+        f"{keys} at revision {state.revision + 1} (changes in the history: {len(state.history)}, leases: "
+        f"{len(state.leases)}, users: {len(auth.users)}, roles: {len(auth.roles)}, authentication: "
+        f"{'on' if auth.enabled else 'off'})"
+    )
 
 
 def _directory_of(other: int, member: int, directory: Path) -> str:

@@ -1,28 +1,34 @@
-"""Creates data directories from a backup, or from the directory of a member whose cluster has lost its majority.
+"""Creates data directories from a backup, from etcd's database, or from the directory of a surviving member.
 
-Either way, the new directory gets the state as its snapshot, and an empty log. The cluster is a *new* one with an id of
-its own, so that its members can't connect to those of the old one. Client sessions are not copied: clients of the old
-cluster know its id and refuse any other.
+In each case, the new directory gets the state as its snapshot, and an empty log. The cluster is a *new* one with an id
+of its own, so that its members can't connect to those of the old one. Client sessions are not copied: clients of the
+old cluster know its id and refuse any other.
 
 The files are written to a subdirectory of the named directory, and then moved up one by one, the file `identity` last.
 (The named directory can't be replaced, since it may be a mount point.) No node starts in a directory that has this
 subdirectory but no file `identity`, so a crash does no harm.
 
 All members of a restored cluster must be created from the same backup and the same list of members. To check this,
-half of the cluster's id is a checksum that includes both; the other half is random. The first restore prints the id,
-and the user passes it to the others with --cluster-id. They refuse a backup or list that does not match the checksum.
+half of the cluster's id is a checksum that includes both; the other half is random. The first restore makes the id.
+The others get it from the user (--cluster-id) or over the network (id_exchange.py), and refuse a backup or list that
+does not match the checksum. The id can't be a hash alone: a second restore of the same file would have the same one,
+and a member left over from the first would be taken for one of the second.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Final
 
 from raftkv.api.etcd.database.bolt_file import PAGE_BYTES, is_database
+from raftkv.api.etcd.database.reading import Progress, read_database
+from raftkv.node.config import NodeConfig
+from raftkv.node.settings import full_settings
 from raftkv.protocol.addresses import canonical
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.types import Configuration, HardState, LogPosition
@@ -52,6 +58,8 @@ class Backup:
     state: FrozenState
     fingerprint: bytes
     """A hash of the file."""
+    is_from_etcd: bool = False
+    warnings: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,20 +80,46 @@ class Survivor:
 # ---- reading ---------------------------------------------------------------------------------------------------------
 
 
-def read_backup(path: str) -> Backup:
-    """Read a backup. Raises Unusable if the file is damaged, of a later version, or not a backup."""
+def read_backup(path: str, progress: Progress) -> Backup:
+    """Read a backup or a database of etcd. Raises Unusable if the file is damaged, of a later version, or neither."""
     advice = "copy it once more from where it came from, or take another backup"
-    with _unusable(advice), disk_errors(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
-        if is_database(file.read(0, PAGE_BYTES)):
-            raise Unusable(
-                f"{path}: this is a bbolt database, as `etcdctl snapshot save` writes, which only etcd can restore; "
-                "make a backup for raftkv with `BACKUP PATH` in its client"
-            )
-        _, state = decode(file)
+    with _unusable(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
         hasher = blake2b(digest_size=16)
         for offset in range(0, file.size, READ_BYTES):
+            progress("checking", offset, file.size)
             hasher.update(file.read(offset, READ_BYTES))
-    return Backup(state, hasher.digest())
+        fingerprint = hasher.digest()
+        if not is_database(file.read(0, PAGE_BYTES)):
+            progress("reading", 0, 0)
+            return Backup(decode(file)[1], fingerprint)
+        # All members need the same key for tokens, and only those who have the file may know it.
+        token_key = blake2b(fingerprint, digest_size=32, person=b"token key").digest()
+        state, warnings = read_database(file, full_settings(NodeConfig(), b""), token_key, progress)
+    return Backup(state, fingerprint, True, [*warnings, *_above_default_limits(state)])
+
+
+@contextmanager
+def _locked(path: str) -> Iterator[None]:
+    """A running etcd holds the lock of its database, and may change any page while it is being read."""
+    with open(path, "rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Unusable(f"{path}: is in use; stop etcd first, or use `etcdctl snapshot save`") from None
+        except OSError:
+            pass  # the file system has no locks
+        yield
+
+
+def _above_default_limits(state: FrozenState) -> Iterator[str]:
+    defaults, history = NodeConfig(), state.history
+    if len(history) > defaults.max_history_revisions or history.size > defaults.max_history_bytes:
+        yield (
+            "with the default settings, the nodes compact the oldest revisions when they start; to keep them, set "
+            f"MAX_HISTORY_REVISIONS above {len(history)} and MAX_HISTORY_BYTES above {history.size}"
+        )
+    if state.state_bytes > defaults.max_state_bytes:
+        yield f"with the default settings, the nodes refuse new keys; set MAX_STATE_BYTES above {state.state_bytes}"
 
 
 def read_survivor(directory: str) -> Survivor:
@@ -192,7 +226,13 @@ def check_directory(directory: str) -> None:
 
 
 def make_directory(
-    directory: str, state: FrozenState, term: int, member_id: int, members: Mapping[int, str], cluster_id: bytes
+    directory: str,
+    state: FrozenState,
+    term: int,
+    member_id: int,
+    members: Mapping[int, str],
+    cluster_id: bytes,
+    progress: Progress = lambda step, done, total: None,
 ) -> None:
     """Create the data directory of a member of a new cluster that begins with `state`. Raises Unusable."""
     directory = os.path.abspath(directory)
@@ -201,7 +241,7 @@ def make_directory(
     state = replace(state, cluster_id=cluster_id, settings=settings, sessions=[])
     unfinished = os.path.join(directory, UNFINISHED)
     with _unusable("empty the directory, then run this command again"):
-        _write(unfinished, state, term, member_id, members, cluster_id)
+        _write(unfinished, state, term, member_id, members, cluster_id, progress)
         with disk_errors(directory):
             for name in sorted(OS_DISK.names(unfinished), key=lambda name: name == IDENTITY):
                 if name == IDENTITY:
@@ -212,7 +252,13 @@ def make_directory(
 
 
 def _write(
-    directory: str, state: FrozenState, term: int, member_id: int, members: Mapping[int, str], cluster_id: bytes
+    directory: str,
+    state: FrozenState,
+    term: int,
+    member_id: int,
+    members: Mapping[int, str],
+    cluster_id: bytes,
+    progress: Progress,
 ) -> None:
     configuration = Configuration(frozenset(members), addresses=members)
     meta = meta_of(state, encode_configuration(configuration))
@@ -220,6 +266,7 @@ def _write(
         storage.persist(HardState(term), [], 0)
         writer = storage.begin_snapshot()
         for piece in encode(state, meta.configuration):
+            progress("writing", writer.size, state.state_bytes + state.history.size)
             writer.write(piece)
         writer.finish()
         storage.install_snapshot(meta, writer)

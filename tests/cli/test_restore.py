@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import socket
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
-from raftkv.api.etcd.database.bolt_file import write_database
 from raftkv.cli.admin import CONFIRMATION, main
 from raftkv.cli.restore import UNFINISHED, read_survivor
 from raftkv.node.node import recover
@@ -33,6 +34,7 @@ from raftkv.storage.disk import OsDisk
 from raftkv.storage.interface import StorageError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.machines import digest_of, record_of
+from tests.support.processes import free_addresses
 from tests.support.state_driver import SETTINGS, Driver, set_
 
 MEMBERS = {1: "127.0.0.1:50051", 2: "127.0.0.1:50052", 3: "127.0.0.1:50053"}
@@ -183,7 +185,7 @@ def test_name_that_is_not_utf8_is_printed_as_it_is(backup: Path, tmp_path: Path,
 
 
 def test_ctrl_c_ends_a_restore_without_a_traceback(backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    def interrupted(path: str) -> NoReturn:
+    def interrupted(*arguments: object) -> NoReturn:
         raise KeyboardInterrupt
 
     monkeypatch.setattr("raftkv.cli.admin.read_backup", interrupted)
@@ -225,6 +227,52 @@ def test_cluster_id_is_refused_with_another_backup_or_list(admin: Admin, backup:
         error = admin.refused("restore", *arguments, "--cluster-id", cluster_id)
         assert "made for another backup or for another list of members" in error
     assert not Path("data/node-2").exists()
+
+
+def together(addresses: list[str], folder: str) -> list[bytes]:
+    """Restore all members at the same time, the first one last. Returns their cluster ids."""
+    members = range(len(addresses), 0, -1)
+    commands = [["restore", "backup", str(m), *addresses, "--together", "--data-dir", f"{folder}/{m}"] for m in members]
+    with ThreadPoolExecutor() as pool:
+        assert [*pool.map(main, commands)] == [0] * len(addresses)
+    return [read_identity(f"{folder}/{member}").cluster_id for member in members]
+
+
+def test_members_restored_together_have_one_id_and_the_next_restore_has_another(admin: Admin, backup: Path):
+    addresses = free_addresses(3)
+    [first], [second] = {*together(addresses, "first")}, {*together(addresses, "second")}
+    assert len({first, second, SETTINGS.cluster_id}) == 3
+
+
+def test_id_goes_only_to_members_with_the_same_file_and_once_to_each(admin: Admin, backup: Path, driver: Driver):
+    driver.batch(set_(b"more", b""))
+    Path("later").write_bytes(b"".join(encode(driver.machine.freeze(), b"")))
+    words = [*free_addresses(3), "--together"]
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(main, ["restore", "backup", "1", *words])
+        attempts = [("later", "2", "a"), ("backup", "2", "b"), ("backup", "2", "c"), ("backup", "3", "d")]
+        statuses = [main(["restore", file, id, *words, "--data-dir", to]) for file, id, to in attempts]
+    assert (first.result(), statuses) == (0, [1, 0, 1, 0])
+    assert [name for name in "abcd" if Path(name).exists()] == ["b", "d"]
+
+
+def test_restore_that_waits_in_vain_says_how_to_go_on(admin: Admin, backup: Path, monkeypatch, capsys):
+    monkeypatch.setattr("raftkv.cli.id_exchange.PATIENCE_S", 0)
+    addresses = free_addresses(2)
+    assert main(["restore", "backup", "2", *addresses, "--together"]) == 1
+    assert "no restore has answered" in capsys.readouterr().err
+    assert main(["restore", "backup", "1", *addresses, "--together"]) == 1
+    option = capsys.readouterr().err.split()[-3:-1]
+    admin.done("restore", "backup", "2", *addresses, *option)
+    assert read_identity("data/node-1").cluster_id == read_identity("data/node-2").cluster_id
+
+
+def test_restore_together_needs_the_first_members_address(admin: Admin, backup: Path):
+    with socket.create_server(("127.0.0.1", 0)) as old:
+        address = f"127.0.0.1:{old.getsockname()[1]}"
+        error = admin.refused("restore", "backup", "1", address, ADDRESSES[1], "--together")
+    assert f"cannot listen at {address}: Address already in use; " in error
+    assert not Path("data").exists()
 
 
 def test_directory_that_is_not_empty_is_left_alone(admin: Admin, backup: Path):
@@ -309,15 +357,6 @@ def test_file_of_another_type_is_refused(admin: Admin, tmp_path: Path):
     assert ": Is a directory" in admin.refused("restore", ".", "1", *ADDRESSES)
     Path("text").write_text("SET k v\n" * 100)
     assert "text: damaged at byte 0: this is not a snapshot" in admin.refused("restore", "text", "1", *ADDRESSES)
-
-
-def test_snapshot_of_etcdctl_is_recognized(admin: Admin, tmp_path: Path):
-    with Path("etcd.db").open("wb") as file:
-        write_database(file, {b"key": []})
-    error = admin.refused("restore", "etcd.db", "1", *ADDRESSES)
-    assert "etcd.db: this is a bbolt database" in error
-    assert "BACKUP PATH" in error
-    assert "damaged" not in error
 
 
 @pytest.mark.parametrize(

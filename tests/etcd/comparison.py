@@ -19,7 +19,7 @@ import grpc
 
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.generator import Generator
-from tests.support.processes import Cluster, free_addresses
+from tests.support.processes import ROOT, Cluster, free_addresses
 
 METHODS = {
     rpc.RangeRequest: ("KV/Range", rpc.RangeResponse),
@@ -39,7 +39,7 @@ METHODS = {
 }
 LAST_KEY = b"\xff\xff\xff"
 """Behind all others: its changes end what a watch is asked for."""
-ETCD = shutil.which("etcd")
+ETCD = shutil.which("etcd") or shutil.which("etcd", path=ROOT / ".venv-clients")
 
 
 def etcdctl(*words):
@@ -126,6 +126,12 @@ class Reference(Server):
             stderr=subprocess.DEVNULL,
         )
         super().__init__(client.removeprefix("http://"))
+
+    def stop(self):
+        """Returns the path of its database."""
+        self._process.terminate()
+        self._process.wait()
+        return Path(self._directory, "data/member/snap/db")
 
     def has_crashed(self):
         with contextlib.suppress(subprocess.TimeoutExpired):

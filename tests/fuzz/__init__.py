@@ -9,5 +9,6 @@ TARGETS = {
     "hpack": "tests.fuzz.header_blocks",
     "protobuf": "tests.fuzz.protobuf_codecs",
     "files": "tests.fuzz.files",
+    "bbolt": "tests.fuzz.databases",
 }
 """Name -> module."""

@@ -1,1 +1,1 @@
-"""Converts the state to the format of etcd's database, for snapshots and hashes."""
+"""Converts the state to and from the format of etcd's database, for snapshots and hashes."""

@@ -1,4 +1,4 @@
-"""Encodes users and roles as in etcd's database."""
+"""Encodes and decodes users and roles as in etcd's database."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import struct
 from collections.abc import Iterable, Mapping
 from typing import Any, cast
 
+from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.state.auth.auth import NO_AUTH, Auth, Role, User
+from raftkv.state.auth.rights import KeyRange, Permission
 from raftkv.wire.etcd import auth_pb2
 
 
@@ -32,3 +34,33 @@ def _encode_role(name: str, role: Role) -> bytes:
         for (key, end), permission in sorted(role.permissions.items())
     ]
     return auth_pb2.Role(name=name.encode(), keyPermission=permissions).SerializeToString()
+
+
+def read_auth(database: Database, token_key: bytes) -> Auth:
+    """`token_key` is used if authentication is enabled: etcd stores none. Raises ValueError or DecodeError."""
+    state = dict(database.items(b"auth"))
+    enabled, revision = state.get(b"authEnabled", b"\0"), state.get(b"authRevision", bytes(8))
+    if enabled not in (b"\0", b"\1") or len(revision) != 8 or revision[0]:
+        raise ValueError("the state of authentication is damaged")
+    number = max(int.from_bytes(revision, "big"), NO_AUTH.revision)
+    users = {name.decode(): _decode_user(value) for name, value in database.items(b"authUsers")}
+    roles = {name.decode(): _decode_role(value) for name, value in database.items(b"authRoles")}
+    if enabled == b"\0":
+        return Auth(False, number, b"", users, roles)
+    return Auth(True, number, token_key, users, roles, restricted_at=number)
+
+
+def _decode_user(data: bytes) -> User:
+    user = auth_pb2.User.FromString(data)
+    return User(b"" if user.options.no_password else user.password, frozenset(user.roles))
+
+
+def _decode_role(data: bytes) -> Role:
+    permissions: dict[KeyRange, int] = {}
+    for grant in auth_pb2.Role.FromString(data).keyPermission:
+        if grant.permType not in [*Permission]:
+            raise ValueError(f"a role has the unknown permission {grant.permType}")
+        # etcd may list a range twice, and then allows both.
+        is_same = permissions.get((grant.key, grant.range_end), grant.permType) == grant.permType
+        permissions[grant.key, grant.range_end] = int(grant.permType if is_same else Permission.READWRITE)
+    return Role(permissions)

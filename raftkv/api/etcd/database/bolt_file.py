@@ -1,7 +1,10 @@
-"""Writes a bbolt database, the file format of etcd's snapshots.
+"""Writes and reads a bbolt database, the file format of etcd's snapshots.
 
 It can only write new databases: each page is written once, in order, from the leaves up to the root. The two meta pages
 at the start of the file contain the root's id, so they are written last.
+
+Only the meta pages have a checksum. So the reader trusts no offset and no page id, and never reads more pages for a
+bucket than the file has.
 """
 
 from __future__ import annotations
@@ -9,6 +12,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from typing import BinaryIO, Final
+
+from raftkv.storage.interface import SnapshotContent
 
 PAGE_BYTES: Final = 4096
 _PAGE: Final = struct.Struct("<QHHI")
@@ -23,6 +28,8 @@ _IS_BUCKET: Final = 0x01
 _BUCKET: Final = struct.Struct("<QQ")
 """root page, sequence"""
 _META_FIELDS: Final = struct.Struct("<IIIIQQQQQ")
+"""magic, version, page size, flags, root page, sequence, page of the free list, number of pages, transaction id"""
+_META_BYTES: Final = _PAGE.size + _META_FIELDS.size + 8
 _MAGIC: Final = 0xED0CDAED
 _VERSION: Final = 2
 _META_PAGES: Final = 2
@@ -47,6 +54,83 @@ def write_database(file: BinaryIO, buckets: Mapping[bytes, Iterable[tuple[bytes,
 def is_database(start: bytes) -> bool:
     """Whether a file that starts with these bytes is a bbolt database."""
     return start[_PAGE.size :].startswith(struct.pack("<I", _MAGIC))
+
+
+class Database:
+    """An existing database. All methods raise ValueError, with a text for the user, if it is damaged."""
+
+    def __init__(self, file: SnapshotContent) -> None:
+        self._file = file
+        first = self._read_meta(0)
+        self.page_bytes = first[2]
+        if self.page_bytes < 512 or self.page_bytes.bit_count() != 1:
+            raise ValueError(f"its pages would have {self.page_bytes} bytes")
+        *_, root, _, _, self._pages, _ = max(first, self._read_meta(self.page_bytes), key=lambda meta: meta[-1])
+        self.size = self._pages * self.page_bytes
+        """The bytes up to the end of the last page in use. The file may be longer."""
+        if file.size < self.size:
+            raise ValueError(f"it is cut off after {file.size} of {self.size} bytes")
+        self.read_bytes = 0
+        self.buckets = dict(self._walk(_BUCKET.pack(root, 0)))
+
+    def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys and values of a bucket, sorted by key; none if there is no such bucket."""
+        return self._walk(self.buckets[bucket]) if bucket in self.buckets else iter(())
+
+    def _read_meta(self, offset: int) -> tuple[int, ...]:
+        page = self._file.read(offset, _META_BYTES)
+        if len(page) < _META_BYTES:
+            raise ValueError(f"it is cut off after {self._file.size} bytes")
+        fields = _META_FIELDS.unpack_from(page, _PAGE.size)
+        if fields[:2] != (_MAGIC, _VERSION) or page[-8:] != struct.pack("<Q", _fnv_1a(page[_PAGE.size : -8])):
+            raise ValueError(f"the meta page at byte {offset} is damaged")
+        return fields
+
+    def _walk(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
+        if len(bucket) < _BUCKET.size:
+            raise ValueError("the list of buckets is damaged")
+        stack, unread, last = [_BUCKET.unpack_from(bucket)[0]], self.size, b""
+        while stack:
+            id = stack.pop()
+            page = self._read_page(id) if id else bucket[_BUCKET.size :]  # a small bucket contains its only page
+            unread -= len(page)
+            if len(page) < _PAGE.size or unread < 0:
+                raise _damaged_page(id)
+            _, flags, count, _ = _PAGE.unpack_from(page)
+            heads = page[_PAGE.size : _PAGE.size + count * _ELEMENT_BYTES]
+            if len(heads) != count * _ELEMENT_BYTES or flags not in (_BRANCH, _LEAF):
+                raise _damaged_page(id)
+            if flags == _BRANCH:
+                children = [child for _, _, child in _BRANCH_ELEMENT.iter_unpack(heads)]
+                if not children or 0 in children:
+                    raise _damaged_page(id)
+                stack += reversed(children)
+                continue
+            element, end = _PAGE.size, _PAGE.size + len(heads)
+            for _, offset, key_bytes, value_bytes in _LEAF_ELEMENT.iter_unpack(heads):
+                begin = element + offset
+                middle = begin + key_bytes
+                key = page[begin:middle]
+                if begin < end or middle + value_bytes > len(page) or key <= last:
+                    raise _damaged_page(id)
+                element, end, last = element + _ELEMENT_BYTES, middle + value_bytes, key
+                yield key, page[middle:end]
+
+    def _read_page(self, id: int) -> bytes:
+        page = self._file.read(id * self.page_bytes, self.page_bytes) if id < self._pages else b""
+        if len(page) < self.page_bytes:
+            raise _damaged_page(id)
+        own_id, _, _, overflow = _PAGE.unpack_from(page)
+        if own_id != id or id + overflow >= self._pages:
+            raise _damaged_page(id)
+        if overflow:
+            page += self._file.read((id + 1) * self.page_bytes, overflow * self.page_bytes)
+        self.read_bytes += len(page)
+        return page
+
+
+def _damaged_page(id: int) -> ValueError:
+    return ValueError(f"page {id} is damaged" if id else "a bucket is damaged")
 
 
 def _fnv_1a(data: bytes) -> int:

@@ -1,0 +1,161 @@
+"""Builds the state from etcd's database: a snapshot, or the file member/snap/db of a member.
+
+A snapshot is the database with its SHA-256 at the end. The database has no current values of its own: they follow from
+the changes in the bucket `key` (contents.py), which are read once, in order.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftkv.api.etcd.database.auth_buckets import read_auth
+from raftkv.api.etcd.database.bolt_file import Database
+from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
+from raftkv.state.etcd.leases import Lease
+from raftkv.state.history import NOTHING_COMPACTED, History
+from raftkv.state.machine import FrozenState
+from raftkv.state.record import decode_record, deletion_at, encode_record, lease_of
+from raftkv.state.store import count_state_bytes
+from raftkv.state.term_settings import TermSettings
+from raftkv.storage.disk import READ_BYTES
+from raftkv.storage.interface import SnapshotContent, StorageError
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
+
+_HASH_BYTES: Final = 32
+_REVISION: Final = struct.Struct(">Q")
+_REVISION_BYTES: Final = 17
+"""The length of `encode_revision`. The name of a deletion is one byte longer."""
+_MAX_REVISION: Final = 1 << 62
+_MAX_TTL: Final = 9_000_000_000
+
+Progress = Callable[[str, int, int], None]
+"""Called with the name of a step, the bytes that are done, and the most bytes that it may take."""
+
+
+class Converted(NamedTuple):
+    state: FrozenState
+    """As if the first entry of a log had created it."""
+    warnings: list[str]
+
+
+def read_database(file: SnapshotContent, settings: TermSettings, token_key: bytes, progress: Progress) -> Converted:
+    """The state gets these settings, but with room for its whole history. Raises StorageError."""
+    try:
+        database = Database(file)
+        warnings = []
+        if file.size % database.page_bytes:
+            _check_hash(file, database, progress)
+        else:
+            warnings.append(
+                "this is a member's own database, not a snapshot: it has no hash to check, and etcd's newest writes "
+                "may be missing"
+            )
+        if not {b"key", b"meta"} <= database.buckets.keys():
+            raise ValueError("it is a bbolt database of another program")
+        records, history, revision = _read_keys(database, progress)
+        leases = _read_leases(database)
+        if orphans := _attach_keys(records, leases):
+            warnings.append(f"keys whose lease does not exist never expire, as in etcd: {orphans}")
+        if any(database.items(b"alarm")):
+            warnings.append("etcd had an alarm (`etcdctl alarm list`), which is not restored")
+        auth = read_auth(database, token_key)
+    except (DecodeError, UnicodeDecodeError):
+        raise StorageError(f"{file.name}: not a usable database of etcd: a record can't be decoded") from None
+    except ValueError as error:
+        raise StorageError(f"{file.name}: not a usable database of etcd: {error}") from None
+    settings = replace(
+        settings,
+        max_history_changes=max(settings.max_history_changes, len(history)),
+        max_history_bytes=max(settings.max_history_bytes, history.size),
+    )
+    size = count_state_bytes(len(records), sum(map(len, records)) + sum(map(len, records.values())))
+    state = FrozenState(1, 1, 0, revision, b"", settings, size, records, [], history, leases, frozenset(), auth)
+    return Converted(state, warnings)
+
+
+def _check_hash(file: SnapshotContent, database: Database, progress: Progress) -> None:
+    size = file.size - _HASH_BYTES
+    if size % database.page_bytes:
+        raise ValueError("it is cut off, or other data follows its end")
+    digest = hashlib.sha256()
+    for offset in range(0, size, READ_BYTES):
+        progress("checking the hash", offset, size)
+        digest.update(file.read(offset, min(READ_BYTES, size - offset)))
+    if digest.digest() != file.read(size, _HASH_BYTES):
+        raise ValueError("it is damaged, since its SHA-256 differs from the one at its end")
+
+
+def _revision_in(name: bytes) -> int:
+    """Decode a revision, and count it from 0, as the state does."""
+    if name[8:9] != b"_" or len(name) < _REVISION_BYTES or name[_REVISION_BYTES:] not in (b"", b"t"):
+        raise ValueError("a revision is damaged")
+    revision: int = _REVISION.unpack_from(name)[0]
+    if revision > _MAX_REVISION:
+        raise ValueError("a revision is damaged")
+    return revision - 1
+
+
+def _read_compacted(database: Database) -> int:
+    """A compaction that has only begun counts too: it may have removed some changes, and etcd would complete it."""
+    names = (b"finishedCompactRev", b"scheduledCompactRev")
+    compacted = max((_revision_in(value) for name, value in database.items(b"meta") if name in names), default=-1)
+    return compacted if compacted >= 0 else NOTHING_COMPACTED
+
+
+def _read_keys(database: Database, progress: Progress) -> tuple[ShardedDict, History, int]:
+    """Return the current records, the history and the revision."""
+    compacted = _read_compacted(database)
+    records, history, revision = ShardedDict(), History(compacted), 0
+    for count, (name, value) in enumerate(database.items(b"key")):
+        if not count % 1024:
+            progress("reading", database.read_bytes, database.size)
+        revision = _revision_in(name)
+        if not value:
+            continue  # `etcdutl snapshot restore --bump-revision` writes a revision without a change
+        change = KeyValue.FromString(value)
+        key = change.key
+        part = records.slots[hash(key) >> SLOT_SHIFT]
+        if len(name) > _REVISION_BYTES:
+            record, previous = deletion_at(max(revision, 0)), part.pop(key, None)
+            is_valid = previous is not None or revision <= compacted
+        else:
+            created, version = change.create_revision - 1, change.version
+            is_valid = 0 <= created <= revision == change.mod_revision - 1 and version > 0
+            record = encode_record(change.value, created, revision, version, change.lease) if is_valid else b""
+            previous, part[key] = part.get(key), record
+        if not (key and is_valid):
+            raise ValueError(f"a change of revision {revision + 1} is damaged")
+        if revision >= compacted:
+            history.add(key, record, previous if revision > compacted else None)
+    return records, history, max(revision, compacted, 0)
+
+
+def _read_leases(database: Database) -> dict[int, Lease]:
+    leases = {}
+    for name, value in database.items(b"lease"):
+        swapped = LeaseGrantRequest.FromString(value)  # etcd's record has the same two fields in the other order
+        id, ttl = swapped.TTL, swapped.ID
+        if not id or name != struct.pack(">q", id) or not 0 < ttl <= _MAX_TTL:
+            raise ValueError("a lease is damaged")
+        leases[id] = Lease(ttl)
+    return leases
+
+
+def _attach_keys(records: ShardedDict, leases: dict[int, Lease]) -> int:
+    """Enter each key into its lease. Returns the number of keys whose lease does not exist; these lose its id."""
+    orphans = []
+    for key, record in records.items():
+        if id := lease_of(record):
+            if id in leases:
+                leases[id].keys.add(key)
+            else:
+                orphans.append((key, encode_record(*decode_record(record)[:4], lease=0)))
+    records.update(orphans)
+    return len(orphans)

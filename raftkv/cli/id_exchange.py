@@ -1,0 +1,84 @@
+"""Passes the id of a restored cluster from the restore of its first member to those of the others (--together).
+
+The first member's command listens at that member's address. Each other one sends a line with its member's id, gets the
+cluster's id, and confirms that it fits its file. Each member gets the id once, so no later restore can have it.
+
+The connection needs no TLS: the id is no secret, and its checksum can't be made without the file (restore.py).
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+from raftkv.cli.restore import Unusable
+
+PATIENCE_S: Final = 900
+"""How long the commands wait for each other."""
+_ANSWER_S: Final = 10.0
+_AGAIN_S: Final = 0.2
+_QUESTION: Final = b"raftkv restore of member %d\n"
+_CONFIRMATION: Final = b"fits\n"
+_REFUSAL: Final = b"no\n"
+_LINE_BYTES: Final = 64
+_WITHOUT: Final = "or restore without --together"
+
+
+def _host_and_port(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def listen(address: str) -> socket.socket:
+    """Raises Unusable."""
+    try:
+        family, *_, place = socket.getaddrinfo(*_host_and_port(address), type=socket.SOCK_STREAM)[0]
+        return socket.create_server(place, family=family)
+    except OSError as error:
+        reason = str(error.strerror).partition(" (while")[0]
+        advice = f"run this on that machine, with its old server stopped, {_WITHOUT}"
+        raise Unusable(f"cannot listen at {address}: {reason}; {advice}") from None
+
+
+def hand_out(listener: socket.socket, cluster_id: bytes, members: Collection[int]) -> list[int]:
+    """Give the id to these members. Returns those that have not taken it in time."""
+    waiting = {_QUESTION % member: member for member in members}
+    deadline = time.monotonic() + PATIENCE_S
+    while waiting and (left := deadline - time.monotonic()) > 0:
+        listener.settimeout(left)
+        with suppress(OSError), listener.accept()[0] as connection, connection.makefile("rb") as lines:
+            connection.settimeout(_ANSWER_S)
+            question = lines.readline(_LINE_BYTES)
+            connection.sendall(cluster_id.hex().encode() + b"\n" if question in waiting else _REFUSAL)
+            if question in waiting and lines.readline(_LINE_BYTES) == _CONFIRMATION:
+                del waiting[question]
+    return sorted(waiting.values())
+
+
+def fetch(address: str, member: int, check: Callable[[bytes], None]) -> bytes:
+    """Get the id from the command that listens at `address`. `check` may refuse it. Raises Unusable."""
+    deadline = time.monotonic() + PATIENCE_S
+    while time.monotonic() < deadline:
+        with (
+            suppress(OSError),
+            socket.create_connection(_host_and_port(address), _ANSWER_S) as connection,
+            connection.makefile("rb") as lines,
+        ):
+            if connection.getsockname() == connection.getpeername():
+                continue  # while nothing listens at a local port, a socket may get it and connect to itself
+            connection.settimeout(PATIENCE_S)  # the other command answers when it has written its directory
+            connection.sendall(_QUESTION % member)
+            answer = lines.readline(_LINE_BYTES)
+            if answer == _REFUSAL:
+                advice = "give all the same addresses; to restore a member again, use --cluster-id"
+                raise Unusable(f"the restore at {address} does not wait for member {member}; {advice}")
+            if re.fullmatch(rb"[0-9a-f]{32}\n", answer):  # otherwise the old server still listens there
+                check(cluster_id := bytes.fromhex(answer.decode()))
+                connection.sendall(_CONFIRMATION)
+                return cluster_id
+        time.sleep(_AGAIN_S)
+    raise Unusable(f"no restore has answered at {address} for {PATIENCE_S} s; run both at the same time, {_WITHOUT}")
