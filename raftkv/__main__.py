@@ -17,7 +17,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     match [word.lower() for word in words[:2]]:
         case ["help"]:
             words = ["--help"]
-        case ["help", "serve" | "playground" | "restore" as name]:
+        case ["help", "serve" | "playground" | "restore" | "cert" as name]:
             words = [name, "--help"]
     match [word.lower() for word in words[:1]]:
         case ["serve"]:
@@ -32,6 +32,10 @@ def main(argv: Sequence[str] | None = None) -> int:
             from raftkv.cli.admin import main as admin
 
             return admin(["restore", *words[1:]], "raftkv")
+        case ["cert"]:
+            from raftkv.cli.cert import main as cert
+
+            return cert(words[1:])
     from raftkv.cli.client import main as client
 
     return client(words)

@@ -38,6 +38,7 @@ start a server:
   serve                 one node on this machine, at {address}; --nodes 3: a cluster of three
   playground            a cluster, and a web page in which you can break it
   restore               make a member of a new cluster out of a backup, or a snapshot of etcd
+  cert                  make certificates for TLS
 
 A first value: run `{program} serve`, and in another terminal `{program} SET colour blue` and `{program} GET colour`.
 Without a command, {program} opens a prompt, or reads commands from standard input. `{program} help COMMAND` tells more.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import logging
 import re
+import shlex
 import shutil
 import ssl
 import subprocess
@@ -16,6 +17,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from raftkv.__main__ import main as raftkv
 from raftkv.node.config import ConfigError, load_config
 from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
 from raftkv.rpc.tls.contexts import certificates_of
@@ -101,9 +103,12 @@ def test_certificate_and_key_may_be_in_one_file(tmp_path: Path, own: Files) -> N
 
 def test_commands_of_the_manual_make_files_for_its_settings(tmp_path: Path) -> None:
     manual = (ROOT / "docs/tls.md").read_text(encoding="utf-8")
-    [commands] = [block for block in re.findall(r"```sh\n(.*?)```", manual, re.DOTALL) if "openssl req" in block]
+    [commands] = [
+        block for block in re.findall(r"```sh\n(.*?)```", manual, re.DOTALL) if "raftkv cert authority" in block
+    ]
     [settings] = re.findall(r"```ini\n(.*?)```", manual, re.DOTALL)
-    subprocess.run(["bash", "-e", "-c", commands], cwd=tmp_path, capture_output=True, check=True)
+    for command in commands.splitlines():
+        assert raftkv([*shlex.split(command, comments=True)[1:], "--dir", str(tmp_path)]) == 0
     file = tmp_path / "config.ini"
     file.write_text(settings.replace("/etc/raftkv", str(tmp_path)))
     tls = server_tls(load_config(file))
@@ -195,7 +200,7 @@ def test_renewed_authority_is_not_taken_for_one_of_the_members_alone(tmp_path, a
         first.issuer, first.subject, first.public_key(), 1, first.not_valid_before_utc, first.not_valid_after_utc
     ).add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
     path = tmp_path / "renewed.pem"
-    path.write_bytes(renewed.sign(authority._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    path.write_bytes(renewed.sign(authority.own.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
     files = authority.issue("node", names=("localhost",))
     tls = tls_of(tmp_path, TLS_CERT=files.cert, TLS_KEY=files.key, TLS_CA=authority.ca, PEER_TLS_CA=path)
     assert not tls.clients.is_apart_from(tls.members)

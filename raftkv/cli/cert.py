@@ -1,0 +1,125 @@
+"""The program `raftkv cert`, which makes an authority, and certificates for members and users.
+
+Exit status 2: wrong arguments. 1: the command failed, and one line on stderr says why and what to do.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from importlib.util import find_spec
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+from raftkv.cli.arguments import Parser, WrongUsage, path
+from raftkv.cli.replies import write
+from raftkv.cli.startup import give_up_output
+
+_PROGRAM: Final = "raftkv cert"
+_AUTHORITY: Final = "ca"
+_MAX_DAYS: Final = 36500
+
+
+class _Failed(Exception):
+    """The text is one line."""
+
+
+def main(argv: Sequence[str]) -> int:
+    try:
+        said = _make(_parser().parse_args(argv))
+    except (WrongUsage, _Failed) as error:
+        print(f"{_PROGRAM}: {error}", file=sys.stderr)
+        return 2 if isinstance(error, WrongUsage) else 1
+    try:
+        if sys.stdout is not None:
+            write(sys.stdout, os.fsencode(said))
+    except OSError as error:
+        return int(give_up_output(f"{_PROGRAM}: done, but cannot say so", error))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = Parser(prog=_PROGRAM, description="Makes certificates for TLS. It never overwrites a file.")
+    commands = parser.add_subparsers(required=True, metavar="COMMAND", dest="kind")
+    authority = commands.add_parser("authority", help="make ca.pem and ca.key, which sign all others")
+    authority.set_defaults(name=_AUTHORITY)
+    member = commands.add_parser("member", help="make NAME.pem and NAME.key for a node")
+    member.add_argument("name", type=_name, metavar="NAME")
+    member.add_argument(
+        "hosts", type=_host, nargs="+", metavar="HOST", help="each host name and IP address of the node"
+    )
+    user = commands.add_parser("user", help="make NAME.pem and NAME.key for a client, which logs in as NAME")
+    user.add_argument("name", type=_name, metavar="NAME")
+    user.set_defaults(hosts=())
+    for command, days in ((authority, 3650), (member, 365), (user, 365)):
+        command.add_argument("--days", type=_days, default=days, help=f"how long it is valid (default: {days})")
+        command.add_argument("--dir", type=path, default=Path(), help="the directory of all files (default: this one)")
+    return parser
+
+
+def _name(text: str) -> str:
+    if not text.isprintable() or "/" in text or not 0 < len(text.encode()) <= 64:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a name of 1 to 64 bytes without a slash")
+    return text
+
+
+def _host(text: str) -> str:
+    with suppress(ValueError):
+        return str(ip_address(text.strip("[]")))
+    with suppress(UnicodeError):
+        if re.fullmatch(rb"(\*\.)?[\w-]+(\.[\w-]+)*", text.removesuffix(".").encode("idna")):
+            return text.removesuffix(".")
+    raise argparse.ArgumentTypeError(f"{text!r} is not a host name or an IP address, without a port")
+
+
+def _days(text: str) -> int:
+    if not (re.fullmatch("[0-9]{1,5}", text) and 0 < int(text) <= _MAX_DAYS):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number from 1 to {_MAX_DAYS}")
+    return int(text)
+
+
+def _make(arguments: argparse.Namespace) -> str:
+    """Returns what to print."""
+    if find_spec("cryptography") is None:
+        raise _Failed(f"needs the package cryptography: run {sys.executable} -m pip install 'cryptography>=42'")
+    from raftkv.cli.certificates import load_authority, new_authority, new_certificate
+
+    ca, ca_key = (arguments.dir / f"{_AUTHORITY}.{end}" for end in ("pem", "key"))
+    cert, key = (arguments.dir / f"{arguments.name}.{end}" for end in ("pem", "key"))
+    if arguments.kind == "authority":
+        # While an authority is replaced, nodes trust two of them, and find them by their names.
+        made = new_authority(f"raftkv authority {os.urandom(4).hex()}", arguments.days)
+        use = f"nodes and clients need {ca}; keep {ca_key} away from them"
+    else:
+        try:
+            authority = load_authority(ca.read_bytes(), ca_key.read_bytes())
+        except OSError as error:
+            raise _Failed(f"{error.filename}: {error.strerror}; run `{_PROGRAM} authority`, or give --dir") from None
+        except ValueError as error:
+            raise _Failed(f"{ca} and {ca_key}: {error}; make a new authority in another directory") from None
+        made = new_certificate(arguments.name, arguments.hosts, arguments.days, authority)
+        use = f"a client's options: --cacert {ca} --cert {cert} --key {key}"
+        if arguments.hosts:
+            use = f"the node's settings: TLS_CERT = {cert}, TLS_KEY = {key}, TLS_CA = {ca}"
+    _create({key: (made.key_pem(), 0o600), cert: (made.certificate_pem(), 0o644)})
+    return f"made {cert} and {key}, valid until {made.certificate.not_valid_after_utc:%Y-%m-%d}\n{use}\n"
+
+
+def _create(files: Mapping[Path, tuple[bytes, int]]) -> None:
+    """Create all files, each with its content and mode, or none."""
+    with ExitStack() as undo:
+        for name, (content, mode) in files.items():
+            try:
+                name.parent.mkdir(parents=True, exist_ok=True)
+                with open(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+                    undo.callback(name.unlink)
+                    file.write(content)
+            except OSError as error:
+                advice = "move it away first" if isinstance(error, FileExistsError) else "give another --dir"
+                raise _Failed(f"{error.filename or name}: {error.strerror}; {advice}") from None
+        undo.pop_all()

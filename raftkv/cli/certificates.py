@@ -1,0 +1,93 @@
+"""Makes certificates and their keys. Needs the optional package `cryptography`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta, timezone
+from ipaddress import ip_address
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+
+class Credentials(NamedTuple):
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+
+    def certificate_pem(self) -> bytes:
+        return self.certificate.public_bytes(serialization.Encoding.PEM)
+
+    def key_pem(self, password: bytes | None = None) -> bytes:
+        encryption = serialization.BestAvailableEncryption(password) if password else serialization.NoEncryption()
+        return self.key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+
+
+def load_authority(certificate_pem: bytes, key_pem: bytes) -> Credentials:
+    """Raises ValueError."""
+    try:
+        certificate = x509.load_pem_x509_certificate(certificate_pem)
+        key = serialization.load_pem_private_key(key_pem, None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise ValueError("they are not a certificate and a key without a password, in PEM") from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+        raise ValueError("the key is neither for ECDSA nor for RSA")
+    if key.public_key() != certificate.public_key():
+        raise ValueError("the key belongs to another certificate")
+    if not any(isinstance(each.value, x509.BasicConstraints) and each.value.ca for each in certificate.extensions):
+        raise ValueError("the certificate is not an authority's")
+    if certificate.not_valid_after_utc < datetime.now(timezone.utc):
+        raise ValueError(f"the certificate has expired on {certificate.not_valid_after_utc:%Y-%m-%d}")
+    return Credentials(certificate, key)
+
+
+def new_authority(name: str, days: float, issuer: Credentials | None = None) -> Credentials:
+    """With `issuer`, it is an intermediate authority."""
+    signs = x509.KeyUsage(False, False, False, False, False, True, True, False, False)  # certificates and CRLs
+    return _sign(name, days, issuer, critical=[x509.BasicConstraints(ca=True, path_length=None), signs])
+
+
+def new_certificate(name: str, hosts: Sequence[str], days: float, issuer: Credentials) -> Credentials:
+    """With hosts, it is for a server, which is a client too; without, for a client. Raises ValueError."""
+    usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
+    others: list[x509.ExtensionType] = [x509.ExtendedKeyUsage(usages)]
+    if hosts:
+        others.append(x509.SubjectAlternativeName(map(_alternative_name, hosts)))
+    return _sign(name, days, issuer, [x509.BasicConstraints(ca=False, path_length=None)], others)
+
+
+def _alternative_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host.encode("idna").decode())
+
+
+def _sign(
+    name: str,
+    days: float,
+    issuer: Credentials | None,
+    critical: Sequence[x509.ExtensionType],
+    others: Sequence[x509.ExtensionType] = (),
+) -> Credentials:
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(timezone.utc)
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    end = now + timedelta(days=days)
+    others = [*others, x509.SubjectKeyIdentifier.from_public_key(key.public_key())]
+    if issuer is not None:
+        end = min(end, issuer.certificate.not_valid_after_utc)
+        ids = [each.value for each in issuer.certificate.extensions]
+        others += [
+            x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(id)
+            for id in ids
+            if isinstance(id, x509.SubjectKeyIdentifier)
+        ]
+    begin = min(end, now) - timedelta(days=1)  # other machines' clocks may be behind
+    signer = subject if issuer is None else issuer.certificate.subject
+    builder = x509.CertificateBuilder(signer, subject, key.public_key(), x509.random_serial_number(), begin, end)
+    for extension in (*critical, *others):
+        builder = builder.add_extension(extension, critical=extension in critical)
+    return Credentials(builder.sign(key if issuer is None else issuer.key, hashes.SHA256()), key)
