@@ -44,6 +44,10 @@ class ExitStatus(int):
     """The exit status of a program that a command has run."""
 
 
+class JsonLines(bytes):
+    """Lines that are JSON already, and so are the same with and without --json."""
+
+
 class Results(NamedTuple):
     """The results of a transaction."""
 
@@ -158,7 +162,10 @@ class JsonReplier:
         self._out = out
 
     def value(self, value: Value) -> None:
-        self._write({"ok": True, "value": _as_json(value)})
+        if isinstance(value, JsonLines):
+            write(self._out, value + b"\n")
+        else:
+            self._write({"ok": True, "value": _as_json(value)})
 
     def error(self, error: Error) -> None:
         outcome = "unknown" if isinstance(error, OutcomeUnknown) else "not_applied"

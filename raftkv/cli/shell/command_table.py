@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from raftkv.cli import words
 from raftkv.cli.arguments import ADMIN
+from raftkv.cli.commands.exports import export_keys, import_keys
 from raftkv.cli.commands.keys import get, read_range, watch
 from raftkv.cli.commands.leases import ACTIONS as LEASE_ACTIONS
 from raftkv.cli.commands.leases import lease, put
@@ -250,6 +251,8 @@ COMMANDS: Final = {
             changes=True,
             details=_RESTORE,
         ),
+        Command("EXPORT [prefix]", "print the keys as JSON lines, with their times to live", export_keys, (0, 1)),
+        Command("IMPORT [path]", "write the keys of EXPORT, from a file or a pipe", import_keys, (0, 1), changes=True),
         Command("HELP [command]", "all commands, or one in detail", lambda _, name=b"": help_on(to_text(name)), (0, 1)),
         Command("EXIT", "leave (so does Ctrl-D)", lambda _: None, (0, 0)),
     )

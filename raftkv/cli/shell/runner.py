@@ -164,12 +164,11 @@ class Shell:
 
     def _fail(self, error: Error, request: Request | None) -> None:
         replier = self._replier
-        if request is None or not request.options.get("program"):
-            self.status = 1
-        else:
-            self.status = status_of(error)
-            if isinstance(replier, TextReplier) and sys.stderr is not None:
-                replier = TextReplier(sys.stderr)  # standard output belongs to the program
+        has_program = request is not None and request.options.get("program")
+        self.status = status_of(error) if has_program else 1
+        is_export = request is not None and request.command.name == "EXPORT"
+        if (has_program or is_export) and isinstance(replier, TextReplier) and sys.stderr is not None:
+            replier = TextReplier(sys.stderr)  # standard output belongs to the program, or is saved as data
         replier.error(error)
 
 

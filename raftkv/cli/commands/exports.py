@@ -1,0 +1,124 @@
+"""The commands EXPORT and IMPORT: keys as JSON lines, with their values and times to live."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Iterator
+from functools import cache
+from typing import Any, Final
+
+from raftkv.cli.replies import JsonLines, shown_keys
+from raftkv.cli.words import Mistake
+from raftkv.client.arguments import range_of_prefix
+from raftkv.client.client import Client
+from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
+from raftkv.client.keys.transactions import Put
+from raftkv.protocol.checks import MAX_OPERATIONS
+
+_PAGE_KEYS: Final = 256
+_BATCH_BYTES: Final = 512 << 10
+_MAX_TTL: Final = 9_000_000_000
+_BASE64: Final = "_base64"
+_FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl"}
+
+
+def export_keys(client: Client, prefix: bytes = b"") -> Iterator[JsonLines]:
+    """Read the keys page by page, all at the revision of the first page."""
+    portal, (start, end), revision = client._portal, range_of_prefix(prefix), None
+    seconds_left = cache(lambda lease: portal.run(portal.store.time_to_live(lease)))
+    while page := client.range(start, end, limit=_PAGE_KEYS, revision=revision):
+        start, revision = page[-1].key + b"\0", revision or page.revision
+        lines = []
+        for entry in page:
+            fields: dict[str, object] = {**_field("key", entry.key), **_field("value", entry.value)}
+            if entry.lease:
+                if (seconds := seconds_left(entry.lease)) is None:
+                    continue  # it has expired meanwhile
+                fields["ttl"] = max(seconds, 1)
+            lines.append(json.dumps(fields, ensure_ascii=False))
+        if lines:
+            yield JsonLines("\n".join(lines).encode())
+
+
+def _field(name: str, data: bytes) -> dict[str, str]:
+    """Unlike `--json`, this avoids lone surrogates: tools such as jq replace them, which would change the data."""
+    try:
+        return {name: data.decode()}
+    except UnicodeDecodeError:
+        return {name + _BASE64: b64encode(data).decode()}
+
+
+def import_keys(client: Client, path: bytes = b"") -> str:
+    """Check all lines, and then write the keys."""
+    name = os.fsdecode(path)
+    try:
+        if name:
+            with open(os.path.expanduser(name), "rb") as file:
+                puts = _parse(file)
+        elif sys.stdin is None or sys.stdin.isatty():
+            raise Mistake("expected IMPORT path, or the lines of EXPORT on standard input")
+        else:
+            puts = _parse(sys.stdin.buffer)
+    except OSError as error:
+        raise Mistake(f"{name or 'standard input'}: {error.strerror}") from None
+    done = 0
+    for batch in _batches(puts):
+        try:
+            client.transaction(then=batch)
+        except Error as error:
+            kind = NotApplied if isinstance(error, NotApplied) and not done else OutcomeUnknown
+            text = f"{done} of {shown_keys(len(puts))} are imported, and the import may be repeated; then: {error}"
+            raise kind(text, error.code) from None
+        done += len(batch)
+    return f"OK: {shown_keys(done)}"
+
+
+def _parse(lines: Iterable[bytes]) -> list[Put]:
+    """Of several lines with the same key, the last one counts. Raises Mistake."""
+    puts = {}
+    for number, line in enumerate(lines, 1):
+        try:
+            if line.strip():
+                put = _put_of(json.loads(line.decode("utf-8-sig")))
+                puts[put.key] = put
+        except (json.JSONDecodeError, UnicodeDecodeError, RecursionError):
+            raise Mistake(f"line {number} is not JSON in UTF-8") from None
+        except ValueError as error:
+            raise Mistake(f"line {number}: {error}") from None
+    return [*puts.values()]
+
+
+def _put_of(fields: Any) -> Put:
+    if not isinstance(fields, dict) or not fields.keys() <= _FIELDS:
+        raise ValueError(f"expected an object with no other fields than {', '.join(sorted(_FIELDS))}")
+    key, ttl = _bytes_in(fields, "key"), fields.get("ttl")
+    if not key:
+        raise ValueError("the key is empty")
+    if ttl is not None and not (type(ttl) is int and 0 < ttl <= _MAX_TTL):
+        raise ValueError(f"ttl is not a whole number of seconds from 1 to {_MAX_TTL}")
+    return Put(key, _bytes_in(fields, "value"), ttl=ttl)
+
+
+def _bytes_in(fields: dict[str, Any], name: str) -> bytes:
+    match fields.get(name), fields.get(name + _BASE64):
+        case str(text), None:
+            return text.encode("utf-8", "surrogateescape")
+        case None, str(text):
+            return b64decode(text, validate=True)
+    raise ValueError(f"expected a string in either {name} or {name}{_BASE64}")
+
+
+def _batches(puts: Iterable[Put]) -> Iterator[list[Put]]:
+    batch: list[Put] = []
+    size = 0
+    for put in puts:
+        size += len(put.key) + len(put.value)
+        if batch and (len(batch) == MAX_OPERATIONS or size > _BATCH_BYTES):
+            yield batch
+            batch, size = [], len(put.key) + len(put.value)
+        batch.append(put)
+    if batch:
+        yield batch

@@ -1,0 +1,75 @@
+"""The commands EXPORT and IMPORT."""
+
+import json
+import random
+
+import pytest
+
+from raftkv import Delete, Put
+from raftkv.cli.client import main
+from raftkv.cli.commands.exports import export_keys
+from tests.support.processes import free_addresses
+from tests.support.programs import run_main
+
+
+def test_any_bytes_come_back_from_several_pages_and_batches(run, client):
+    rng = random.Random(1)
+    pairs = {b"a/" + rng.randbytes(4): rng.randbytes(rng.randrange(3)) for _ in range(600)}
+    pairs |= {b"a/large%d" % n: b"\xff" * 700_000 for n in range(3)} | {b"a/": '"\n\u2028'.encode()}
+    for future in [client.set_async(*pair) for pair in [*pairs.items(), (b"a0", b"outside")]]:
+        future.result()
+    exported = run("export", "a/")
+    client.transaction(then=Delete(prefix=""))
+    assert run("import", stdin=exported.out).out == b"OK: %d keys\n" % len(pairs)
+    assert {entry.key: entry.value for entry in client.range()} == pairs
+    assert run("--json", "export").out == exported.out
+
+
+def test_text_stays_text_and_keys_keep_their_time_to_live(run, client, tmp_path):
+    client.transaction(then=[Put("colour", "grün"), Put(b"\xff", b"\xfe", ttl=5000)])
+    out = run("export").out
+    first, second = out.decode().splitlines()
+    assert first == '{"key": "colour", "value": "grün"}'
+    assert json.loads(second) == {"key_base64": "/w==", "value_base64": "/g==", "ttl": pytest.approx(4700, abs=300)}
+    client.transaction(then=Delete(prefix=""))
+    (tmp_path / "file").write_bytes(b'{"key": "colour", "value": "replaced by a later line"}\r\n\n' + out)
+    assert run("import", tmp_path / "file").out == b"OK: 2 keys\n"
+    assert (client.get("colour"), client.ttl("colour")) == ("grün".encode(), None)
+    assert 4400 < client.ttl(b"\xff") <= 5000
+
+
+def test_export_is_of_one_revision(run, client, monkeypatch):
+    monkeypatch.setattr("raftkv.cli.commands.exports._PAGE_KEYS", 1)
+    client.transaction(then=[Put("a", "old"), Put("b", "old")])
+    pages = export_keys(client)
+    next(pages)
+    client.transaction(then=[Put("b", "new"), Put("c", "new")])
+    assert [*map(json.loads, pages)] == [{"key": "b", "value": "old"}]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(b'{"key": "b", "val', b"\xff", b"[]", b'{"key": "b"}', b'{"key": "", "value": ""}'),
+        *(b'{"key": "b", "value": 1}', b'{"key": "b", "value_base64": "?"}', b'{"key": "b", "value": "", "ttl": 0}'),
+        *(b'{"key": "b", "value": "", "tll": 5}', b'{"key": "b", "value": "", "value_base64": ""}'),
+    ],
+)
+def test_bad_line_is_named_and_nothing_is_written(run, client, line):
+    done = run("import", stdin=b'{"key": "a", "value": ""}\n' + line)
+    assert (done.status, done.out.count(b"\n"), client.keys()) == (1, 1, [])
+    assert done.out.startswith(b"ERROR INVALID_ARGUMENT: line 2")
+
+
+def test_import_that_fails_midway_says_how_far_it_came(run):
+    lines = [json.dumps({"key": key, "value": "v" * size}) for key, size in (("a", 1), ("b", 20 << 20))]
+    done = run("--json", "import", stdin="\n".join(lines).encode())
+    reply = json.loads(done.out)
+    assert (done.status, reply["outcome"]) == (1, "unknown")
+    assert reply["error"].startswith("1 of 2 keys are imported")
+
+
+def test_error_of_an_export_is_not_among_its_lines():
+    done = run_main(main, *free_addresses(1), "--timeout", "0.1", "export")
+    assert (done.status, done.out) == (1, b"")
+    assert done.errors.startswith(b"ERROR ")
