@@ -102,7 +102,7 @@ def _make(arguments: argparse.Namespace) -> str:
             raise _Failed(f"{error.filename}: {error.strerror}; run `{_PROGRAM} authority`, or give --dir") from None
         except ValueError as error:
             raise _Failed(f"{ca} and {ca_key}: {error}; make a new authority in another directory") from None
-        made = new_certificate(arguments.name, arguments.hosts, arguments.days, authority)
+        made = new_certificate(arguments.name, arguments.hosts, min(arguments.days, authority.days_left()), authority)
         use = f"a client's options: --cacert {ca} --cert {cert} --key {key}"
         if arguments.hosts:
             use = f"the node's settings: TLS_CERT = {cert}, TLS_KEY = {key}, TLS_CA = {ca}"

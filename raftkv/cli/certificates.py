@@ -18,6 +18,9 @@ class Credentials(NamedTuple):
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
+    def days_left(self) -> float:
+        return (self.certificate.not_valid_after_utc - datetime.now(timezone.utc)) / timedelta(days=1)
+
     def certificate_pem(self) -> bytes:
         return self.certificate.public_bytes(serialization.Encoding.PEM)
 
@@ -39,9 +42,10 @@ def load_authority(certificate_pem: bytes, key_pem: bytes) -> Credentials:
         raise ValueError("the key belongs to another certificate")
     if not any(isinstance(each.value, x509.BasicConstraints) and each.value.ca for each in certificate.extensions):
         raise ValueError("the certificate is not an authority's")
-    if certificate.not_valid_after_utc < datetime.now(timezone.utc):
+    authority = Credentials(certificate, key)
+    if authority.days_left() <= 0:
         raise ValueError(f"the certificate has expired on {certificate.not_valid_after_utc:%Y-%m-%d}")
-    return Credentials(certificate, key)
+    return authority
 
 
 def new_authority(name: str, days: float, issuer: Credentials | None = None) -> Credentials:
@@ -78,7 +82,6 @@ def _sign(
     end = now + timedelta(days=days)
     others = [*others, x509.SubjectKeyIdentifier.from_public_key(key.public_key())]
     if issuer is not None:
-        end = min(end, issuer.certificate.not_valid_after_utc)
         ids = [each.value for each in issuer.certificate.extensions]
         others += [
             x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(id)

@@ -91,13 +91,23 @@ OPERATIONS = [
         _TEST_RESTORE,
     ),
     _mutant(
+        "two restores of one file are the same cluster",
+        *(_RESTORE, "new_cluster_id", "os.urandom(_HALF)", "bytes(_HALF)"),
+        _TEST_RESTORE,
+    ),
+    _mutant(
+        "a snapshot of etcd with a wrong hash is restored",
+        *("api/etcd/database/reading.py", "_check_hash", "digest.digest() != file.read(size, _HASH_BYTES)", "False"),
+        "tests/cli/test_restore_etcd.py",
+    ),
+    _mutant(
         "a restored cluster keeps the clients' old sessions",
         *(_RESTORE, "make_directory", ", sessions=[])", ")"),
         _TEST_RESTORE,
     ),
     _mutant(
         "a restored log ends in a term that was never begun",
-        *(_ADMIN, "_restore", "state, state.applied_term, member,", "state, state.applied_term + 1, member,"),
+        *(_ADMIN, "_make_member", "state, state.applied_term, member,", "state, state.applied_term + 1, member,"),
         _TEST_RESTORE,
     ),
     _mutant(
