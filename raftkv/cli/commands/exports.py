@@ -15,10 +15,13 @@ from raftkv.cli.words import Mistake
 from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
+from raftkv.client.keys.entries import Entries
 from raftkv.client.keys.transactions import Put
 from raftkv.protocol.checks import MAX_OPERATIONS
 
+_FEW_KEYS: Final = 4
 _PAGE_KEYS: Final = 256
+_PAGE_BYTES: Final = 4 << 20
 _BATCH_BYTES: Final = 512 << 10
 _MAX_TTL: Final = 9_000_000_000
 _BASE64: Final = "_base64"
@@ -26,11 +29,9 @@ _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl"}
 
 
 def export_keys(client: Client, prefix: bytes = b"") -> Iterator[JsonLines]:
-    """Read the keys page by page, all at the revision of the first page."""
-    portal, (start, end), revision = client._portal, range_of_prefix(prefix), None
+    portal = client._portal
     seconds_left = cache(lambda lease: portal.run(portal.store.time_to_live(lease)))
-    while page := client.range(start, end, limit=_PAGE_KEYS, revision=revision):
-        start, revision = page[-1].key + b"\0", revision or page.revision
+    for page in _pages(client, prefix):
         lines = []
         for entry in page:
             fields: dict[str, object] = {**_field("key", entry.key), **_field("value", entry.value)}
@@ -41,6 +42,26 @@ def export_keys(client: Client, prefix: bytes = b"") -> Iterator[JsonLines]:
             lines.append(json.dumps(fields, ensure_ascii=False))
         if lines:
             yield JsonLines("\n".join(lines).encode())
+
+
+def _pages(client: Client, prefix: bytes) -> Iterator[Entries]:
+    """Read all pages at the revision of the first. A request can limit only the number of keys, so the sizes in one
+    page decide the limit of the next, and a page that turns out too large is asked for again with few keys."""
+    (start, end), revision, limit = range_of_prefix(prefix), None, _FEW_KEYS
+    while True:
+        try:
+            page = client.range(start, end, limit=limit, revision=revision)
+        except Error as error:
+            if limit == _FEW_KEYS or error.code not in ("DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"):
+                raise
+            limit = _FEW_KEYS
+            continue
+        if not page:
+            return
+        yield page
+        start, revision = page[-1].key + b"\0", revision or page.revision
+        largest = max(len(entry.key) + len(entry.value) for entry in page)
+        limit = max(_FEW_KEYS, min(_PAGE_BYTES // largest, _PAGE_KEYS))
 
 
 def _field(name: str, data: bytes) -> dict[str, str]:

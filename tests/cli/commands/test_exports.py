@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from raftkv import Delete, Put
+from raftkv import Delete, NotApplied, Put
 from raftkv.cli.client import main
 from raftkv.cli.commands.exports import export_keys
 from tests.support.processes import free_addresses
@@ -39,12 +39,29 @@ def test_text_stays_text_and_keys_keep_their_time_to_live(run, client, tmp_path)
 
 
 def test_export_is_of_one_revision(run, client, monkeypatch):
-    monkeypatch.setattr("raftkv.cli.commands.exports._PAGE_KEYS", 1)
+    monkeypatch.setattr("raftkv.cli.commands.exports._FEW_KEYS", 1)
     client.transaction(then=[Put("a", "old"), Put("b", "old")])
     pages = export_keys(client)
     next(pages)
     client.transaction(then=[Put("b", "new"), Put("c", "new")])
     assert [*map(json.loads, pages)] == [{"key": "b", "value": "old"}]
+
+
+def test_pages_get_smaller_for_large_values_and_after_a_timeout(run, client, monkeypatch):
+    client.transaction(then=[Put(f"a{n}", "") for n in range(4)])
+    for n in range(10):
+        client.set(f"b{n}", b"v" * 1_000_000)
+    read, limits = client.range, []
+
+    def slow_for_many(*bounds, limit, revision):
+        limits.append(limit)
+        if limit > 4:
+            raise NotApplied("no answer in time", "DEADLINE_EXCEEDED")
+        return read(*bounds, limit=limit, revision=revision)
+
+    monkeypatch.setattr(client, "range", slow_for_many)
+    assert sum(len(page.splitlines()) for page in export_keys(client)) == 14
+    assert limits == [4, 256, 4, 4, 4, 4]
 
 
 @pytest.mark.parametrize(
