@@ -22,7 +22,7 @@ from tests.support.processes import free_addresses, wait_until
 
 QUICK = NodeConfig(election_timeout=0.3, heartbeat_interval=0.05, lease_duration=0.2)
 """For tests that need elections."""
-STEADY = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05, leases=False)
+STEADY = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05, peer_timeout=10.0, leases=False)
 """For tests whose leader must stay the leader, even without followers. Elected by `Members.elect`."""
 
 
@@ -60,10 +60,9 @@ class Members:
         def serves() -> bool:
             nonlocal again_at
             role = node._replica.raft.role
+            # The others may have been just about to start, and have heard nothing. A candidate waits for their disks.
             if time.monotonic() >= again_at and isinstance(role, Follower | PreCandidate):
-                again_at = (
-                    time.monotonic() + 1.0
-                )  # the others may have been just about to start, and have heard nothing
+                again_at = time.monotonic() + 1.0
                 role.election_deadline = 0.0
                 node.submit(Unreachable(id))  # any input will do
             return node.status().serving

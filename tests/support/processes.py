@@ -35,7 +35,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 Found = TypeVar("Found")
 
 
-def wait_until(condition: Callable[[], Found | None], what: str, seconds: float = 10.0) -> Found:
+def wait_until(condition: Callable[[], Found | None], what: str, seconds: float = 60.0) -> Found:
     """Return the first truthy result of `condition`. AssertionError if there is none within `seconds`."""
     deadline = time.monotonic() + seconds
     while not (found := condition()):

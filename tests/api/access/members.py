@@ -27,7 +27,7 @@ from tests.support.processes import wait_until
 
 USERS = {"root": "root", "alice": "a", "bob": ""}
 """User -> its role."""
-_CONFIG = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05)
+_CONFIG = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05, peer_timeout=10.0)
 """The leader stays the leader, also on a busy machine."""
 Setting = tuple[RequestKind, Message, bytes]
 
