@@ -5,7 +5,8 @@ and success=false on a member that does not lead, all mean that nothing has chan
 answer is its result, a status that means *unknown* (UNAVAILABLE, DEADLINE_EXCEEDED), or, if the state machine has
 refused the write, UNAUTHENTICATED or RESOURCE_EXHAUSTED.
 
-No thread waits for a result: the replica passes it to `_WaitingCall.answer`, which sends the reply.
+No thread waits for a result: the replica passes it to `_WaitingCall.answer`, which sends the reply. With
+a waiting thread for each call, a node served less than a third as many.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ def _explain(error: OSError) -> str:
     match error.errno:
         case errno.EADDRINUSE:
             return (
-                "another process uses it, perhaps as the source port of a connection (see ss -tanp); stop that "
+                "another process uses it, perhaps a node that runs already (see ss -tanp); stop that "
                 "process, wait a minute if the connection is in the state TIME-WAIT, or choose another address"
             )
         case errno.EADDRNOTAVAIL:
