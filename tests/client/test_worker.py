@@ -62,10 +62,10 @@ with Client(sys.argv[1:]) as client:
         ended = []
         for call in under_way[-2:]:
             call.add_done_callback(ended.append)
+        assert ended == under_way[-2:]
         assert under_way[-1].exception() is not None
-        assert ended == [under_way[-1]]
         assert len(wait(under_way).done) == 5000
-        assert ended == [under_way[-1], under_way[-2]]
+        assert ended == under_way[-2:]
         print(type(under_way[-1].exception()).__name__, under_way[-1].exception())
         client.set("key", "2")
         print(client.get_async("key").result(), asyncio.run(other.get("key")), len(client.members()), flush=True)
