@@ -199,16 +199,17 @@ def _make_member(
         found = read_backup(str(arguments.backup), progress)
         # All members need the same bump. It is part of the checksum in the cluster's id, so another one is refused.
         fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
+        state = bumped(found.state, bump)
+
+        def write(cluster_id: bytes) -> None:
+            check_cluster_id(cluster_id, fingerprint, members)
+            make_directory(directory, state, state.applied_term, member, members, cluster_id, progress)
+
         if arguments.together and member != first:
             say(f"waits for the same command of member {first} at {members[first]}")
-            cluster_id = id_exchange.fetch(
-                members[first], member, lambda id: check_cluster_id(id, fingerprint, members)
-            )
+            cluster_id = id_exchange.fetch(members[first], member, write)
         else:
-            cluster_id = arguments.cluster_id or new_cluster_id(fingerprint, members)
-            check_cluster_id(cluster_id, fingerprint, members)
-        state = bumped(found.state, bump)
-        make_directory(directory, state, state.applied_term, member, members, cluster_id, progress)
+            write(cluster_id := arguments.cluster_id or new_cluster_id(fingerprint, members))
         for warning in found.warnings:
             say(f"warning: {warning}")
         if listener is not None:

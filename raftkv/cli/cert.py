@@ -48,7 +48,7 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(required=True, metavar="COMMAND", dest="kind")
     authority = commands.add_parser("authority", help="make ca.pem and ca.key, which sign all others")
     authority.set_defaults(name=_AUTHORITY)
-    member = commands.add_parser("member", help="make NAME.pem and NAME.key for a node")
+    member = commands.add_parser("member", help="make NAME.pem and NAME.key for a node; no user may have this NAME")
     member.add_argument("name", type=_name, metavar="NAME")
     member.add_argument(
         "hosts", type=_host, nargs="+", metavar="HOST", help="each host name and IP address of the node"
@@ -65,6 +65,8 @@ def _parser() -> argparse.ArgumentParser:
 def _name(text: str) -> str:
     if not text.isprintable() or "/" in text or not 0 < len(text.encode()) <= 64:
         raise argparse.ArgumentTypeError(f"{text!r} is not a name of 1 to 64 bytes without a slash")
+    if text == _AUTHORITY:
+        raise argparse.ArgumentTypeError(f"{text!r} is the name of the authority's files; choose another")
     return text
 
 
@@ -72,7 +74,7 @@ def _host(text: str) -> str:
     with suppress(ValueError):
         return str(ip_address(text.strip("[]")))
     with suppress(UnicodeError):
-        if re.fullmatch(rb"(\*\.)?[\w-]+(\.[\w-]+)*", text.removesuffix(".").encode("idna")):
+        if re.fullmatch(rb"(?![0-9.]+$)(\*\.)?[\w-]+(\.[\w-]+)*", text.removesuffix(".").encode("idna")):
             return text.removesuffix(".")
     raise argparse.ArgumentTypeError(f"{text!r} is not a host name or an IP address, without a port")
 
@@ -105,7 +107,8 @@ def _make(arguments: argparse.Namespace) -> str:
         made = new_certificate(arguments.name, arguments.hosts, min(arguments.days, authority.days_left()), authority)
         use = f"a client's options: --cacert {ca} --cert {cert} --key {key}"
         if arguments.hosts:
-            use = f"the node's settings: TLS_CERT = {cert}, TLS_KEY = {key}, TLS_CA = {ca}"
+            use = f"for {', '.join(arguments.hosts)}\n"
+            use += f"the node's settings: TLS_CERT = {cert}, TLS_KEY = {key}, TLS_CA = {ca}"
     _create({key: (made.key_pem(), 0o600), cert: (made.certificate_pem(), 0o644)})
     return f"made {cert} and {key}, valid until {made.certificate.not_valid_after_utc:%Y-%m-%d}\n{use}\n"
 

@@ -1,7 +1,8 @@
 """Passes the id of a restored cluster from the restore of its first member to those of the others (--together).
 
 The first member's command listens at that member's address. Each other one sends a line with its member's id, gets the
-cluster's id, and confirms that it fits its file. Each member gets the id once, so no later restore can have it.
+cluster's id, and confirms when it has written its directory. Each member gets the id once, so no later restore can have
+it.
 
 The connection needs no TLS: the id is no secret, and its checksum can't be made without the file (restore.py).
 """
@@ -54,13 +55,15 @@ def hand_out(listener: socket.socket, cluster_id: bytes, members: Collection[int
             connection.settimeout(_ANSWER_S)
             question = lines.readline(_LINE_BYTES)
             connection.sendall(cluster_id.hex().encode() + b"\n" if question in waiting else _REFUSAL)
+            connection.settimeout(PATIENCE_S if question in waiting else _ANSWER_S)  # the member writes its directory
             if question in waiting and lines.readline(_LINE_BYTES) == _CONFIRMATION:
                 del waiting[question]
     return sorted(waiting.values())
 
 
-def fetch(address: str, member: int, check: Callable[[bytes], None]) -> bytes:
-    """Get the id from the command that listens at `address`. `check` may refuse it. Raises Unusable."""
+def fetch(address: str, member: int, use: Callable[[bytes], None]) -> bytes:
+    """Get the id from the command that listens at `address`, and pass it to `use`. If that raises, the other command
+    goes on waiting for this member. Raises Unusable."""
     deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:
         with (
@@ -77,8 +80,9 @@ def fetch(address: str, member: int, check: Callable[[bytes], None]) -> bytes:
                 advice = "give all the same addresses; to restore a member again, use --cluster-id"
                 raise Unusable(f"the restore at {address} does not wait for member {member}; {advice}")
             if re.fullmatch(rb"[0-9a-f]{32}\n", answer):  # otherwise the old server still listens there
-                check(cluster_id := bytes.fromhex(answer.decode()))
-                connection.sendall(_CONFIRMATION)
+                use(cluster_id := bytes.fromhex(answer.decode()))
+                with suppress(OSError):
+                    connection.sendall(_CONFIRMATION)
                 return cluster_id
         time.sleep(_AGAIN_S)
     raise Unusable(f"no restore has answered at {address} for {PATIENCE_S} s; run both at the same time, {_WITHOUT}")

@@ -53,7 +53,8 @@ def test_users_certificate_is_for_no_server_and_ends_with_its_authority():
     ("words", "status", "says"),
     [
         ("authority", 1, "ca.key: File exists; move it away first"),
-        ("user ca", 1, "ca.key: File exists"),
+        ("user ca", 2, "the name of the authority's files"),
+        ("member one 10.0.0.300", 2, "not a host name"),
         ("user half", 1, "half.pem: File exists"),
         ("user ann --dir elsewhere", 1, "run `raftkv cert authority`"),
         ("user ../ann", 2, "without a slash"),

@@ -14,7 +14,7 @@ from typing import NoReturn
 import pytest
 
 from raftkv.cli.admin import CONFIRMATION, main
-from raftkv.cli.restore import UNFINISHED, read_survivor
+from raftkv.cli.restore import UNFINISHED, Unusable, make_directory, read_survivor
 from raftkv.node.node import recover
 from raftkv.protocol.errors import RequestFailed
 from raftkv.protocol.operations import Batch, Status, encode_batch
@@ -254,6 +254,20 @@ def test_id_goes_only_to_members_with_the_same_file_and_once_to_each(admin: Admi
         statuses = [main(["restore", file, id, *words, "--data-dir", to]) for file, id, to in attempts]
     assert (first.result(), statuses) == (0, [1, 0, 1, 0])
     assert [name for name in "abcd" if Path(name).exists()] == ["b", "d"]
+
+
+def test_member_whose_write_has_failed_gets_the_id_again(admin: Admin, backup: Path, monkeypatch):
+    def fail_once(directory, *arguments):
+        if directory.endswith("full"):
+            raise Unusable("the disk is full")
+        make_directory(directory, *arguments)
+
+    monkeypatch.setattr("raftkv.cli.admin.make_directory", fail_once)
+    words = [*free_addresses(2), "--together"]
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(main, ["restore", "backup", "1", *words])
+        statuses = [main(["restore", "backup", "2", *words, "--data-dir", to]) for to in ("full", "other")]
+    assert (first.result(), statuses) == (0, [1, 0])
 
 
 def test_restore_that_waits_in_vain_says_how_to_go_on(admin: Admin, backup: Path, monkeypatch, capsys):

@@ -33,7 +33,8 @@ def restore(tmp_path, monkeypatch, capsys):
 
 def database(**buckets):
     file = io.BytesIO()
-    write_database(file, {b"key": [], b"meta": [], **{name.encode(): items for name, items in buckets.items()}})
+    buckets = dict.fromkeys(("key", "meta", "auth", "authUsers", "authRoles"), ()) | buckets
+    write_database(file, {name.encode(): items for name, items in buckets.items()})
     return file.getvalue()
 
 
@@ -107,6 +108,12 @@ def test_bad_file_is_refused_in_one_line_with_nothing_written(restore, name):
     assert err.startswith("raftkv: file: not a usable database of etcd: ")
     assert says in err
     assert not Path("data").exists()
+
+
+@pytest.mark.parametrize("name", [b"authEnabled", b"authUsers"])
+def test_flipped_bit_in_a_members_database_does_not_change_its_authentication(restore, name):
+    status, _, err = restore(FILES["db"].replace(name, flipped(name, len(name) - 1)))
+    assert (status, "the state of authentication is damaged" in err) == (1, True)
 
 
 def test_database_of_a_running_etcd_is_refused(restore):

@@ -125,7 +125,7 @@ def test_backup_is_not_made_of_a_damaged_snapshot(make_cluster):
         with grpc.insecure_channel(cluster[1].address) as channel:  # the library would try again
             replies = RaftNodeStub(channel).Backup(BackupRequest(), timeout=PATIENCE)
             (cluster.directory / "second").write_bytes(b"".join(reply.data for reply in replies))
-    assert len(read_backup(str(cluster.directory / "second")).state.records) == 10
+    assert len(read_backup(str(cluster.directory / "second"), print).state.records) == 10
     assert len([*cluster[1].data_dir.glob("damaged-1/snapshot-*")]) == 1
 
 

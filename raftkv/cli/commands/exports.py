@@ -11,8 +11,8 @@ from functools import cache
 from typing import Any, Final
 
 from raftkv.cli.replies import JsonLines, shown_keys
-from raftkv.cli.words import Mistake
-from raftkv.client.arguments import range_of_prefix
+from raftkv.cli.words import Mistake, shown, to_text
+from raftkv.client.arguments import as_bytes, range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.entries import Entries
@@ -85,13 +85,19 @@ def import_keys(client: Client, path: bytes = b"") -> str:
             puts = _parse(sys.stdin.buffer)
     except OSError as error:
         raise Mistake(f"{name or 'standard input'}: {error.strerror}") from None
+    if not puts:
+        return "OK: 0 keys, since the input is empty"
     done = 0
     for batch in _batches(puts):
         try:
             client.transaction(then=batch)
         except Error as error:
             kind = NotApplied if isinstance(error, NotApplied) and not done else OutcomeUnknown
-            text = f"{done} of {shown_keys(len(puts))} are imported, and the import may be repeated; then: {error}"
+            advice = "the import may be repeated"
+            if error.code == "INVALID_ARGUMENT":
+                largest = as_bytes("key", max(batch, key=lambda put: len(put.value)).key)
+                advice = f"the largest of the next is {shown(to_text(largest))} (see MAX_VALUE_BYTES)"
+            text = f"{done} of {shown_keys(len(puts))} are imported, and {advice}; then: {error}"
             raise kind(text, error.code) from None
         done += len(batch)
     return f"OK: {shown_keys(done)}"

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Mapping
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.state.auth.auth import NO_AUTH, Auth, Role, User
 from raftkv.state.auth.rights import KeyRange, Permission
 from raftkv.wire.etcd import auth_pb2
+
+_STATE: Final = {b"authEnabled", b"authRevision"}
 
 
 def auth_buckets(auth: Auth) -> Mapping[bytes, Iterable[tuple[bytes, bytes]]]:
@@ -40,13 +42,17 @@ def read_auth(database: Database, token_key: bytes) -> Auth:
     """`token_key` is used if authentication is enabled: etcd stores none. Raises ValueError or DecodeError."""
     state = dict(database.items(b"auth"))
     enabled, revision = state.get(b"authEnabled", b"\0"), state.get(b"authRevision", bytes(8))
-    if enabled not in (b"\0", b"\1") or len(revision) != 8 or revision[0]:
+    # A member's own database has no hash, so one flipped bit in a name could switch authentication off.
+    is_whole = database.buckets.keys() >= {b"auth", b"authUsers", b"authRoles"} and state.keys() <= _STATE
+    if not is_whole or enabled not in (b"\0", b"\1") or len(revision) != 8 or revision[0]:
         raise ValueError("the state of authentication is damaged")
     number = max(int.from_bytes(revision, "big"), NO_AUTH.revision)
     users = {name.decode(): _decode_user(value) for name, value in database.items(b"authUsers")}
     roles = {name.decode(): _decode_role(value) for name, value in database.items(b"authRoles")}
     if enabled == b"\0":
         return Auth(False, number, b"", users, roles)
+    if "root" not in users:
+        raise ValueError("authentication is on, but there is no user root")
     return Auth(True, number, token_key, users, roles, restricted_at=number)
 
 
