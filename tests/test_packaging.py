@@ -305,6 +305,6 @@ def test_public_names_can_also_be_imported_from_the_client_library():
 @pytest.mark.parametrize("client", [raftkv.Client, raftkv.AsyncClient])
 def test_all_types_that_the_client_returns_can_be_imported_for_annotations(client: type) -> None:
     methods = [method for name, method in inspect.getmembers(client, inspect.isfunction) if name[0] != "_"]
-    returned = {name for method in methods for name in re.findall("[A-Z][A-Za-z]+", method.__annotations__["return"])}
+    returned = {*re.findall("[A-Z][A-Za-z]+", " ".join(inspect.signature(each).return_annotation for each in methods))}
     assert {"Outcome", "BackupInfo", "ClusterMember"} <= returned
     assert returned - {"None", "Future", "Any"} <= set(raftkv.__all__)

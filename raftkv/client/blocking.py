@@ -86,6 +86,8 @@ def wrapped(
 
     signature = inspect.signature(method)  # for `help`
     vars(call)["__signature__"] = signature.replace(return_annotation=signature.return_annotation.removeprefix("Async"))
+    if not inspect.isfunction(wrap):
+        call.__annotations__["return"] = wrap
     return call
 
 
