@@ -104,6 +104,18 @@ class Members:
 
         wait_until(all_vote, "all members know that all have their votes")
 
+    def wait_until_settled(self) -> None:
+        """Wait until a new leader has applied all that it writes by itself: votes, version and settings."""
+        self.wait_until_all_vote()
+        leader = self.leader()
+
+        def is_settled() -> bool:
+            status = leader.status()
+            has_all = leader.serves_requests and leader.state.cluster_version
+            return bool(has_all) and status.applied_index == status.last_log_index
+
+        wait_until(is_settled, "the new leader has written its settings")
+
     def wait_until_equal(self) -> None:
         """Wait until all nodes have applied the same log."""
 
