@@ -50,8 +50,8 @@ def original(tmp_path: Path) -> Iterator[Members]:
     """Nodes 1 and 2 are voters, and the last entry is a configuration with their addresses."""
     with closing(Members(tmp_path / "original", 2, STEADY)) as members:
         members.start()
-        leader = members.elect(1)
-        wait_until(lambda: leader.serves_requests, "the cluster takes etcd's requests")
+        members.elect(1)
+        members.wait_until_settled()
         with Client([members.addresses[1]]) as client:
             client.add_member(3, *free_addresses(1))
             client.remove_member(3)

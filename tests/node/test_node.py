@@ -304,7 +304,7 @@ def test_message_limit_has_room_for_the_shortest_entries_and_one_batch() -> None
 def elect_with_settings(members: Members) -> RaftNode:
     """A leader that has applied its settings: it proposes them by itself, some time after its election."""
     leader = members.elect(1)
-    wait_until(lambda: leader.serves_requests, "the settings are applied")
+    members.wait_until_settled()
     return leader
 
 
