@@ -60,6 +60,7 @@ def test_a_stopped_leader_answers_its_waiting_calls(make_cluster: MakeCluster) -
     cluster: Cluster = make_cluster(size=3, settings={**STEADY, "ELECTION_TIMEOUT": 3, "CALL_TIMEOUT": 60})
     cluster.start()
     leader = cluster.leader()
+    wait_until(lambda: (s := leader.status()) and s.serves_requests, "the leader has written its settings")
     for follower in cluster.followers():
         follower.pause()
     before = leader.status(60)
