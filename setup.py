@@ -38,7 +38,7 @@ GROUPS = {
         *("raftkv/state/machine.py", "raftkv/state/record.py", "raftkv/state/store.py"),
         *("raftkv/protocol/operations.py", "raftkv/protocol/protobuf.py"),
         *("raftkv/protocol/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
-        *("raftkv/protocol/requests.py", "raftkv/state/etcd/writes.py"),
+        *("raftkv/protocol/requests.py", "raftkv/state/etcd/transactions.py", "raftkv/state/etcd/writes.py"),
         *("raftkv/state/increments.py", "raftkv/state/term_settings.py"),
     ],
     "raftkv._client": [

@@ -43,12 +43,15 @@ def check_delete_range(request: rpc.DeleteRangeRequest) -> None:
     _require_key(request.key)
 
 
-def check_transaction(request: rpc.TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:
-    """`max_operations` limits three numbers: the comparisons, and the operations in each of the two branches. For a
-    nested transaction, the limit is lower by the largest of these numbers in the outer one, as in etcd."""
-    _check_operations(request, max_operations)
-    _Writes(request.success)
-    _Writes(request.failure)
+def check_transaction(request: rpc.TxnRequest, max_operations: int = MAX_OPERATIONS) -> bool:
+    """Returns whether all its operations are ranges. `max_operations` limits three numbers: the comparisons, and the
+    operations in each of the two branches. For a nested transaction, the limit is lower by the largest of these numbers
+    in the outer one, as in etcd."""
+    kinds = _check_operations(request, max_operations)
+    for branch in request.success, request.failure:
+        if len(branch) > 1 or "request_txn" in kinds:
+            _Writes(branch)
+    return kinds <= {"request_range"}
 
 
 def _require_key(key: bytes) -> None:
@@ -56,13 +59,16 @@ def _require_key(key: bytes) -> None:
         raise RequestFailed(RequestError.EMPTY_KEY)
 
 
-def _check_operations(request: rpc.TxnRequest, max_operations: int) -> None:
-    count = max(len(request.compare), len(request.success), len(request.failure))
+def _check_operations(request: rpc.TxnRequest, max_operations: int) -> set[str]:
+    """Returns the kinds of the operations."""
+    compares, success, failure = request.compare, request.success, request.failure
+    count = max(len(compares), len(success), len(failure))
     if count > max_operations:
         raise RequestFailed(RequestError.TOO_MANY_OPERATIONS)
-    for compare in request.compare:
+    for compare in compares:
         _require_key(compare.key)
-    for op in (*request.success, *request.failure):
+    kinds = set()
+    for op in (*success, *failure):
         kind = op.WhichOneof("request")
         if kind is None:
             raise RequestFailed(RequestError.KEY_NOT_FOUND)
@@ -70,6 +76,8 @@ def _check_operations(request: rpc.TxnRequest, max_operations: int) -> None:
             _check_operations(op.request_txn, max_operations - count)
         else:
             _CHECKS[kind](getattr(op, kind))
+        kinds.add(kind)
+    return kinds
 
 
 _CHECKS: Final[dict[str, Callable[..., None]]] = {
@@ -79,7 +87,7 @@ _CHECKS: Final[dict[str, Callable[..., None]]] = {
 }
 
 
-_REQUEST_CHECKS: Final[dict[type[Message], Callable[..., None]]] = {
+_REQUEST_CHECKS: Final[dict[type[Message], Callable[..., object]]] = {
     rpc.RangeRequest: check_range,
     rpc.PutRequest: check_put,
     rpc.DeleteRangeRequest: check_delete_range,

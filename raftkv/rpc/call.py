@@ -260,6 +260,13 @@ class Call(Stream):
             connection.http2.send(self, data, sent=sent)
         connection.push()
 
+    def send_all(self, several: list[bytes], sent: Callable[[], None]) -> None:
+        """Like `send`, for several messages. They share frames and a system call."""
+        if len(several) == 1:
+            self.send(several[0], sent)
+        else:
+            self.send_plain(self.head, b"".join([messages.head(len(data)) + data for data in several]), False, sent)
+
     def respond(self, data: bytes) -> None:
         """Answer with one message, and end the call with OK. Within a `SentTogether` block, it is sent at the end of
         the block."""

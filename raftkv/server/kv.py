@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Final, Protocol, TypeVar
 
 from raftkv.protocol import checks
 from raftkv.protocol.errors import ERRORS, RequestFailed
@@ -125,13 +125,11 @@ class KV:
         )
 
     def txn(self, request: rpc.TxnRequest, caller: Caller, reply: Reply) -> None:
-        checks.check_transaction(request, self._max_operations)
-        ranges = [op.request_range for op in (*request.success, *request.failure) if op.HasField("request_range")]
-        if len(ranges) == len(request.success) + len(request.failure):
+        if checks.check_transaction(request, self._max_operations):
+            ranges = [op.request_range for op in (*request.success, *request.failure)]
             is_serializable = all(each.serializable for each in ranges) and bool(ranges)
             ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
-            # A transaction without writes can also read from a RangeCopy instead of the store.
-            self._read_ranges(ranges, lambda store: transact(cast(Any, store), request), caller, reply, is_serializable)
+            self._read_ranges(ranges, lambda store: transact(store, request), caller, reply, is_serializable)
         else:
             self.write(request_operation(RequestKind.TXN, request), rpc.TxnResponse, caller.revision, reply)
 

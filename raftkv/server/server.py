@@ -73,7 +73,7 @@ class Server:
         self.backend = Backend(host, self._link, timeout, limits.max_batch_bytes)
         self._sorter = Sorter(machine, self.read_locally)
         self.kv = KV(self.backend, self._sorter, run_in_background, MAX_OPERATIONS, limits.max_batch_bytes)
-        self.watches = WatchHub(self.read_locally, Encoder(self.backend.header))
+        self.watches = WatchHub(self.read_locally, Encoder(self.backend.encoded_header))
         self.lessor = Lessor(
             self._read_leases, lambda ended, term: self.leases.end_expired(ended, term), election_timeout
         )

@@ -25,7 +25,6 @@ from raftkv.state.record import (
     FLAGS_AT,
     LEASED,
     VALUE_AT,
-    decode_record,
     deletion_at,
     encode_record,
     lease_of,
@@ -270,9 +269,10 @@ class Store:
             self._key_count += 1
             self.index.changed.append(key)
         else:
-            _, created, _, version, old_lease = decode_record(old)
+            created, _, version = unpack_head(old)
             self.state_bytes -= _size(key, old)
-            if old_lease:
+            if old_lease := lease_of(old):
+                version -= LEASED
                 self.leases.detach(old_lease, key)
         record = encode_record(value, created, revision, version + 1, lease)
         self.state_bytes += _size(key, record)

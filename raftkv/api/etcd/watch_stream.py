@@ -13,7 +13,8 @@ from google.protobuf.message import DecodeError
 from raftkv.api.etcd.admission import finish
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.errors import RequestError
-from raftkv.rpc.call import AnyCall
+from raftkv.rpc.call import AnyCall, Call
+from raftkv.rpc.frames import EARLY_BYTES
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.failures import MALFORMED
 from raftkv.server.watches.hub import WatchHub
@@ -22,7 +23,7 @@ from raftkv.state.etcd.ranges import NO_END
 from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
 
 _MAX_UNSENT: Final = 128
-"""If this many responses are unsent because the client does not read, it gets no further events for now."""
+"""If this many flushes are unsent because the client does not read, it gets no further events for now."""
 _MAX_UNSENT_BYTES: Final = 4 << 20
 _FAILED: Final = -1
 """The watch id in a response about a watch that could not be created, or about the whole stream."""
@@ -46,6 +47,8 @@ class WatchStream:
         self._is_over = False
         self._waiting: deque[bytes] = deque()
         """Requests whose answers have no room yet."""
+        self._collected: list[bytes] = []
+        self._collected_bytes = 0
         self._lock = threading.Lock()  # guards the next two
         self._unsent = 0
         self._unsent_bytes = 0
@@ -80,10 +83,28 @@ class WatchStream:
         return self._unsent < _MAX_UNSENT and self._unsent_bytes < _MAX_UNSENT_BYTES
 
     def send(self, response: bytes) -> None:
+        self._collected.append(response)
+        self._collected_bytes += len(response)
+        if self._collected_bytes >= EARLY_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        """Send the collected responses together: a stream may have hundreds of watches of the same keys, and a system
+        call for each would take most of the time."""
+        if not self._collected:
+            return
+        responses, size, call = self._collected, self._collected_bytes, self._call
+        self._collected, self._collected_bytes = [], 0
         with self._lock:
             self._unsent += 1
-            self._unsent_bytes += len(response)
-        self._call.send(response, partial(self._sent, len(response)))
+            self._unsent_bytes += size
+        sent = partial(self._sent, size)
+        if isinstance(call, Call):
+            call.send_all(responses, sent)
+        else:
+            for response in responses[:-1]:
+                call.send(response)
+            call.send(responses[-1], sent)
 
     def _sent(self, size: int) -> None:
         with self._lock:
@@ -97,6 +118,7 @@ class WatchStream:
     def _respond(self, response: WatchResponse) -> None:
         response.header.CopyFrom(self._header(self._hub.revision))
         self.send(response.SerializeToString())
+        self.flush()
 
     # ---- requests ----------------------------------------------------------------------------------------------------
 

@@ -45,6 +45,8 @@ class NextChange:
             self._hub.run_soon(self._remove)
             self._done()
 
+    def flush(self) -> None: ...
+
     def compacted(self, watcher: Watcher, revision: int) -> None:
         self._is_removed = True  # by the hub, perhaps before the removal that `send` has asked for
         if not self._is_over:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,7 +24,7 @@ from itertools import accumulate, takewhile
 from typing import Final, NamedTuple
 
 from raftkv.server.watches.responses import Encoder
-from raftkv.server.watches.watchers import Watcher, WatcherIndex
+from raftkv.server.watches.watchers import Sink, Watcher, WatcherIndex
 from raftkv.state.history import Change
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import mod_revision_of
@@ -74,6 +75,11 @@ def read_changes(machine: StateMachine, first: int, limit: int = _MAX_CHANGES) -
     return Changes(
         list(history.changes(begin, end)), reached, history.compacted, machine.revision, machine.serves_requests
     )
+
+
+def _position_in(changes: list[Change], revision: int) -> int:
+    """The position of the first change at `revision` or later."""
+    return bisect_left(changes, revision, key=lambda change: mod_revision_of(change.record))
 
 
 class WatchHub:
@@ -259,24 +265,33 @@ class WatchHub:
     def _deliver(self, found: Changes, watchers: WatcherIndex) -> set[Watcher]:
         """Send changes to the watchers that have not received them. Returns those whose clients do not read: they
         get these changes later, from the history."""
-        events: dict[Watcher, list[Change]] = {}
-        for change in found.changes:
-            revision = mod_revision_of(change.record)
-            for watcher in watchers.find(change.key):
-                if revision >= watcher.next_revision:
-                    events.setdefault(watcher, []).append(change)
         waiting: set[Watcher] = set()
-        for watcher, changes in events.items():
-            if watcher.sink.is_full:
-                waiting.add(watcher)
-                watcher.next_revision = mod_revision_of(changes[0].record)
-                if watchers is self._live:
-                    self._live.remove(watcher)
-                    self._behind[watcher] = None
-            else:
-                self._encoder.send(watcher, changes)
+        sinks: set[Sink] = set()
+        now = time.monotonic()
+        for group, changes in watchers.divide(found.changes):
+            first = mod_revision_of(changes[0].record)
+            shared: dict[tuple[int, int], list[bytes]] = {}
+            for watcher in group:
+                begin = 0 if watcher.next_revision <= first else _position_in(changes, watcher.next_revision)
+                if begin == len(changes):
+                    continue
+                if watcher.sink.is_full:
+                    waiting.add(watcher)
+                    watcher.next_revision = mod_revision_of(changes[begin].record)
+                    if watchers is self._live:
+                        self._live.remove(watcher)
+                        self._behind[watcher] = None
+                    continue
+                responses = shared.get((begin, watcher.form))
+                if responses is None:
+                    responses = shared[begin, watcher.form] = self._encoder.encode(watcher, changes[begin:])
+                for response in responses:
+                    watcher.sink.send(response + watcher.encoded_id)
+                sinks.add(watcher.sink)
                 watcher.next_revision = found.revision + 1
-                watcher.notified_at = time.monotonic()
+                watcher.notified_at = now
+        for sink in sinks:
+            sink.flush()
         self._encoder.forget()
         return waiting
 
@@ -315,5 +330,6 @@ class WatchHub:
         for watcher in self._live:
             if watcher.notifies and now - watcher.notified_at >= _PROGRESS_S and not watcher.sink.is_full:
                 if self.is_current(watcher):
-                    self._encoder.send_progress(watcher, self.revision)
+                    watcher.sink.send(self._encoder.encode_progress(self.revision) + watcher.encoded_id)
+                    watcher.sink.flush()
                 watcher.notified_at = now

@@ -1,7 +1,7 @@
 """Encodes the responses of watches.
 
-Thousands of watchers may get the same change. So each event is encoded only once. A response is the concatenation of
-encoded parts: its header, the id of the watch, and events.
+Thousands of watchers may get the same change. So each event is encoded only once, and a response lacks the id of the
+watch: protobuf allows fields in any order, so the hub appends it.
 """
 
 from __future__ import annotations
@@ -10,25 +10,26 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from typing import Final
 
-from raftkv.protocol.protobuf import field_head
+from raftkv.protocol.protobuf import field_head, only_header
 from raftkv.server.watches.watchers import Watcher
 from raftkv.state.etcd.ranges import key_value
 from raftkv.state.history import Change
 from raftkv.state.record import mod_revision_of, version_of
 from raftkv.wire.etcd.kv_pb2 import Event, KeyValue
-from raftkv.wire.etcd.rpc_pb2 import ResponseHeader, WatchResponse
+from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
 _MAX_RESPONSE_BYTES: Final = 3 << 20
 """Most gRPC clients accept at most 4 MiB by default. Only a response with a single revision may exceed these 3 MiB."""
 _FRAGMENT_BYTES: Final = 2 << 20
 _EVENTS_FIELD: Final = 0x5A
+_IS_FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 
 
 class Encoder:
     """Only the thread of the `WatchHub` may use it."""
 
-    def __init__(self, header: Callable[[int], ResponseHeader]) -> None:
-        """`header` returns the header for a revision of the state machine."""
+    def __init__(self, header: Callable[[int], bytes]) -> None:
+        """`header` returns the encoded header for a revision of the state machine."""
         self._header = header
         self._events: dict[tuple[int, bool], bytes] = {}
         """(`id` of the change's record, whether the event has the previous record) -> encoded event."""
@@ -37,9 +38,10 @@ class Encoder:
         """Clear the cache. Call this before the encoded changes are released: new objects may get the same `id`."""
         self._events.clear()
 
-    def send(self, watcher: Watcher, changes: list[Change]) -> None:
-        """Send those of the changes that the watcher wants. A revision is never divided between two responses, except
-        into fragments if the watcher has asked for them."""
+    def encode(self, watcher: Watcher, changes: list[Change]) -> list[bytes]:
+        """The responses with those of the changes that the watcher wants. A revision is never divided between two
+        responses, except into fragments if the watcher has asked for them."""
+        responses: list[bytes] = []
         some: list[bytes] = []
         size, last = 0, 0
         for revision, group in groupby(changes, lambda change: mod_revision_of(change.record)):
@@ -49,25 +51,19 @@ class Encoder:
             events = [self._encode(change, watcher.with_previous) for change in same if _is_wanted(watcher, change)]
             grown = sum(map(len, events))
             if some and size + grown > _MAX_RESPONSE_BYTES:
-                self._respond(watcher, some, last)
+                responses += self._responses(some, last, watcher.in_fragments)
                 some, size = [], 0
             some += events
             size, last = size + grown, revision
-        if some:
-            self._respond(watcher, some, last)
+        return responses + self._responses(some, last, watcher.in_fragments) if some else responses
 
-    def send_progress(self, watcher: Watcher, revision: int) -> None:
-        watcher.sink.send(WatchResponse(header=self._header(revision), watch_id=watcher.id).SerializeToString())
+    def encode_progress(self, revision: int) -> bytes:
+        return only_header(self._header(revision))
 
-    def _respond(self, watcher: Watcher, events: list[bytes], revision: int) -> None:
-        start = WatchResponse(header=self._header(revision), watch_id=watcher.id)
-        if watcher.in_fragments:
-            *pieces, events = _fragments(events)
-            start.fragment = True
-            for piece in pieces:
-                watcher.sink.send(start.SerializeToString() + b"".join(piece))
-            start.fragment = False
-        watcher.sink.send(start.SerializeToString() + b"".join(events))
+    def _responses(self, events: list[bytes], revision: int, in_fragments: bool) -> list[bytes]:
+        header = only_header(self._header(revision))
+        *pieces, rest = _fragments(events) if in_fragments else [events]
+        return [*[b"".join([header, _IS_FRAGMENT, *piece]) for piece in pieces], b"".join([header, *rest])]
 
     def _encode(self, change: Change, with_previous: bool) -> bytes:
         """The event as a field of WatchResponse."""

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from raftkv.state.etcd.ranges import NO_END
+from raftkv.state.history import Change
+from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
 
 class Sink(Protocol):
@@ -17,7 +19,10 @@ class Sink(Protocol):
         """Whether too many responses are unsent because the client does not read. It gets no further events until it
         does."""
 
-    def send(self, response: bytes) -> None: ...
+    def send(self, response: bytes) -> None:
+        """Send a response, at the latest at the next `flush`."""
+
+    def flush(self) -> None: ...
 
     def compacted(self, watcher: Watcher, revision: int) -> None:
         """The watch has ended, because the history that it needs was compacted. `revision` is the oldest one that can
@@ -41,6 +46,16 @@ class Watcher:
     notifies: bool = False
     """Whether the client wants regular progress notifications."""
     notified_at: float = field(default=0.0)
+    encoded_id: bytes = b""
+    """`id` as a field of WatchResponse."""
+
+    def __post_init__(self) -> None:
+        self.encoded_id = WatchResponse(watch_id=self.id).SerializeToString()
+
+    @property
+    def form(self) -> int:
+        """Watchers with the same number get the same responses for the same changes."""
+        return self.with_previous + 2 * self.no_puts + 4 * self.no_deletions + 8 * self.in_fragments
 
 
 def prefix_of(start: bytes, end: bytes) -> bytes | None:
@@ -52,16 +67,19 @@ def prefix_of(start: bytes, end: bytes) -> bytes | None:
     return None
 
 
+_Range = tuple[bytes, bytes]
+
+
 class WatcherIndex:
-    """Finds the watchers of a key. Watchers of single keys and of prefixes are found in dicts. Only watchers of other
-    ranges are compared with the key one by one."""
+    """Groups watchers by their range, and finds the groups of a key. Single keys and prefixes are found in dicts. Only
+    other ranges are compared with the key one by one."""
 
     def __init__(self) -> None:
-        self._of_keys: dict[bytes, dict[Watcher, None]] = {}
-        self._of_prefixes: dict[bytes, dict[Watcher, None]] = {}
+        self._groups: dict[_Range, dict[Watcher, None]] = {}
+        self._prefixes: dict[bytes, _Range] = {}
         self._lengths: dict[int, int] = {}
         """Length -> number of prefixes with this length."""
-        self._of_ranges: dict[Watcher, None] = {}
+        self._others: set[_Range] = set()
         self._count = 0
 
     def __len__(self) -> int:
@@ -69,47 +87,50 @@ class WatcherIndex:
 
     def add(self, watcher: Watcher) -> None:
         self._count += 1
-        prefix = prefix_of(watcher.start, watcher.end)
-        if not watcher.end:
-            self._of_keys.setdefault(watcher.start, {})[watcher] = None
-        elif prefix is None:
-            self._of_ranges[watcher] = None
-        else:
-            if prefix not in self._of_prefixes:
-                self._of_prefixes[prefix] = {}
+        keys = watcher.start, watcher.end
+        if keys not in self._groups:
+            self._groups[keys] = {}
+            prefix = prefix_of(watcher.start, watcher.end)
+            if prefix is not None:
+                self._prefixes[prefix] = keys
                 self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
-            self._of_prefixes[prefix][watcher] = None
+            elif watcher.end:
+                self._others.add(keys)
+        self._groups[keys][watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
         self._count -= 1
+        keys = watcher.start, watcher.end
+        del self._groups[keys][watcher]
+        if self._groups[keys]:
+            return
+        del self._groups[keys]
+        self._others.discard(keys)
         prefix = prefix_of(watcher.start, watcher.end)
-        if not watcher.end:
-            _remove(self._of_keys, watcher.start, watcher)
-        elif prefix is None:
-            del self._of_ranges[watcher]
-        elif _remove(self._of_prefixes, prefix, watcher):
+        if prefix is not None:
+            del self._prefixes[prefix]
             self._lengths[len(prefix)] -= 1
             if not self._lengths[len(prefix)]:
                 del self._lengths[len(prefix)]
 
-    def find(self, key: bytes) -> Iterator[Watcher]:
-        yield from self._of_keys.get(key, ())
+    def divide(self, changes: list[Change]) -> list[tuple[list[Watcher], list[Change]]]:
+        """For each watched range that has changed: its watchers and its changes."""
+        divided: dict[_Range, list[Change]] = {}
+        for change in changes:
+            for keys in self._ranges_of(change.key):
+                divided.setdefault(keys, []).append(change)
+        return [(list(self._groups[keys]), own) for keys, own in divided.items()]
+
+    def _ranges_of(self, key: bytes) -> list[_Range]:
+        found = [(key, b"")] if (key, b"") in self._groups else []
         for length in self._lengths:
-            if length <= len(key):
-                yield from self._of_prefixes.get(key[:length], ())
-        for watcher in self._of_ranges:
-            if watcher.start <= key and (key < watcher.end or watcher.end == NO_END):
-                yield watcher
+            if length <= len(key) and key[:length] in self._prefixes:
+                found.append(self._prefixes[key[:length]])
+        for start, end in self._others:
+            if start <= key and (key < end or end == NO_END):
+                found.append((start, end))
+        return found
 
     def __iter__(self) -> Iterator[Watcher]:
-        for group in (*self._of_keys.values(), *self._of_prefixes.values(), self._of_ranges):
+        for group in self._groups.values():
             yield from group
-
-
-def _remove(groups: dict[bytes, dict[Watcher, None]], key: bytes, watcher: Watcher) -> bool:
-    """Remove a watcher from its group. Returns whether the group was deleted because it is empty."""
-    del groups[key][watcher]
-    if groups[key]:
-        return False
-    del groups[key]
-    return True

@@ -123,7 +123,8 @@ def _has_put(request: rpc.TxnRequest) -> bool:
 def put(store: Store, request: rpc.PutRequest) -> rpc.PutResponse:
     check_lease(store, request.lease)  # as in etcd, a put checks the lease first, but a transaction does not
     check_puts(store, [request])
-    response = put_key(store, request, store.revision + 1)
+    response = rpc.PutResponse()
+    put_key(store, request, store.revision + 1, response)
     store.revision += 1
     return response
 

@@ -20,12 +20,12 @@ def check_puts(store: Store, requests: list[rpc.PutRequest]) -> None:
             raise RequestFailed(RequestError.KEY_NOT_FOUND)
         check_lease(store, request.lease)
     if requests:
-        store.require_room((each.key, _written_size(store, each)) for each in requests)
+        store.require_room([(each.key, _written_size(store, each)) for each in requests])
 
 
 def _written_size(store: Store, request: rpc.PutRequest) -> int:
     """The size of the value, and of the lease's id if there is one."""
-    value, lease = _to_write(request, store.find(request.key))
+    value, lease = _to_write(request, store.find(request.key) if request.ignore_value or request.ignore_lease else None)
     return len(value) + (_LEASE_BYTES if lease else 0)
 
 
@@ -41,14 +41,12 @@ def check_lease(store: Store, lease: int) -> None:
         raise RequestFailed(RequestError.LEASE_NOT_FOUND)
 
 
-def put_key(store: Store, request: rpc.PutRequest, revision: int) -> rpc.PutResponse:
-    response = rpc.PutResponse()
+def put_key(store: Store, request: rpc.PutRequest, revision: int, response: rpc.PutResponse) -> None:
     old = store.find(request.key) if request.prev_kv or request.ignore_value or request.ignore_lease else None
     if old is not None and request.prev_kv:
         response.prev_kv.CopyFrom(key_value(request.key, old))
     value, lease = _to_write(request, old)
     store.put(request.key, value, lease, revision)
-    return response
 
 
 def delete_keys(store: Store, request: rpc.DeleteRangeRequest, revision: int) -> rpc.DeleteRangeResponse:

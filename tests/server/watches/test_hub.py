@@ -21,7 +21,7 @@ class Client:
 
     def __init__(self, max_changes=1000):
         self.machine = Machine(TermSettings(bytes(16), 100, 10**6, 1000, 0, max_changes, 16 << 20))
-        self.encoder = Encoder(self.header)
+        self.encoder = Encoder(lambda revision: self.header(revision).SerializeToString())
         self.reads_of_history = 0
         self.timed_out = 0
         """The number of the read of the history that gets no answer in time."""
@@ -43,6 +43,7 @@ class Client:
 
     def send(self, data, sent=None):
         self.responses.append(rpc.WatchResponse.FromString(data))
+        sent = sent or (lambda: None)
         if self.reads:
             sent()
             self.has_responded.set()
