@@ -28,8 +28,8 @@ from raftkv.raft.messages import (
 from raftkv.raft.types import Leadership, LogPosition
 from raftkv.wire import raft_pb2 as wire
 
-REQUESTS_VERSION, AUTH_VERSION, INCREMENTS_VERSION = 3, 4, 5
-STATE_VERSION: Final = INCREMENTS_VERSION
+REQUESTS_VERSION, AUTH_VERSION, INCREMENTS_VERSION, LIFETIMES_VERSION = 3, 4, 5, 6
+STATE_VERSION: Final = LIFETIMES_VERSION
 """The latest version of the state machine that this program can apply. A leader uses the features of a version only
 when all members have reported it, so that members can be upgraded one by one.
 
@@ -37,6 +37,7 @@ when all members have reported it, so that members can be upgraded one by one.
     3   the requests of etcd's API, the history of keys, leases
     4   users and roles, and the entries of the kind CHECKED
     5   the operation INCREMENT, and the entries of the kind INCREMENTS
+    6   lifetimes that are measured by the log's time
 """
 
 Request = AppendEntries | RequestVote | TimeoutNow
