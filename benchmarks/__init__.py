@@ -1,19 +1,18 @@
-"""The benchmark: this cluster, etcd and PySyncObj under the same load. docs/performance.md explains the figures.
+"""Benchmarks. docs/performance.md has their commands and figures.
 
-cli.py                             the command, its progress and its summary
-plan.py                            what is measured, of which systems, in which order
-runner.py                          one round: starts a load generator, observes the members' processes
-clusters.py                        starts and kills the measured clusters
-ours.py                            the calls of our client library
-etcd.py                            etcd's members, and its key-value service for Python
-etcd_load.go                       etcd's load generator in Go
-pysyncobj_member.py, echo.py       members of the other two
-work.py                            the load: which keys are written and read, in which order
-loops.py, load.py                  closed and open loops, and the process that runs them
-singles.py                         start on a long log, memory, and data after kill -9 of all members
-growth.py                          what ten times as many keys, clients, watchers and leases cost
-rows.py, targets.py, report.py, plots.py    from records to figures, verdicts, tables and plots
-machine.py                         figures from the kernel: processor time, memory, disk flushes
+`scripts/bench.py`, raftkv beside etcd:
+
+cli.py                   the command: options, the order of the rounds, progress
+work.py                  the kinds of work, one for each row
+clusters.py              starts and kills the measured clusters
+programs.py              finds etcd, builds the load generator in Go
+rounds.py                one round: runs a load generator, and checks the data after kill -9
+etcd_load.go, load.py    the load generators, with etcd's client and with raftkv's
+pysyncobj_member.py      a member of PySyncObj
+rows.py, report.py       from rounds to figures, and from figures to tables
+machine.py               the kernel's figures: processor time, memory
+
+long_log.py serves growth.py. Each other module is a command of its own: `python -m benchmarks.NAME --help`.
 """
 
 from pathlib import Path

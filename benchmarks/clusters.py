@@ -1,8 +1,4 @@
-"""The measured clusters, all on 127.0.0.1 with their data on one disk.
-
-Each has its default settings: our nodes sync before each answer, etcd as it does by default. PySyncObj stores nothing
-on disk unless it gets a journal, and never syncs that, so it is measured both ways.
-"""
+"""The measured clusters: three members on 127.0.0.1 with their default settings, and their data on one disk."""
 
 from __future__ import annotations
 
@@ -10,62 +6,54 @@ import json
 import shutil
 import subprocess
 import sys
-import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import IO, Final
+from typing import Any, Final, TypeVar
 
-from benchmarks import ROOT, etcd, ours
-from raftkv.local.cluster import NODE, LocalCluster, ends_of_logs, tied_to_this_process
+from benchmarks import ROOT
+from raftkv.local.cluster import NODE, LocalCluster, tied_to_this_process
 from raftkv.local.ports import Port
-from raftkv.local.process import wait_until
+from raftkv.local.process import START_SECONDS, wait_until
 
-START_S: Final = 30.0
+MEMBERS: Final = 3
+
+AnyCluster = TypeVar("AnyCluster", bound="Cluster")
 
 
-def spawn(command: list[str], log: Path, interactive: bool = False) -> subprocess.Popen[str]:
-    """Start a process that is killed when this one ends, with its output in a file. Interactive: stdin and stdout are
-    pipes."""
+def spawn(command: Sequence[object], log: Path, **options: Any) -> subprocess.Popen[str]:
+    """Start a process that is killed when this one ends. Its output goes to `log`, unless `options` say otherwise."""
     with log.open("ab") as file:
-        return subprocess.Popen(
-            tied_to_this_process(command),
-            cwd=ROOT,
-            stdin=subprocess.PIPE if interactive else subprocess.DEVNULL,
-            stdout=subprocess.PIPE if interactive else file,
-            stderr=file,
-            text=True,
-        )
+        defaults = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file, "text": True}
+        return subprocess.Popen(tied_to_this_process([str(word) for word in command]), **defaults | options)
 
 
-@dataclass(frozen=True, slots=True)
-class Counters:
-    """The leader's own counts; None: it has none."""
-
-    entries: int | None = None
-    syncs: int | None = None
+def end(process: subprocess.Popen[str]) -> None:
+    """Kill a process, and close its pipes."""
+    with process:
+        process.kill()
 
 
-class System(ABC):
-    """A cluster of one of the systems. A context manager that starts it, and kills it at the end."""
+class Cluster(ABC):
+    """A context manager that starts the members, and at its end kills them and removes their data."""
 
-    def __init__(self, directory: Path, members: int) -> None:
-        self.directory = directory
-        self.members = members
-        self._ports: list[Port] = []
+    def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True)
+        self.directory = directory
+        self._ports: list[Port] = []
+        self.addresses = self._free_addresses()
+        """For clients."""
 
-    def _free_addresses(self, count: int) -> list[str]:
-        self._ports += [Port() for _ in range(count)]
-        return [port.address for port in self._ports[-count:]]
+    def _free_addresses(self) -> list[str]:
+        self._ports += [Port() for _ in range(MEMBERS)]
+        return [port.address for port in self._ports[-MEMBERS:]]
 
-    def __enter__(self) -> System:
+    def __enter__(self: AnyCluster) -> AnyCluster:
         try:
             self.start()
         except BaseException:
-            self.kill()
+            self.__exit__()
             raise
         return self
 
@@ -77,234 +65,146 @@ class System(ABC):
 
     @abstractmethod
     def start(self) -> None:
-        """Start all members that do not run, and wait until a leader serves."""
+        """Start the members that do not run, and wait for a leader."""
 
     @abstractmethod
     def kill(self) -> None:
-        """kill -9 for all members, and wait for their end."""
+        """kill -9 for all members."""
 
     @abstractmethod
-    def addresses(self) -> list[str]:
-        """The members' addresses for clients, the leader's first."""
+    def pids(self) -> list[int]: ...
 
     @abstractmethod
-    def pids(self) -> dict[str, int]:
-        """The members' processes: "leader", "follower 1", ..."""
-
-    def counters(self) -> Counters:
-        return Counters()
+    def leader(self) -> int:
+        """Wait for a leader, and return its place in `addresses`."""
 
 
-def _by_part(leader: int, pids: dict[int, int]) -> dict[str, int]:
-    others = (pid for member, pid in pids.items() if member != leader)
-    return {"leader": pids[leader], **{f"follower {i}": pid for i, pid in enumerate(others, start=1)}}
+class EtcdApiCluster(Cluster):
+    """A cluster that serves etcd's API."""
+
+    @abstractmethod
+    def stop(self, member: int) -> None:
+        """Stop a member with SIGTERM, and wait for its end."""
+
+    def status(self, member: int) -> dict[str, Any]:
+        """The member's answer to etcd's call Status; empty if it gives none."""
+        connection = HTTPConnection(self.addresses[member], timeout=10.0)
+        try:
+            connection.request("POST", "/v3/maintenance/status", b"{}")
+            answer = connection.getresponse()
+            return json.load(answer) if answer.status == 200 else {}
+        except (OSError, HTTPException):
+            return {}
+        finally:
+            connection.close()
+
+    def leader(self) -> int:
+        def known_to_all() -> list[int]:
+            said = [self.status(member) for member in range(MEMBERS)]
+            leaders = {status.get("leader") for status in said}
+            return [i for i, status in enumerate(said) if status and leaders == {status["header"]["member_id"]}]
+
+        return wait_until(known_to_all, "all members know the leader", START_SECONDS)[0]
 
 
-def our_version() -> str:
-    """The version of the package that is measured, with "(compiled)" if it is."""
-    done = subprocess.run([sys.executable, *NODE, "--version"], cwd="/", capture_output=True, text=True, check=True)
-    return done.stdout.strip()
+def _node_of(package: Path) -> tuple[str, str]:
+    """Arguments for Python that run a node of the raftkv in this directory."""
+    return NODE[0], f"import sys; sys.path.insert(0, {str(package)!r}); {NODE[1]}"
 
 
-class Ours(System):
-    def __init__(self, directory: Path, members: int, settings: dict[str, object] | None = None) -> None:
-        super().__init__(directory, members)
-        self.cluster = LocalCluster(directory, settings=settings, addresses=self._free_addresses(members))
+def raftkv_label(package: Path) -> str:
+    """The name of the raftkv in this directory, which says whether it is compiled."""
+    done = subprocess.run(
+        [sys.executable, *_node_of(package), "--version"], capture_output=True, text=True, check=False
+    )
+    if done.returncode:
+        raise RuntimeError(f"the raftkv in {package} does not run: {done.stderr.strip().splitlines()[-1]}")
+    return "raftkv, compiled" if "compiled" in done.stdout else "raftkv, plain Python"
+
+
+class Raftkv(EtcdApiCluster):
+    def __init__(self, directory: Path, package: Path = ROOT, settings: Mapping[str, object] | None = None) -> None:
+        super().__init__(directory)
+        self.package = package
+        self.local = LocalCluster(directory, settings=settings, addresses=self.addresses)
+        self.local.program = _node_of(package)
 
     def start(self) -> None:
-        try:
-            self.cluster.start()
-            self.cluster.leader()
-        except (RuntimeError, TimeoutError) as error:
-            raise RuntimeError(f"{error}\n{ends_of_logs(self.cluster.nodes, 10)}") from None
+        self.local.start()
+        self.local.leader()
+
+    def stop(self, member: int) -> None:
+        self.local.nodes[member].stop()
 
     def kill(self) -> None:
-        self.cluster.kill()
+        self.local.kill()
 
-    def addresses(self) -> list[str]:
-        return [node.address for node in self.cluster.leader_first()]
-
-    def pids(self) -> dict[str, int]:
-        return _by_part(self.cluster.leader().id, {node.id: node.pid for node in self.cluster.nodes})
-
-    def counters(self) -> Counters:
-        status = self.cluster.leader().status(5.0)
-        return Counters(status.last_log_index, ours.syncs_of(status)) if status else Counters()
+    def pids(self) -> list[int]:
+        return [node.pid for node in self.local.nodes]
 
 
-class Etcd(System):
-    def __init__(self, directory: Path, members: int) -> None:
-        super().__init__(directory, members)
-        self._clients = self._free_addresses(members)
-        self._peers = self._free_addresses(members)
+class Etcd(EtcdApiCluster):
+    def __init__(self, directory: Path, program: Path) -> None:
+        super().__init__(directory)
+        self._program = program
+        self._peers = self._free_addresses()
         self._processes: dict[int, subprocess.Popen[str]] = {}
 
     def start(self) -> None:
-        for i in range(self.members):
-            if i not in self._processes:
-                self._processes[i] = spawn(self._command(i), self.directory / f"etcd-{i}.log")
-        wait_until(self._leader, "etcd has a leader", START_S)
+        for member in range(MEMBERS):
+            if member not in self._processes:
+                self._processes[member] = spawn(self._command(member), self.directory / f"member-{member}.log")
+        self.leader()
 
-    def _command(self, i: int) -> list[str]:
-        client, peer = f"http://{self._clients[i]}", f"http://{self._peers[i]}"
+    def _command(self, member: int) -> list[object]:
+        client, peer = f"http://{self.addresses[member]}", f"http://{self._peers[member]}"
         options = {
-            "name": f"member{i}",
-            "data-dir": str(self.directory / f"member-{i}"),
+            "name": f"member{member}",
+            "data-dir": self.directory / f"member-{member}",
             "listen-client-urls": client,
             "advertise-client-urls": client,
             "listen-peer-urls": peer,
             "initial-advertise-peer-urls": peer,
-            "initial-cluster": ",".join(f"member{k}=http://{address}" for k, address in enumerate(self._peers)),
-            "initial-cluster-state": "new",
+            "initial-cluster": ",".join(f"member{i}=http://{address}" for i, address in enumerate(self._peers)),
         }
-        return ["etcd", *(f"--{name}={text}" for name, text in options.items())]
+        return [self._program, *(f"--{name}={text}" for name, text in options.items())]
 
-    def _leader(self) -> tuple[int] | None:
-        """The number of the leader, if all members know it."""
-        said = [etcd.status_of(address) for address in self._clients]
-        if None in said:
-            return None
-        leaders = {member["leader"] for member in said if member}
-        numbers = [i for i, member in enumerate(said) if member and member["member"] in leaders]
-        return (numbers[0],) if len(leaders) == 1 and len(numbers) == 1 else None
-
-    def leader(self) -> int:
-        return wait_until(self._leader, "etcd has a leader", START_S)[0]
+    def stop(self, member: int) -> None:
+        process = self._processes[member]
+        process.terminate()
+        wait_until(lambda: process.poll() is not None, "etcd stops", START_SECONDS)
+        del self._processes[member]
 
     def kill(self) -> None:
-        for process in self._processes.values():
-            process.kill()
-        for process in self._processes.values():
-            process.wait()
-        self._processes.clear()
+        while self._processes:
+            end(self._processes.popitem()[1])
 
-    def addresses(self) -> list[str]:
-        return [self._clients[self.leader()]]
-
-    def pids(self) -> dict[str, int]:
-        return _by_part(self.leader(), {i: process.pid for i, process in self._processes.items()})
-
-    def counters(self) -> Counters:
-        address = self.addresses()[0]
-        status = etcd.status_of(address)
-        return Counters(status["index"] if status else None, etcd.syncs_of(address))
+    def pids(self) -> list[int]:
+        return [self._processes[member].pid for member in range(MEMBERS)]
 
 
-class PySyncObj(System):
-    def __init__(self, directory: Path, members: int, journal: bool) -> None:
-        super().__init__(directory, members)
-        self._journal = journal
-        self._addresses = self._free_addresses(members)
-        self._processes: dict[int, subprocess.Popen[str]] = {}
-
-    def start(self) -> None:
-        for i in range(self.members):
-            if i not in self._processes:
-                self._processes[i] = spawn(self._command(i), self.directory / f"member-{i}.log", interactive=True)
-        for process in self._processes.values():
-            _await_ready(process, "a member of PySyncObj")
-
-    def _command(self, i: int) -> list[str]:
-        own = self._addresses[i]
-        words = [sys.executable, "-m", "benchmarks.pysyncobj_member", own]
-        words += [address for address in self._addresses if address != own]
-        return words + (["--journal", str(self.directory / f"journal-{i}")] if self._journal else [])
-
-    def ask(self, i: int, line: str) -> str:
-        """A member's answer to a line."""
-        stdin = _pipe(self._processes[i].stdin)
-        stdin.write(line + "\n")
-        stdin.flush()
-        return _pipe(self._processes[i].stdout).readline()
-
-    def leader(self) -> int:
-        def find() -> tuple[int] | None:
-            leaders = [i for i in self._processes if json.loads(self.ask(i, "leader"))]
-            return (leaders[0],) if leaders else None
-
-        return wait_until(find, "PySyncObj has a leader", START_S)[0]
-
-    def leader_process(self) -> subprocess.Popen[str]:
-        return self._processes[self.leader()]
-
-    def keys(self) -> int:
-        """How many keys the leader has."""
-        return int(json.loads(self.ask(self.leader(), "count")))
-
-    def kill(self) -> None:
-        for process in self._processes.values():
-            process.kill()
-        for process in self._processes.values():
-            process.wait()
-            for pipe in (process.stdin, process.stdout):
-                with suppress(OSError):
-                    _pipe(pipe).close()
-        self._processes.clear()
-
-    def addresses(self) -> list[str]:
-        return self._addresses
-
-    def pids(self) -> dict[str, int]:
-        return _by_part(self.leader(), {i: process.pid for i, process in self._processes.items()})
-
-
-def _pipe(pipe: IO[str] | None) -> IO[str]:
-    assert pipe is not None
-    return pipe
-
-
-def _await_ready(process: subprocess.Popen[str], who: str) -> None:
-    """Wait until the process says that it is ready. AssertionError if it ends, or takes too long, in which case it is
-    killed."""
-    watchdog = threading.Timer(START_S, process.kill)
-    watchdog.start()
-    line = _pipe(process.stdout).readline()
-    watchdog.cancel()
-    assert line == "ready\n", f"{who} was not ready within {START_S:g} s of its start"
-
-
-class Echo(System):
-    """The plain gRPC server: one process, no cluster."""
-
+class PySyncObj(Cluster):
     def __init__(self, directory: Path) -> None:
-        super().__init__(directory, 1)
-        [self._address] = self._free_addresses(1)
-        self._process: subprocess.Popen[str] | None = None
+        super().__init__(directory)
+        self.processes: list[subprocess.Popen[str]] = []
 
     def start(self) -> None:
-        command = [sys.executable, "-m", "benchmarks.echo", self._address]
-        self._process = spawn(command, self.directory / "echo.log", interactive=True)
-        _await_ready(self._process, "the echo server")
+        for own in self.addresses:
+            command = [sys.executable, "-m", "benchmarks.pysyncobj_member", own, *set(self.addresses) - {own}]
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+            self.processes.append(spawn(command, self.directory / "load.log", cwd=ROOT, **pipes))
+
+    def leader(self) -> int:
+        def leaders() -> list[int]:
+            for process in self.processes:
+                print("leader", file=process.stdin, flush=True)
+            return [i for i, process in enumerate(self.processes) if process.stdout.readline() == "True\n"]
+
+        return wait_until(leaders, "PySyncObj has a leader", START_SECONDS)[0]
 
     def kill(self) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-            for pipe in (self._process.stdin, self._process.stdout):
-                _pipe(pipe).close()
-            self._process = None
+        while self.processes:
+            end(self.processes.pop())
 
-    def addresses(self) -> list[str]:
-        return [self._address]
-
-    def pids(self) -> dict[str, int]:
-        assert self._process is not None
-        return {"leader": self._process.pid}
-
-
-NAMES: Final[dict[str, Callable[[Path, int], System]]] = {
-    "ours": Ours,
-    "ours, leases off": lambda directory, members: Ours(directory, members, {"LEASES": "off"}),
-    "ours, on grpcio": lambda directory, members: Ours(directory, members, {"TRANSPORT": "grpcio"}),
-    "etcd": Etcd,
-    "pysyncobj": lambda directory, members: PySyncObj(directory, members, journal=False),
-    "pysyncobj-journal": lambda directory, members: PySyncObj(directory, members, journal=True),
-    "grpcio": lambda directory, _: Echo(directory),
-}
-"""By name: how to make each system."""
-
-
-@contextmanager
-def started(name: str, members: int, directory: Path) -> Iterator[System]:
-    with NAMES[name](directory / f"{name.replace(', ', '-').replace(' ', '-')}-{members}", members) as system:
-        yield system
+    def pids(self) -> list[int]:
+        return [process.pid for process in self.processes]

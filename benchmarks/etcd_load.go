@@ -1,15 +1,18 @@
-// The load generator for etcd in Go, which is how etcd is at its best: a goroutine for each operation in flight, and
-// calls to the leader only. It takes the same order, works through the same keys and writes the same record as the
-// generator in Python (load.py, loops.py), so that what is measured of both systems is computed by one program.
+// The load generator with etcd's Go client. It has one connection to each member, and spreads its callers over them.
 //
-// Debian's packages build it offline: golang-go and golang-etcd-server-dev (see etcd.py).
+//	etcd_load -work set -callers 64 -value-bytes 100 -seconds 2 ADDRESS...
+//
+// It prints "begin" and "end" around the measured time, and then one line of JSON, as load.py does. Any failed call,
+// wrong answer or missing event ends it with one line on stderr and the exit status 1.
 package main
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
+	"flag"
 	"fmt"
+	"io"
+	"math"
 	"os"
 	"strconv"
 	"strings"
@@ -18,250 +21,324 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 )
-
-// order is what to do: load.py describes the fields.
-type order struct {
-	Addresses   []string `json:"addresses"` // the leader's
-	Work        string   `json:"work"`
-	InFlight    int      `json:"in_flight"`
-	Connections int      `json:"connections"`
-	ValueBytes  int      `json:"value_bytes"`
-	Prefix      string   `json:"prefix"`
-	ReadPrefix  string   `json:"read_prefix"`
-	ReadKeys    int      `json:"read_keys"`
-	MaxOps      int      `json:"max_ops"`
-	WarmUp      float64  `json:"warm_up_s"`
-	Seconds     float64  `json:"seconds"`
-	Rate        float64  `json:"rate"` // operations a second; 0: closed loop
-	Record      string   `json:"record"`
-}
 
 const (
+	storedKeys        = 5000 // for get, list and mix
+	pageKeys          = 500
+	keysOfAnUpdater   = 16
+	fanOutWatchers    = 300
 	putsInTransaction = 64
-	callTimeout       = 10 * time.Second
-	longestQueue      = 200000 // of an open loop
+	mostWrittenBytes  = 1 << 30 // half of what both systems store by default
+	bucketsPerE       = 100     // the histogram's buckets are 1% wide
+	patience          = 60 * time.Second
 )
 
-type load struct {
-	order
-	clients        []*clientv3.Client
-	value          string
-	began          time.Time
-	next           int64 // the number of the next operation
-	stopped        int32
-	starts, ends   []float64 // seconds since began, by operation; an end of 0: not acknowledged
-	seen           int64     // events that have arrived
-	errors         int64
-	firstError     sync.Once
-	firstErrorText string
+var (
+	work       = flag.String("work", "set", "get, list, set, update, watched_update, lease, lock, fan_out, mix, set_txn64")
+	callers    = flag.Int("callers", 64, "calls in flight")
+	valueBytes = flag.Int("value-bytes", 100, "the size of a value")
+	warmUp     = flag.Float64("warm-up", 0.5, "seconds before the measured time")
+	seconds    = flag.Float64("seconds", 2, "the measured time")
+	linger     = flag.Bool("linger", false, "go on calling until stdin ends, so that members can be killed under load")
+
+	ctx, cancel = context.WithCancel(context.Background())
+	clients     []*clientv3.Client
+	value       string
+	began       = time.Now()
+
+	measuring, stopped, mayFail atomic.Bool
+	histogram                   [20 * bucketsPerE]atomic.Int64 // of microseconds
+	watchers                    int64
+	events                      atomic.Int64
+)
+
+// An operation is a caller's i-th call. It returns when the call is answered.
+type operation func(i int) error
+
+// Each kind of work prepares a caller, and returns its operation.
+var works = map[string]func(caller int) operation{
+	"get": get, "list": list, "set": set, "update": update, "watched_update": update, "lease": lease, "lock": lock,
+	"fan_out": setTime, "mix": mix, "set_txn64": setInTransaction,
 }
 
 func main() {
-	l := &load{}
-	if err := json.Unmarshal([]byte(os.Args[1]), &l.order); err != nil {
-		fail(err)
+	flag.Parse()
+	if works[*work] == nil || flag.NArg() == 0 {
+		flag.Usage()
+		os.Exit(2)
 	}
-	for i := 0; i < l.Connections; i++ {
-		client, err := clientv3.New(clientv3.Config{Endpoints: l.Addresses, DialTimeout: callTimeout})
-		if err != nil {
-			fail(err)
-		}
-		defer client.Close()
-		l.clients = append(l.clients, client)
+	value = strings.Repeat("v", *valueBytes)
+	time.AfterFunc(duration(*warmUp+*seconds)+2*patience, func() { check(fmt.Errorf("the cluster does not answer")) })
+	for _, address := range flag.Args() {
+		client, err := clientv3.New(clientv3.Config{Endpoints: []string{address}})
+		check(err)
+		clients = append(clients, client)
 	}
-	l.value = strings.Repeat(l.Prefix, l.ValueBytes/len(l.Prefix)+1)[:l.ValueBytes]
-	l.starts, l.ends = make([]float64, l.MaxOps), make([]float64, l.MaxOps)
-	l.run()
+	if *work == "get" || *work == "list" || *work == "mix" {
+		store()
+	}
+	operations := make([]operation, *callers)
+	inParallel(*callers, func(caller int) { operations[caller] = works[*work](caller) })
+	switch *work {
+	case "watched_update":
+		watch(len(clients), func([]*clientv3.Event) {}, clientv3.WithPrevKV())
+	case "fan_out":
+		watch(fanOutWatchers, recordArrival)
+	}
+	measured, acknowledged := run(operations)
+	awaitEvents(acknowledged)
+	check(json.NewEncoder(os.Stdout).Encode(result(measured, acknowledged)))
 }
 
-func fail(err error) {
-	fmt.Fprintln(os.Stderr, "etcd_load:", err)
-	os.Exit(1)
-}
-
-// run makes the load, and announces on stdout when the measured part begins and ends.
-func (l *load) run() {
-	l.began = time.Now()
-	if l.Work == "watch" {
-		l.watch()
+// run returns the measured time, and how many operations of each caller were answered since the start.
+func run(operations []operation) (time.Duration, []int) {
+	acknowledged := make([]int, len(operations))
+	full, ended := make(chan bool, len(operations)), make(chan bool)
+	go func() {
+		inParallel(len(operations), func(caller int) { acknowledged[caller] = call(operations[caller], full) })
+		close(ended)
+	}()
+	time.Sleep(duration(*warmUp))
+	fmt.Println("begin")
+	from := time.Now()
+	measuring.Store(true)
+	select {
+	case <-time.After(duration(*seconds)):
+	case <-full:
 	}
-	var all sync.WaitGroup
-	if l.Rate > 0 {
-		all.Add(1)
-		go func() { defer all.Done(); l.openLoop(&all) }()
-	} else {
-		for lane := 0; lane < l.InFlight; lane++ {
-			all.Add(1)
-			go func(lane int) { defer all.Done(); l.closedLoop(lane) }(lane)
-		}
+	measuring.Store(false)
+	measured := time.Since(from)
+	mayFail.Store(*linger)
+	fmt.Println("end")
+	if *linger {
+		io.Copy(io.Discard, os.Stdin)
+		cancel()
 	}
-	ended := make(chan struct{})
-	go func() { all.Wait(); close(ended) }()
-	from := l.pause(l.WarmUp, ended, "begin")
-	to := l.pause(l.Seconds, ended, "end")
-	atomic.StoreInt32(&l.stopped, 1)
+	stopped.Store(true)
 	<-ended
-	if l.Work == "watch" {
-		l.awaitEvents()
+	return measured, acknowledged
+}
+
+// call repeats the operation, and returns how often it was answered.
+func call(do operation, full chan<- bool) (i int) {
+	for ; !stopped.Load(); i++ {
+		if *work == "set" && i**callers**valueBytes > mostWrittenBytes {
+			full <- true
+			return
+		}
+		asked := time.Now()
+		err := do(i)
+		if err != nil && mayFail.Load() {
+			return
+		}
+		check(err)
+		if *work != "fan_out" {
+			record(time.Since(asked))
+		}
 	}
-	if err := l.writeRecord(); err != nil {
-		fail(err)
+	return
+}
+
+func record(latency time.Duration) {
+	if measuring.Load() {
+		histogram[int(math.Log(math.Max(latency.Seconds()*1e6, 1))*bucketsPerE+0.5)].Add(1)
 	}
-	count := atomic.LoadInt64(&l.next)
-	if count > int64(l.MaxOps) {
-		count = int64(l.MaxOps)
+}
+
+func result(measured time.Duration, acknowledged []int) map[string]interface{} {
+	latencies, operations := [][2]float64{}, 0.0
+	for bucket := range histogram {
+		if count := float64(histogram[bucket].Load()); count > 0 {
+			latencies = append(latencies, [2]float64{math.Round(math.Exp(float64(bucket)/bucketsPerE)) / 1000, count})
+			operations += count
+		}
 	}
-	json.NewEncoder(os.Stdout).Encode(map[string]interface{}{
-		"from": from, "to": to, "count": count, "errors": l.errors, "first_error": l.firstErrorText,
+	if *work == "set_txn64" {
+		operations *= putsInTransaction
+	}
+	return map[string]interface{}{
+		"seconds": measured.Seconds(), "operations": operations, "latencies_ms": latencies, "acknowledged": acknowledged,
+	}
+}
+
+// ---- the kinds of work ----------------------------------------------------------------------------------------------
+
+func store() {
+	const writers = 50
+	inParallel(writers, func(writer int) {
+		for i := writer; i < storedKeys; i += writers {
+			_, err := clientOf(writer).Put(ctx, storedKey(i), value)
+			check(err)
+		}
 	})
 }
 
-// watch follows all keys of the round. The end of an operation is then the arrival of its event, not of its answer.
-func (l *load) watch() {
-	replies := l.clients[0].Watch(context.Background(), l.Prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	<-replies
-	go func() {
-		for reply := range replies {
-			now := l.now()
-			for _, event := range reply.Events {
-				i, err := strconv.Atoi(string(event.Kv.Key[len(l.Prefix):]))
-				if err != nil {
-					fail(err)
-				}
-				l.ends[i] = now
-			}
-			atomic.AddInt64(&l.seen, int64(len(reply.Events)))
-		}
-	}()
-}
-
-// awaitEvents waits until the event of each put has arrived. Those that take too long count as errors.
-func (l *load) awaitEvents() {
-	deadline := time.Now().Add(callTimeout)
-	for missing := int64(1); missing > 0; time.Sleep(time.Millisecond) {
-		missing = atomic.LoadInt64(&l.next) - l.errors - atomic.LoadInt64(&l.seen)
-		if time.Now().After(deadline) {
-			l.errors += missing
-			l.firstError.Do(func() { l.firstErrorText = "events have not arrived" })
-			return
-		}
+func get(caller int) operation {
+	return func(i int) error {
+		reply, err := clientOf(caller).Get(ctx, storedKey((i**callers+caller)*7919%storedKeys))
+		return expect(err, err == nil && len(reply.Kvs) == 1, "a key is missing")
 	}
 }
 
-// pause waits so many seconds, or until the load has ended by itself, says the word, and tells the time.
-func (l *load) pause(seconds float64, ended chan struct{}, word string) float64 {
-	select {
-	case <-ended:
-	case <-time.After(time.Duration(seconds * float64(time.Second))):
-	}
-	now := l.now()
-	fmt.Println(word)
-	return now
-}
-
-func (l *load) now() float64 { return time.Since(l.began).Seconds() }
-
-// closedLoop keeps one operation in flight.
-func (l *load) closedLoop(lane int) {
-	client := l.clients[lane%len(l.clients)]
-	for atomic.LoadInt32(&l.stopped) == 0 {
-		i := int(atomic.AddInt64(&l.next, 1)) - 1
-		if i >= l.MaxOps {
-			return
-		}
-		l.starts[i] = l.now()
-		if !l.do(client, i) {
-			return
-		}
+func list(caller int) operation {
+	page := []clientv3.OpOption{clientv3.WithRange(storedKey(storedKeys)), clientv3.WithLimit(pageKeys)}
+	return func(i int) error {
+		reply, err := clientOf(caller).Get(ctx, storedKey(i*pageKeys%storedKeys), page...)
+		return expect(err, err == nil && len(reply.Kvs) == pageKeys, "a page is not full")
 	}
 }
 
-// openLoop begins operation i at its intended time i/rate, whether or not earlier ones have been answered. Latency
-// counts from the intended time. Operations that can't be begun because too many wait stay unanswered: an overload.
-func (l *load) openLoop(all *sync.WaitGroup) {
-	queue := make(chan int, longestQueue)
-	defer close(queue)
-	for lane := 0; lane < l.InFlight; lane++ {
-		all.Add(1)
-		go func(lane int) {
-			defer all.Done()
-			for i := range queue {
-				l.do(l.clients[lane%len(l.clients)], i)
-			}
-		}(lane)
-	}
-	for i, isLast := 0, false; !isLast; {
-		isLast = atomic.LoadInt32(&l.stopped) != 0 // before the clock: what was due when the time ended begins, however late
-		for due := int(l.now()*l.Rate) + 1; i < due; i++ {
-			if i >= l.MaxOps {
-				return
-			}
-			l.starts[i] = float64(i) / l.Rate
-			atomic.StoreInt64(&l.next, int64(i+1))
-			select {
-			case queue <- i:
-			default:
-				atomic.AddInt64(&l.errors, 1)
-			}
+// set writes new keys. A single caller goes to each member in turn.
+func set(caller int) operation {
+	return func(i int) error {
+		member := caller
+		if *callers == 1 {
+			member = i
 		}
-		time.Sleep(200 * time.Microsecond)
-	}
-}
-
-// do carries out operation i and notes when it was answered. Whether it was.
-func (l *load) do(client *clientv3.Client, i int) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
-	defer cancel()
-	var err error
-	switch {
-	case l.Work == "set_txn64":
-		puts := make([]clientv3.Op, putsInTransaction)
-		for k := range puts {
-			puts[k] = clientv3.OpPut(key(l.Prefix, i*putsInTransaction+k), l.value)
-		}
-		_, err = client.Txn(ctx).Then(puts...).Commit()
-	case l.Work == "get" || (l.Work == "mix" && isRead(i)):
-		var reply *clientv3.GetResponse
-		reply, err = client.Get(ctx, key(l.ReadPrefix, readIndex(i, l.ReadKeys)))
-		if err == nil && len(reply.Kvs) != 1 {
-			err = fmt.Errorf("a key that was written is not there")
-		}
-	default:
-		_, err = client.Put(ctx, key(l.Prefix, i), l.value)
-	}
-	if err != nil {
-		atomic.AddInt64(&l.errors, 1)
-		l.firstError.Do(func() { l.firstErrorText = err.Error() })
-		return false
-	}
-	if l.Work != "watch" {
-		l.ends[i] = l.now()
-	}
-	return true
-}
-
-// key, isRead and readIndex are as in work.py.
-func key(prefix string, i int) string { return fmt.Sprintf("%s%010d", prefix, i) }
-
-func isRead(i int) bool { return uint64(i)*2654435761>>16&1 == 1 }
-
-func readIndex(i, count int) int { return int(uint64(i) * 7919 % uint64(count)) }
-
-func (l *load) writeRecord() error {
-	file, err := os.Create(l.Record)
-	if err != nil {
+		_, err := clientOf(member).Put(ctx, key(caller, i), value)
 		return err
 	}
-	defer file.Close()
-	count := int(atomic.LoadInt64(&l.next))
-	if count > l.MaxOps {
-		count = l.MaxOps
+}
+
+func mix(caller int) operation {
+	both := [2]operation{get(caller), set(caller)}
+	return func(i int) error { return both[i%2](i / 2) }
+}
+
+func setInTransaction(caller int) operation {
+	return func(i int) error {
+		puts := make([]clientv3.Op, putsInTransaction)
+		for k := range puts {
+			puts[k] = clientv3.OpPut(key(caller, i*putsInTransaction+k), value)
+		}
+		_, err := clientOf(caller).Txn(ctx).Then(puts...).Commit()
+		return err
 	}
-	for _, column := range [][]float64{l.starts[:count], l.ends[:count]} {
-		if err := binary.Write(file, binary.LittleEndian, column); err != nil {
+}
+
+// update is the write of kube-apiserver: put if the key is unchanged, otherwise get it.
+func update(caller int) operation {
+	var revisions [keysOfAnUpdater]int64
+	for i := range revisions {
+		reply, err := clientOf(caller).Put(ctx, key(caller, i), value)
+		check(err)
+		revisions[i] = reply.Header.Revision
+	}
+	return func(i int) error {
+		i %= keysOfAnUpdater
+		name := key(caller, i)
+		unchanged := clientv3.Compare(clientv3.ModRevision(name), "=", revisions[i])
+		reply, err := clientOf(caller).Txn(ctx).If(unchanged).Then(clientv3.OpPut(name, value)).Else(clientv3.OpGet(name)).Commit()
+		if err != nil {
 			return err
 		}
+		revisions[i] = reply.Header.Revision
+		return expect(nil, reply.Succeeded, "an update found another revision")
 	}
-	return nil
+}
+
+func lease(caller int) operation {
+	client := clientOf(caller)
+	return func(i int) error {
+		granted, err := client.Grant(ctx, 60)
+		if err == nil {
+			_, err = client.Put(ctx, key(caller, i), value, clientv3.WithLease(granted.ID))
+		}
+		if err == nil {
+			_, err = client.Revoke(ctx, granted.ID)
+		}
+		return err
+	}
+}
+
+func lock(caller int) operation {
+	session, err := concurrency.NewSession(clientOf(caller))
+	check(err)
+	mutex := concurrency.NewMutex(session, "mutex")
+	return func(int) error {
+		if err := mutex.Lock(ctx); err != nil {
+			return err
+		}
+		return mutex.Unlock(ctx)
+	}
+}
+
+// setTime writes values that begin with the time of the call, from which recordArrival counts.
+func setTime(caller int) operation {
+	return func(i int) error {
+		_, err := clientOf(caller).Put(ctx, key(caller, i), fmt.Sprintf("%-*d", *valueBytes, time.Since(began)))
+		return err
+	}
+}
+
+func recordArrival(arrived []*clientv3.Event) {
+	now := time.Since(began)
+	for _, event := range arrived {
+		digits, _, _ := strings.Cut(string(event.Kv.Value), " ")
+		asked, err := strconv.ParseInt(digits, 10, 64)
+		check(err)
+		record(now - time.Duration(asked))
+	}
+}
+
+// watch starts so many watchers of all written keys, spread over the members.
+func watch(count int, take func([]*clientv3.Event), options ...clientv3.OpOption) {
+	watchers = int64(count)
+	options = append(options, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	for i := 0; i < count; i++ {
+		replies := clientOf(i).Watch(ctx, "w", options...)
+		<-replies
+		go func() {
+			for reply := range replies {
+				check(reply.Err())
+				take(reply.Events)
+				events.Add(int64(len(reply.Events)))
+			}
+		}()
+	}
+}
+
+func awaitEvents(acknowledged []int) {
+	var due int64
+	for _, count := range acknowledged {
+		due += int64(count) * watchers
+	}
+	for deadline := time.Now().Add(patience); events.Load() < due; time.Sleep(time.Millisecond) {
+		check(expect(nil, time.Now().Before(deadline), "events are missing"))
+	}
+}
+
+// ---- helpers --------------------------------------------------------------------------------------------------------
+
+func clientOf(caller int) *clientv3.Client { return clients[caller%len(clients)] }
+
+func key(caller, i int) string { return fmt.Sprintf("w%04d/%010d", caller, i) }
+
+func storedKey(i int) string { return fmt.Sprintf("r0000/%010d", i) }
+
+func duration(seconds float64) time.Duration { return time.Duration(seconds * float64(time.Second)) }
+
+func inParallel(count int, do func(i int)) {
+	var all sync.WaitGroup
+	all.Add(count)
+	for i := 0; i < count; i++ {
+		go func(i int) { defer all.Done(); do(i) }(i)
+	}
+	all.Wait()
+}
+
+func expect(err error, holds bool, otherwise string) error {
+	if err == nil && !holds {
+		return fmt.Errorf("%s", otherwise)
+	}
+	return err
+}
+
+func check(err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "etcd_load:", err)
+		os.Exit(1)
+	}
 }

@@ -1,148 +1,125 @@
-"""The load generator in Python: `python -m benchmarks.load ORDER`, with an `Order` as JSON.
+"""The load generator with raftkv's `Client`. It has the options of etcd_load.go, and the works `set` and `get`.
 
-It prints `begin` and `end` around the measured part, so that the caller can read the members' counters at these
-moments. Then it prints one line of JSON: `from` and `to` (the measured part, by the clock of the record), `count`
-(operations begun), `errors` and `first_error`. The times of all operations go into the order's record file.
-etcd_load.go does the same.
+It prints `begin` and `end` around the measured time, and then one line of JSON: `seconds`, `operations`,
+`latencies_ms` (pairs of a latency and its count) and `acknowledged` (for each caller, the operations that were answered
+since the start).
 """
 
 from __future__ import annotations
 
-import gc
+import argparse
 import json
 import sys
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext
-from pathlib import Path
+from array import array
+from collections import Counter
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from typing import Any, Final
 
-from benchmarks import echo, etcd, ours
-from benchmarks.loops import Futures, Load, OpenLoop, Tasks, Threads
-from benchmarks.work import PUTS_IN_TRANSACTION, Order, Record, key, reads_in, value
+from benchmarks.work import key, prefix_of, value
+from raftkv import Client, Error
 
-_READS_IN_FLIGHT: Final = 200
-"""For a check of written keys."""
+_STORED_KEYS: Final = 5000
 
 
-def main(argument: str) -> int:
-    order = Order.from_json(argument)
-    if order.work == "check":
-        print(json.dumps(check(order)), flush=True)
-        return 0
-    with _client(order) as client:
-        print(json.dumps(run(_loop(order)(order, client))), flush=True)
-    return 0
+def parse(words: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--work", choices=["set", "get"], default="set")
+    parser.add_argument("--callers", type=int, default=100)
+    parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--warm-up", type=float, default=0.5)
+    parser.add_argument("--seconds", type=float, default=2.0)
+    parser.add_argument("--linger", action="store_true", help="go on calling until stdin ends")
+    parser.add_argument("addresses", nargs="*")
+    return parser.parse_args(words)
 
 
-def _client(order: Order) -> AbstractContextManager[Any]:
-    """The client whose methods the loops call."""
-    address = order.addresses[0]
-    match order.system, order.api:
-        case "ours", "stream" | "threads":
-            return ours.client(order.addresses)
-        case "ours", "grpcio":
-            return ours.client(order.addresses, transport="grpcio")
-        case "ours", "asyncio":
-            return nullcontext(lambda: ours.asyncio_client(order.addresses))
-        case "ours", "unary":
-            return ours.UnaryCaller(address)
-        case "etcd", "python":
-            return etcd.PythonCaller(address)
-        case "grpcio", "unary":
-            return echo.Caller(address)
-        case "grpcio", "stream":
-            return echo.StreamCaller(address)
-    raise ValueError(f"nothing is known of {order.system} by {order.api}")
+class Load:
+    """Callers that begin their next operation when the previous one is answered."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        self._options = options
+        self._latencies = array("d")
+        self._acknowledged = [0] * options.callers
+        self._errors: list[BaseException] = []
+
+    def start_with_futures(self, caller: int, begin: Callable[[int], Future[Any]]) -> None:
+        """`begin` takes the number of the caller's operation."""
+        clock, note, acknowledged = time.perf_counter, self._latencies.append, self._acknowledged
+        asked = clock()
+
+        def done(future: Future[Any]) -> None:
+            nonlocal asked
+            if error := future.exception():
+                self._errors.append(error)
+                return
+            now = clock()
+            note(now - asked)
+            asked = now
+            acknowledged[caller] += 1
+            try:
+                begin(acknowledged[caller]).add_done_callback(done)
+            except Error as refusal:
+                self._errors.append(refusal)
+
+        begin(0).add_done_callback(done)
+
+    def start_with_thread(self, call: Callable[[int], object]) -> None:
+        """The only caller, with blocking calls."""
+
+        def repeat() -> None:
+            try:
+                while True:
+                    asked = time.perf_counter()
+                    call(self._acknowledged[0])
+                    self._latencies.append(time.perf_counter() - asked)
+                    self._acknowledged[0] += 1
+            except Error as error:
+                self._errors.append(error)
+
+        threading.Thread(target=repeat, daemon=True).start()
+
+    def measure(self) -> None:
+        """Wait for the measured time, and print the result. The callers go on until their client is closed."""
+        time.sleep(self._options.warm_up)
+        print("begin", flush=True)
+        began, first = time.perf_counter(), len(self._latencies)
+        time.sleep(self._options.seconds)
+        seconds, latencies = time.perf_counter() - began, self._latencies[first:]
+        if self._errors:
+            sys.exit(f"load: {self._errors[0]}")
+        print("end", flush=True)
+        if self._options.linger:
+            sys.stdin.read()
+        counts = Counter(float(f"{latency * 1000:.3g}") for latency in latencies)
+        result = {"seconds": seconds, "operations": len(latencies), "latencies_ms": list(counts.items())}
+        print(json.dumps(result | {"acknowledged": self._acknowledged}), flush=True)
 
 
-def _loop(order: Order) -> type[Load]:
-    if order.rate:
-        return OpenLoop
-    if order.api == "asyncio":
-        return Tasks
-    return Futures if order.api in ("stream", "grpcio") and order.in_flight > 1 else Threads
+def start_writers(load: Load, options: argparse.Namespace, write: Callable[[bytes, bytes], Future[Any]]) -> None:
+    content = value("v", options.value_bytes)
+    for caller in range(options.callers):
+        load.start_with_futures(caller, lambda i, prefix=prefix_of(caller): write(key(prefix, i), content))  # noqa: B008
 
 
-def run(load: Load) -> dict[str, Any]:
-    """Generate the load and write the record. Returns the line of JSON."""
-    order = load.order
-    gc.collect()
-    gc.freeze()  # the keys are no garbage: nobody should look at them again and again
-    load.begin()
-    since = _pause(load, order.warm_up_s, "begin")
-    until = _pause(load, order.seconds, "end")
-    load.wait()
-    count = load.count()
-    if order.record:
-        load.record.write(Path(order.record), count)
-    return {"from": since, "to": until, "count": count, "errors": load.errors, "first_error": load.first_error}
-
-
-def _pause(load: Load, seconds: float, word: str) -> float:
-    """Wait so long, or until the load has ended; print the word; return the time."""
-    load.idle.wait(seconds)
-    now = time.perf_counter()
-    print(word, flush=True)
-    return now
-
-
-# ---- is everything there that was acknowledged? ----------------------------------------------------------------------
-
-
-def check(order: Order) -> dict[str, Any]:
-    """Read every acknowledged key. Returns how many there are, and how many are missing or have another value."""
-    acknowledged = missing = 0
-    for path in order.acknowledged:
-        prefix, size, numbers = _written(Path(path))
-        acknowledged += len(numbers)
-        with _client(order) as client:
-            found = _read_etcd if order.system == "etcd" else _read_ours
-            missing += len(numbers) - found(client, prefix, size, numbers)
-    return {"acknowledged": acknowledged, "missing": missing}
-
-
-def _written(path: Path) -> tuple[str, int, list[int]]:
-    """From a record's name `PREFIX-BYTES-WORK...`: the prefix, the size of the values, and the numbers of the written
-    keys."""
-    prefix, size, work = path.name.split("-")[:3]
-    answered = Record.read(path).acknowledged()
-    if work == "set_txn64":
-        return prefix, int(size), [i * PUTS_IN_TRANSACTION + k for i in answered for k in range(PUTS_IN_TRANSACTION)]
-    return prefix, int(size), [i for i in answered if not reads_in(work, i)]
-
-
-def _read_etcd(client: etcd.PythonCaller, prefix: str, size: int, numbers: list[int]) -> int:
-    """How many of the keys have their value."""
-    right = value(prefix, size)
-    wanted = {key(prefix, i) for i in numbers}
-    return sum(1 for k, v in client.all_with_prefix(prefix.encode()) if k in wanted and v == right)
-
-
-def _read_ours(client: Any, prefix: str, size: int, numbers: list[int]) -> int:
-    """The same, with many single reads in flight."""
-    right, found = value(prefix, size), 0
-    free, lock = threading.Semaphore(_READS_IN_FLIGHT), threading.Lock()
-
-    def done(future: Any) -> None:
-        nonlocal found
-        is_right = future.exception() is None and future.result() == right
-        with lock:
-            found += is_right
-        free.release()
-
-    for k in _keys(prefix, numbers):
-        free.acquire()
-        client.get_async(k).add_done_callback(done)
-    for _ in range(_READS_IN_FLIGHT):
-        free.acquire()
-    return found
-
-
-def _keys(prefix: str, numbers: list[int]) -> Iterator[bytes]:
-    return (key(prefix, i) for i in numbers)
+def main() -> None:
+    options = parse(sys.argv[1:])
+    load, content = Load(options), value("v", options.value_bytes)
+    client = Client(options.addresses)
+    if options.work == "get":
+        keys = [key("r0000/", i) for i in range(_STORED_KEYS)]
+        for written in [client.set_async(name, content) for name in keys]:
+            written.result()
+        for caller in range(options.callers):
+            load.start_with_futures(caller, lambda i, own=caller: client.get_async(keys[(i + 50 * own) % _STORED_KEYS]))
+    elif options.callers == 1:
+        load.start_with_thread(lambda i: client.set(key(prefix_of(0), i), content))
+    else:
+        start_writers(load, options, client.set_async)
+    load.measure()
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    main()

@@ -1,4 +1,4 @@
-"""The kernel's figures on processes and disks (Linux), and a description of the machine."""
+"""The kernel's figures on processes (Linux), and a description of the machine."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ import os
 import platform
 import re
 import time
-from dataclasses import dataclass
-from importlib import metadata
 from pathlib import Path
 from typing import Final
 
@@ -25,15 +23,6 @@ def cpu_seconds(pid: int) -> float:
     try:
         return time.clock_gettime((~pid << 3) | _PROCESS_CLOCK)
     except OSError:
-        return 0.0
-
-
-def stolen_seconds(statistics: Path = Path("/proc/stat")) -> float:
-    """For how long the processors of this virtual machine, all together, have waited for the hypervisor to run them; 0
-    if the kernel does not say."""
-    try:
-        return int(statistics.read_text().split(maxsplit=9)[8]) / os.sysconf("SC_CLK_TCK")
-    except (OSError, IndexError, ValueError):
         return 0.0
 
 
@@ -62,33 +51,6 @@ def is_in_memory(path: Path) -> bool:
     return file_system(path) in _IN_MEMORY
 
 
-def disk_flushes(path: Path) -> int | None:
-    """How often the disk below a directory had to flush its cache since its start, for any process; None if the kernel
-    does not say."""
-    device = path.stat().st_dev
-    try:
-        lines = Path("/proc/diskstats").read_text().splitlines()
-    except OSError:
-        return None
-    for line in lines:
-        fields = line.split()
-        if (int(fields[0]), int(fields[1])) == (os.major(device), os.minor(device)) and len(fields) > 18:
-            return int(fields[18])
-    return None
-
-
-@dataclass(frozen=True, slots=True)
-class Usage:
-    """Processor time by process, with the names of the rows, and disk flushes."""
-
-    cpu: dict[str, float]
-    flushes: int | None
-
-    @classmethod
-    def of(cls, pids: dict[str, int], directory: Path) -> Usage:
-        return cls({name: cpu_seconds(pid) for name, pid in pids.items()}, disk_flushes(directory))
-
-
 def description(directory: Path) -> str:
     """A line for the head of a report."""
     model = "processor unknown"
@@ -97,8 +59,7 @@ def description(directory: Path) -> str:
         model = found[1].strip() if found else model
     except OSError:
         pass
-    grpcio = metadata.version("grpcio")
     return (
         f"{os.cpu_count()} cores ({model}), {file_system(directory) or 'unknown'} file system, "
-        f"Linux {platform.release()}, Python {platform.python_version()}, grpcio {grpcio}"
+        f"Python {platform.python_version()}"
     )

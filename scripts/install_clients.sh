@@ -4,9 +4,17 @@
 # the accessibility checker axe. They go to .venv-clients, except for the system's packages.
 # Prints one line that names what could not be installed; the tests that need it are skipped. Later runs install only
 # what is missing.
+#
+#   scripts/install_clients.sh               what the tests need
+#   scripts/install_clients.sh benchmarks    what the benchmarks need: etcd 3.5, its Go client, and Kubernetes' servers
 
 # shellcheck source=scripts/lib.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
+case "$*" in
+-h | --help) show_help && exit ;;
+"" | benchmarks) purpose=${1:-tests} ;;
+*) wrong_usage "$* is not known" ;;
+esac
 set +e
 place=$root/.venv-clients
 missing=()
@@ -14,12 +22,13 @@ mkdir -p "$place"
 
 # system_packages: of Debian; Go's packages are sources in a GOPATH.
 system_packages() {
-    command -v nghttp >/dev/null && command -v h2load >/dev/null || echo nghttp2-client
-    command -v etcdctl >/dev/null || echo etcd-client
-    command -v chromium >/dev/null || echo chromium
     command -v go >/dev/null || echo golang-go
     [ -d /usr/share/gocode/src/google.golang.org/grpc ] || echo golang-google-grpc-dev
     [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || echo golang-etcd-server-dev
+    [ "$purpose" = tests ] || return
+    command -v nghttp >/dev/null && command -v h2load >/dev/null || echo nghttp2-client
+    command -v etcdctl >/dev/null || echo etcd-client
+    command -v chromium >/dev/null || echo chromium
 }
 
 # python_client NAME PACKAGE...: each has an environment of its own, since their dependencies exclude each other.
@@ -55,10 +64,50 @@ traefik_proxy() {
         missing+=("traefik (needs micromamba)")
 }
 
+# newer_etcd: that of Debian 13, which also runs on Debian 12. It comes from the mirror that apt uses, with package lists
+# in a temporary directory, so the system's sources stay as they are.
+newer_etcd() {
+    [ -x "$place/etcd-3.5/etcd" ] && return
+    local scratch
+    scratch=$(mktemp -d)
+    (
+        cd "$scratch" && mkdir -p lists/partial "$place/etcd-3.5" || exit
+        apt=(-o Dir::State::lists="$scratch/lists" -o Dir::Cache="$scratch" -o Acquire::Languages=none)
+        mirror() {
+            # shellcheck disable=SC2016 # a field of apt, not a command
+            apt-get "$@" indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1 | grep .
+        }
+        address=$(mirror || { apt-get "${apt[@]}" update >/dev/null; mirror "${apt[@]}"; }) || exit
+        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $address trixie main" >sources.list
+        apt+=(-o Dir::Etc::sourcelist="$scratch/sources.list" -o Dir::Etc::sourceparts=-)
+        apt-get "${apt[@]}" update && apt-get "${apt[@]}" download etcd-server && dpkg-deb -x etcd-server_*.deb files &&
+            mv files/usr/bin/etcd "$place/etcd-3.5/"
+    ) >/dev/null 2>&1 || missing+=("etcd 3.5 (needs Debian's apt)")
+    rm -rf -- "$scratch"
+}
+
+# kubernetes_servers: without the package's dependencies, which are the programs of a worker.
+kubernetes_servers() {
+    [ -x "$place/kubernetes/bin/kube-apiserver" ] && return
+    micromamba create -q -y -p "$place/kubernetes" -c conda-forge --no-deps 'kubernetes-server=1.34' >/dev/null 2>&1 ||
+        missing+=("kubernetes-server (needs micromamba)")
+}
+
+report() {
+    [ ${#missing[@]} = 0 ] || { IFS=, && echo "these clients could not be installed: ${missing[*]}"; }
+}
+
 if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     mapfile -t packages < <(system_packages)
     [ ${#packages[@]} = 0 ] ||
         { apt-get update -qq && apt-get install -y -qq --no-install-recommends "${packages[@]}"; } >/dev/null 2>&1
+fi
+if [ "$purpose" = benchmarks ]; then
+    [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || missing+=(golang-etcd-server-dev)
+    newer_etcd
+    kubernetes_servers
+    report
+    exit
 fi
 for name in nghttp h2load etcdctl chromium; do
     command -v "$name" >/dev/null || missing+=("$name")
@@ -82,4 +131,4 @@ go_client go_client tests/etcd/programs/go_client.go
 go_client go_restarts tests/etcd/programs/go_restarts.go
 go_client grpc_go_client tests/clients/go_client.go
 
-[ ${#missing[@]} = 0 ] || { IFS=, && echo "these clients could not be installed: ${missing[*]}"; }
+report
