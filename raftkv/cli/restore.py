@@ -113,10 +113,15 @@ def _locked(path: str) -> Iterator[None]:
 
 def _above_default_limits(state: FrozenState) -> Iterator[str]:
     defaults, history = NodeConfig(), state.history
-    if len(history) > defaults.max_history_revisions or history.size > defaults.max_history_bytes:
+    if history.size > defaults.max_history_bytes:
         yield (
             "with the default settings, the nodes compact the oldest revisions when they start; to keep them, set "
-            f"MAX_HISTORY_REVISIONS above {len(history)} and MAX_HISTORY_BYTES above {history.size}"
+            f"MIN_HISTORY_BYTES and MAX_HISTORY_BYTES above {history.size}"
+        )
+    elif history.size > defaults.min_history_bytes:
+        yield (
+            f"with the default settings, the nodes compact the oldest revisions after "
+            f"{defaults.history_retention:g} s; to keep them, set MIN_HISTORY_BYTES above {history.size}"
         )
     if state.state_bytes > defaults.max_state_bytes:
         yield f"with the default settings, the nodes refuse new keys; set MAX_STATE_BYTES above {state.state_bytes}"

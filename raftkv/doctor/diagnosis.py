@@ -25,6 +25,7 @@ CHECKS: Final[tuple[Callable[[View], Iterable[Finding]], ...]] = (
     member_checks.check_disk_space,
     member_checks.check_certificates,
     cluster_checks.check_progress,
+    member_checks.check_history,
     member_checks.check_disk_speed,
     member_checks.check_answer_times,
     member_checks.check_leader_changes,

@@ -115,6 +115,21 @@ def check_state_size(view: View) -> Iterator[Finding]:
         )
 
 
+def check_history(view: View) -> Iterator[Finding]:
+    """Ask only the leader: to a member that has just caught up, old revisions seem young."""
+    leader = view.leader
+    if leader is not None and leader.metric("raftkv_history_cut_short"):
+        seconds, size = leader.metric("raftkv_history_seconds"), leader.metric("raftkv_history_bytes")
+        yield Finding(
+            WARNING,
+            "history_short",
+            f"the history has reached its limit at {size / (1 << 20):.0f} MiB and goes back only {seconds:.0f} s, so "
+            "paged lists and interrupted watches may fail",
+            "Raise MAX_HISTORY_BYTES, and MAX_HISTORY_REVISIONS if it is set, on all members if they have the memory. "
+            "If the clients need no more, lower HISTORY_RETENTION.",
+        )
+
+
 def check_disk_space(view: View) -> Iterator[Finding]:
     """The disk must have room for the growing log, for a new snapshot, and for one that the leader sends. Each of them
     may be as large as the state."""

@@ -41,6 +41,11 @@ class ServiceLimits(SizeLimits):
     share_per_address: float = 1.0
     """The part of `max_waiting_bytes` and `max_unsent_bytes` that one address may use."""
     bcrypt_cost: int = 10
+    history_retention: float = 600.0
+    """How long an old revision stays readable; 0: until a limit of the history is reached."""
+    min_history_bytes: int = 32 << 20
+    """The newest part of the history of this size is kept beyond `history_retention`."""
+    watch_progress_interval: float = 5.0
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
 from raftkv.peers.conversion import INCREMENTS_VERSION
 from raftkv.protocol.checks import MAX_OPERATIONS
-from raftkv.protocol.operations import OUTDATED, Code, codes_of
+from raftkv.protocol.operations import OUTDATED, Code, Operation, codes_of
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import LocalQuery, Served
 from raftkv.rpc import StatusCode
@@ -29,6 +30,7 @@ from raftkv.server.limits import ServiceLimits
 from raftkv.server.locks import Locks
 from raftkv.server.member_calls import member_streams
 from raftkv.server.member_changes import MemberChanges
+from raftkv.server.retention import Retention
 from raftkv.server.users import Users
 from raftkv.server.watches.hub import WatchHub
 from raftkv.server.watches.responses import Encoder
@@ -73,7 +75,7 @@ class Server:
         self.backend = Backend(host, self._link, timeout, limits.max_batch_bytes)
         self._sorter = Sorter(machine, self.read_locally)
         self.kv = KV(self.backend, self._sorter, run_in_background, MAX_OPERATIONS, limits.max_batch_bytes)
-        self.watches = WatchHub(self.read_locally, Encoder(self.backend.encoded_header))
+        self.watches = WatchHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
         self.lessor = Lessor(
             self._read_leases, lambda ended, term: self.leases.end_expired(ended, term), election_timeout
         )
@@ -83,6 +85,9 @@ class Server:
         self._token_exchange = TokenExchange(host, self.tokens)
         self.users = Users(self.kv, self.backend, self.tokens, self._passwords, lambda: machine.auth)
         self.member_changes = MemberChanges(host, self.backend, timeout)
+        self.retention = Retention(
+            machine, self.read_locally, self._compact, limits.history_retention, limits.min_history_bytes
+        )
         self._revision = -1
         """The last revision for which the watches were notified."""
         machine.before_compaction = self.applied
@@ -92,6 +97,7 @@ class Server:
         self.watches.start()
         self.lessor.start()
         threading.Thread(target=self._run_sorter, name="sorter", daemon=True).start()
+        threading.Thread(target=self._run_retention, name="history", daemon=True).start()
 
     def stop(self) -> None:
         """The replica has stopped, so no call can succeed any more: answer those that are left."""
@@ -132,9 +138,14 @@ class Server:
         """Propose the alarm, unless it is raised. As in etcd, member 0 stands for an unknown one. May fail silently."""
         if not self._is_corrupt():
             request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
-            operation = request_operation(RequestKind.ALARM, request)
-            self.backend.write(operation, self.callers.this_member().revision, lambda _: None)
-            self.backend.run()
+            self._write_as_member(request_operation(RequestKind.ALARM, request))
+
+    def _compact(self, revision: int) -> None:
+        self._write_as_member(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=revision + 1)))
+
+    def _write_as_member(self, operation: Operation) -> None:
+        self.backend.write(operation, self.callers.this_member().revision, lambda _: None)
+        self.backend.run()
 
     # ---- regular work ------------------------------------------------------------------------------------------------
 
@@ -165,6 +176,10 @@ class Server:
     def _run_sorter(self) -> None:
         while not self._stopping.wait(0 if self._sorter.has_waiting else TICK_S):
             self.sort()
+
+    def _run_retention(self) -> None:
+        while not self._stopping.wait(TICK_S):
+            self.retention.tick(time.monotonic(), self.host.status().serving)
 
     def _fail_all(self, failure: Failure) -> None:
         self.locks.fail_all(failure)

@@ -1,8 +1,11 @@
 """Stores the changes of keys since the last compaction, for watches and for reads of old revisions.
 
-A change is a key, its record afterwards and its record before. The changes are stored in three parallel lists, because
-every write adds one on every member, and appending to lists is faster than creating an object. The record
-afterwards has the revision of the change. A deletion has a record too, with version 0 and no value.
+A change is a key, its record afterwards and its record before. The record afterwards has the revision of the change. A
+deletion has a record too, with version 0 and no value.
+
+There may be millions of changes. A write appends its change to three parallel lists, which is faster than creating an
+object. Every few thousand changes, the lists become a chunk of tuples, which the garbage collector does not visit. A
+chunk never changes, so a copy of the history shares the chunks, and a compaction drops them whole.
 
 The history is part of the replicated state, and the leader writes the history's limits to the log. So all members drop
 the same changes, and a client can continue its watch at any member.
@@ -10,11 +13,15 @@ the same changes, and a client can continue its watch at any member.
 
 from __future__ import annotations
 
+import weakref
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate, chain
+from operator import attrgetter
 from typing import Final, NamedTuple
 
+from raftkv.state.history_chunks import Chunk, ChunkIndex, RangeChanges
 from raftkv.state.record import mod_revision_of
 
 CHANGE_BYTES: Final = 128
@@ -26,6 +33,9 @@ one higher."""
 _SLACK: Final = 8
 """The history may exceed a limit by an eighth before it drops the whole excess. Dropping a little at each write would
 be slower."""
+_CHUNK_CHANGES: Final = 4096
+_CHUNK_BYTES: Final = 4 << 20
+"""The newest changes become a chunk at either limit. Indexing or freeing a chunk takes a few milliseconds at most."""
 
 
 class Change(NamedTuple):
@@ -35,97 +45,231 @@ class Change(NamedTuple):
     """The record before; None if there was none, or if it has been compacted."""
 
 
-@dataclass(slots=True)
-class History:
-    """Only the thread that holds the replica's lock may use it."""
+def _size_of(previous: Sequence[bytes | None]) -> int:
+    return CHANGE_BYTES * len(previous) + sum(map(len, filter(None, previous)))
 
-    compacted: int = NOTHING_COMPACTED
-    """The oldest revision that can still be read. The history still has the changes of this revision."""
-    keys: list[bytes] = field(default_factory=list)
-    records: list[bytes] = field(default_factory=list)
-    previous: list[bytes | None] = field(default_factory=list)
-    size: int = 0
-    """The size in bytes: CHANGE_BYTES for each change, plus the records before them."""
+
+def _last_revision_of(chunk: Chunk) -> int:
+    return mod_revision_of(chunk.records[-1])
+
+
+class History:
+    """Only the thread that holds the replica's lock may use it, except for the methods that say otherwise. A position
+    counts the changes from the oldest one."""
+
+    def __init__(self, compacted: int = NOTHING_COMPACTED) -> None:
+        self.compacted = compacted
+        """The oldest revision that can still be read. The history still has the changes of this revision."""
+        self.size = 0
+        """The size in bytes: CHANGE_BYTES for each change, plus the records before them."""
+        self.trimmed = NOTHING_COMPACTED
+        """The revision of the last compaction that a limit has caused. Not part of the replicated state."""
+        self.new_keys: list[bytes] = []
+        self.new_records: list[bytes] = []
+        self.new_previous: list[bytes | None] = []
+        """The changes that are in no chunk yet."""
+        self._chunks: list[Chunk] = []
+        self._starts = [0]
+        """The position of each chunk, and that of the new changes."""
+        self._chunks_size = 0
+        self._dropped: deque[Chunk] = deque()
+        """Chunks that wait to be freed. Freeing a million changes at once would stop all threads for 0.1 s."""
+        self._copy_token: set[int] | None = None
+        """Only a copy has one: an object whose end `weakref` can report, unlike that of a compiled class."""
 
     def __len__(self) -> int:
-        return len(self.keys)
+        return self._starts[-1] + len(self.new_keys)
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, History):
+            return False
+        return self.compacted == other.compacted and list(self.changes(0)) == list(other.changes(0))
 
     @property
     def last_revision(self) -> int:
         """The revision of the last change. During a transaction, it may be one higher than the store's."""
-        return mod_revision_of(self.records[-1]) if self.records else self.compacted
+        if self.new_records:
+            return mod_revision_of(self.new_records[-1])
+        return _last_revision_of(self._chunks[-1]) if self._chunks else self.compacted
 
     def copy(self) -> History:
-        return History(self.compacted, self.keys.copy(), self.records.copy(), self.previous.copy(), self.size)
+        """Return a copy that any thread may read. This takes hardly longer for many changes than for few."""
+        copy = History(self.compacted)
+        copy.new_keys, copy.new_records = self.new_keys.copy(), self.new_records.copy()
+        copy.new_previous, copy.size = self.new_previous.copy(), self.size
+        copy._chunks, copy._starts, copy._chunks_size = self._chunks.copy(), self._starts.copy(), self._chunks_size
+        copy._copy_token = set()
+        # When the copy ends, it is the last owner of the chunks that have been dropped by then.
+        weakref.finalize(copy._copy_token, self._dropped.extend, filter(attrgetter("is_dropped"), copy._chunks))
+        return copy
 
     def add(self, key: bytes, record: bytes, previous: bytes | None) -> None:
-        self.keys.append(key)
-        self.records.append(record)
-        self.previous.append(previous)
+        self.new_keys.append(key)
+        self.new_records.append(record)
+        self.new_previous.append(previous)
         self.size += CHANGE_BYTES + len(previous or b"")
+        if len(self.new_keys) >= _CHUNK_CHANGES or self.size - self._chunks_size >= _CHUNK_BYTES:
+            self._seal()
 
-    def _size_of(self, begin: int, end: int) -> int:
-        return CHANGE_BYTES * (end - begin) + sum(map(len, filter(None, self.previous[begin:end])))
+    def _seal(self) -> None:
+        """Make a chunk of the new changes."""
+        size = self.size - self._chunks_size
+        self._chunks.append(Chunk(tuple(self.new_keys), tuple(self.new_records), tuple(self.new_previous), size))
+        self._starts.append(len(self))
+        self._chunks_size = self.size
+        self._clear_new()
+        for _ in range(2):  # more than it adds, so the memory is bounded even if no other thread frees them
+            self.free_a_chunk()
+
+    def _clear_new(self) -> None:
+        self.new_keys.clear()
+        self.new_records.clear()
+        self.new_previous.clear()
+
+    # ---- reading -----------------------------------------------------------------------------------------------------
 
     def position_of(self, revision: int) -> int:
         """The position of the first change at `revision` or later."""
-        return bisect_left(self.records, revision, key=mod_revision_of)
+        chunks = self._chunks
+        if not chunks or _last_revision_of(chunks[-1]) < revision:
+            return self._starts[-1] + bisect_left(self.new_records, revision, key=mod_revision_of)
+        number = bisect_left(chunks, revision, key=_last_revision_of)
+        return self._starts[number] + bisect_left(chunks[number].records, revision, key=mod_revision_of)
+
+    def revision_at(self, position: int) -> int:
+        number = bisect_right(self._starts, position) - 1
+        return mod_revision_of(self._chunk(number).records[position - self._starts[number]])
+
+    def _chunk(self, number: int) -> Chunk:
+        """The new changes count as the last chunk."""
+        if number < len(self._chunks):
+            return self._chunks[number]
+        return Chunk(self.new_keys, self.new_records, self.new_previous, self.size - self._chunks_size)
+
+    def _parts(self, begin: int, end: int) -> Iterator[tuple[Chunk, int, int]]:
+        """The chunks that have the changes at these positions, each with the positions within it."""
+        starts = self._starts
+        for number in range(bisect_right(starts, begin) - 1, bisect_left(starts, end)):
+            yield self._chunk(number), max(begin - starts[number], 0), end - starts[number]
+
+    def columns(
+        self, begin: int, end: int
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[bytes], Sequence[bytes | None]]]:
+        """The keys, records and previous records of the changes at these positions, some thousands at a time."""
+        for chunk, first, last in self._parts(begin, end):
+            yield chunk.keys[first:last], chunk.records[first:last], chunk.previous[first:last]
 
     def changes(self, begin: int, end: int | None = None) -> Iterator[Change]:
-        """The changes at these positions, oldest first."""
-        return map(Change, self.keys[begin:end], self.records[begin:end], self.previous[begin:end])
+        """The changes at these positions, oldest first. The history must not change during the iteration."""
+        columns = self.columns(begin, len(self) if end is None else end)
+        return chain.from_iterable(map(Change, keys, records, previous) for keys, records, previous in columns)
 
-    def records_at(self, revision: int) -> dict[bytes, bytes | None]:
-        """The records, at an old revision, of all keys that have changed since. None: the key did not exist."""
-        begin = bisect_right(self.records, revision, key=mod_revision_of)
-        found: dict[bytes, bytes | None] = {}
-        for key, previous in zip(self.keys[begin:], self.previous[begin:], strict=True):
-            found.setdefault(key, previous)
-        return found
+    def changes_in_range(self, revision: int, start: bytes, end: bytes | None) -> RangeChanges:
+        """What has changed since a revision in the keys from `start` up to but not including `end` (None: no end)."""
+        indexes: list[ChunkIndex] = []
+        for chunk, first, _ in self._parts(self.position_of(revision + 1), len(self)):
+            # With the replica's lock, a search is faster than building an index that only later reads would gain from.
+            may_build = self._copy_token is not None and chunk.keys is not self.new_keys
+            if not first and (may_build or chunk.index is not None):
+                indexes.append(chunk.build_index())
+            else:
+                indexes.append(chunk.index_of_range(first, start, end))
+        return RangeChanges(indexes, start, end)
 
     def record_at(self, key: bytes, revision: int, find: Callable[[bytes], bytes | None]) -> bytes | None:
         """The key's record at an old revision. `find` returns the current one."""
-        begin = bisect_right(self.records, revision, key=mod_revision_of)
-        try:
-            return self.previous[self.keys.index(key, begin)]
-        except ValueError:
-            return find(key)
+        current = find(key)
+        if current is not None and mod_revision_of(current) <= revision:
+            return current
+        for chunk, first, _ in self._parts(self.position_of(revision + 1), len(self)):
+            index = chunk.index
+            if index is not None and not first:
+                if places := index.places(key, key + b"\0"):
+                    return index.previous(places.start)
+            elif key in chunk.keys[first:]:
+                return chunk.previous[chunk.keys.index(key, first)]
+        return current
+
+    # ---- compaction --------------------------------------------------------------------------------------------------
 
     def compact(self, revision: int) -> None:
         """Drop everything that is needed only to read revisions below this one."""
-        end = self.position_of(revision)
-        self.size -= self._size_of(0, end)
-        del self.keys[:end], self.records[:end], self.previous[:end]
+        begin, end = self.position_of(revision), self.position_of(revision + 1)
+        if end > self._starts[-1]:
+            self._seal()
+        kept: list[Chunk] = []
+        for chunk, first, last in self._parts(begin, end):
+            keys, later = chunk.keys[first:], chunk.previous[last:]
+            previous = (None,) * (len(keys) - len(later)) + tuple(later)
+            if keys:
+                size = CHANGE_BYTES * (len(keys) - len(later)) + _size_of(later)
+                kept.append(Chunk(keys, chunk.records[first:], previous, size))
+        replaced = bisect_left(self._starts, end)
+        self.free_a_chunk()
+        for chunk in self._chunks[:replaced]:
+            chunk.is_dropped = True
+            self._dropped.append(chunk)
+        self._use_chunks(kept + self._chunks[replaced:])
         self.compacted = revision
-        end = bisect_right(self.records, revision, key=mod_revision_of)
-        self.size -= self._size_of(0, end) - CHANGE_BYTES * end
-        self.previous[:end] = [None] * end
 
     def clear(self, revision: int) -> None:
         """Drop all changes. `revision`, the latest one, becomes the oldest that can be read."""
-        self.keys.clear()
-        self.records.clear()
-        self.previous.clear()
-        self.size = 0
-        self.compacted = revision
+        self._clear_new()
+        self._use_chunks([])
+        self.size, self.compacted = 0, revision
+
+    def _use_chunks(self, chunks: list[Chunk]) -> None:
+        self._chunks = chunks
+        self._starts = list(accumulate([len(chunk.keys) for chunk in chunks], initial=0))
+        size = sum([chunk.size for chunk in chunks])
+        self.size += size - self._chunks_size
+        self._chunks_size = size
 
     def trim(self, max_changes: int, max_size: int, before_compaction: Callable[[], None]) -> None:
         """Compact if a limit is exceeded by more than an eighth. The latest revision stays, however large it is."""
-        count = len(self.keys)
+        if len(self.new_keys) >= _CHUNK_CHANGES or self.size - self._chunks_size >= _CHUNK_BYTES:
+            self._seal()
+        count = len(self)
         if count <= max_changes + max_changes // _SLACK and self.size <= max_size + max_size // _SLACK:
             return
         # The changes of the compacted revision stay until a later one is compacted. If the limits are exceeded only
         # because of them, the code below would choose the same revision again: it would drop nothing, and slow down
         # every entry.
-        last = bisect_right(self.records, self.compacted, key=mod_revision_of) - 1
+        last = self.position_of(self.compacted + 1) - 1
         if last >= 0 and count - last <= max_changes and self.size - CHANGE_BYTES * last <= max_size:
             return
         before_compaction()
-        end = max(count - max_changes, 0)
-        size = self.size - self._size_of(0, end)
-        for previous in self.previous[end : count - 1]:
-            if size <= max_size:
-                break
-            size -= CHANGE_BYTES + len(previous or b"")
-            end += 1
-        self.compact(mod_revision_of(self.records[min(end, count - 1)]))
+        end = max(count - max_changes, self.position_within(max_size))
+        self.trimmed = self.revision_at(min(end, count - 1))
+        self.compact(self.trimmed)
+
+    def position_within(self, max_size: int) -> int:
+        """The first position from which on the changes have at most this size."""
+        size, position = self.size, 0
+        for chunk, _, _ in self._parts(0, len(self)):
+            if size - chunk.size > max_size:
+                size, position = size - chunk.size, position + len(chunk.keys)
+                continue
+            for previous in chunk.previous:
+                if size <= max_size:
+                    break
+                size, position = size - CHANGE_BYTES - len(previous or b""), position + 1
+            break
+        return position
+
+    # ---- upkeep: safe from any thread --------------------------------------------------------------------------------
+
+    def free_a_chunk(self) -> bool:
+        """Free one of the dropped chunks. Returns False if there was none."""
+        try:
+            self._dropped.popleft()
+        except IndexError:
+            return False
+        return True
+
+    def index_a_chunk(self) -> None:
+        """Build the index of the newest chunk that has none."""
+        for chunk in self._chunks[::-1]:
+            if chunk.index is None:
+                chunk.build_index()
+                return

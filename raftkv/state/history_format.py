@@ -11,10 +11,10 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftkv.state.copy_on_write_dict import ShardedDict
+from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import Lease
 from raftkv.state.history import History
-from raftkv.state.record import is_record
+from raftkv.state.record import is_record, mod_revision_of
 
 _COUNT: Final = struct.Struct("<I")
 _CHANGE: Final = struct.Struct("<III")
@@ -32,22 +32,34 @@ _PIECE_PARTS: Final = 4000
 
 def encode_changes(history: History, records: ShardedDict) -> Iterator[bytes]:
     """Encode the history in pieces. `records` has the current record of each key."""
-    last: dict[bytes, bytes] = {}
+    if not len(history):
+        return
+    oldest, slots, pack = history.revision_at(0), records.slots, _CHANGE.pack
     heads: list[bytes] = []
     data: list[bytes] = []
     size = 0
-    for key, record, previous in history.changes(0):
-        is_present = records.get(key) is record
-        is_last = previous is not None and last.get(key) is previous
-        record_length = _SHARED if is_present else len(record)
-        previous_length = _NONE if previous is None else _SHARED if is_last else len(previous)
-        heads.append(_CHANGE.pack(len(key), record_length, previous_length))
-        data += (key, b"" if is_present else record, b"" if previous is None or is_last else previous)
-        size += sum(map(len, data[-3:]))
-        last[key] = record
-        if len(heads) >= _PIECE_CHANGES or size >= _PIECE_BYTES:
-            yield b"".join([_COUNT.pack(len(heads)), *heads, *data])
-            heads, data, size = [], [], 0
+    for columns in history.columns(0, len(history)):
+        for key, record, previous in zip(*columns, strict=True):
+            data.append(key)
+            size += len(key)
+            if slots[hash(key) >> SLOT_SHIFT].get(key) is record:
+                record_length = _SHARED
+            else:
+                record_length = len(record)
+                data.append(record)
+                size += record_length
+            if previous is None:
+                previous_length = _NONE
+            elif mod_revision_of(previous) >= oldest:  # so the history has the change that wrote it
+                previous_length = _SHARED
+            else:
+                previous_length = len(previous)
+                data.append(previous)
+                size += previous_length
+            heads.append(pack(len(key), record_length, previous_length))
+            if len(heads) >= _PIECE_CHANGES or size >= _PIECE_BYTES:
+                yield b"".join([_COUNT.pack(len(heads)), *heads, *data])
+                heads, data, size = [], [], 0
     if heads:
         yield b"".join([_COUNT.pack(len(heads)), *heads, *data])
 
@@ -59,32 +71,37 @@ class HistoryDecoder:
         """`records` has the current record of each key. It must be complete before the first `add`."""
         self.history = History(compacted)
         self._records = records
-        self._last: dict[bytes, bytes] = {}
+        self._replaced = ShardedDict()
+        """Key -> the record of its last change, unless that is the key's current record."""
 
     def add(self, body: bytes) -> None:
         (count,) = _COUNT.unpack_from(body)
         end = _COUNT.size + count * _CHANGE.size
+        current, replaced, add = self._records.slots, self._replaced.slots, self.history.add
+        record: bytes | None
+        previous: bytes | None
         for key_length, record_length, previous_length in _CHANGE.iter_unpack(body[_COUNT.size : end]):
             key = body[end : end + key_length]
             end += key_length
-            record, end = self._take(body, end, record_length, self._records.get(key))
-            previous, end = self._take(body, end, previous_length, self._last.get(key))
+            slot = hash(key) >> SLOT_SHIFT
+            last = replaced[slot].pop(key, None)
+            if record_length == _SHARED:
+                record = current[slot].get(key)
+            else:
+                record = replaced[slot][key] = body[end : end + record_length]
+                end += record_length
+            if previous_length == _NONE:
+                previous = None
+            elif previous_length == _SHARED:
+                previous = last or b""
+            else:
+                previous = body[end : end + previous_length]
+                end += previous_length
             if record is None or not is_record(record) or not (previous is None or is_record(previous)):
                 raise ValueError
-            self.history.add(key, record, previous)
-            self._last[key] = record
+            add(key, record, previous)
         if end != len(body):
             raise ValueError
-
-    @staticmethod
-    def _take(body: bytes, begin: int, length: int, shared: bytes | None) -> tuple[bytes | None, int]:
-        if length == _NONE:
-            return None, begin
-        if length == _SHARED:
-            if shared is None:
-                raise ValueError
-            return shared, begin
-        return body[begin : begin + length], begin + length
 
 
 def encode_leases(leases: Mapping[int, Lease]) -> Iterator[bytes]:

@@ -144,8 +144,8 @@ class StateMachine(Store):
         return self._records.is_merged
 
     def freeze(self) -> FrozenState:
-        """Return the current state, which any thread may read until `thaw`. The keys are not copied, so the time does
-        not depend on their number. The sessions and the history are copied, but their sizes are limited."""
+        """Return the current state, which any thread may read until `thaw`. The keys and the history are not copied,
+        so the time hardly depends on their size. The sessions are copied, but their number is limited."""
         sessions = [(key, session.copy()) for key, session in self._sessions.items()]
         return FrozenState(
             self.applied_index,

@@ -190,8 +190,9 @@ class Store:
         results: list[Result] = []
         append = results.append
         history, changed = self.history, self.index.changed
-        begin, replaced_bytes = len(history.keys), 0
-        note_key, note_record, note_previous = history.keys.append, history.records.append, history.previous.append
+        begin, replaced_bytes = len(history.new_keys), 0
+        note_key, note_record = history.new_keys.append, history.new_records.append
+        note_previous = history.new_previous.append
         for code, key, value, expected, _ in operations:
             slot = hash(key) >> shift
             part = on_top[slot]
@@ -256,7 +257,7 @@ class Store:
             note_previous(old)
             append(answer)
         self.revision, self.state_bytes, self._key_count = revision, state_bytes, key_count
-        history.size += CHANGE_BYTES * (len(history.keys) - begin) + replaced_bytes
+        history.size += CHANGE_BYTES * (len(history.new_keys) - begin) + replaced_bytes
         return results
 
     # ---- writes by requests of etcd's API (etcd/requests.py) ---------------------------------------------------------

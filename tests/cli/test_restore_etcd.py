@@ -150,4 +150,4 @@ def test_range_that_a_role_lists_twice_has_both_permissions(restore):
 def test_history_above_the_default_limit_is_kept_and_the_setting_is_named(restore):
     _, out, err = restore(database(key=[put(n, b"a", n - 1, value=bytes(1 << 20)) for n in range(2, 36)]))
     assert "changes in the history: 34" in out
-    assert f"MAX_HISTORY_BYTES above {read().history.size}" in err
+    assert f"MIN_HISTORY_BYTES above {read().history.size}" in err

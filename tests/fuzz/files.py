@@ -103,7 +103,8 @@ def _check_snapshot(data: bytes) -> None:
     assert snapshot_format.check(BytesSource(content)).meta == meta
     _require_numbers(meta.last.index, meta.last.term, meta.time_ms, state.revision, state.history.compacted)
     _require_numbers(state.auth.revision, state.auth.restricted_at)
-    for record in (*state.records.values(), *state.history.records, *filter(None, state.history.previous)):
+    changed = (record for _, *records in state.history.changes(0) for record in records if record is not None)
+    for record in (*state.records.values(), *changed):
         decode_record(record)
     for user in state.auth.users:
         state.auth.rights(user)

@@ -35,7 +35,7 @@ _STATE = [
     ),
     _mutant(
         "a read of an old revision lacks the changes of that revision",
-        *(_HISTORY, "History.records_at", "bisect_right", "bisect_left"),
+        *(_HISTORY, "History.changes_in_range", "revision + 1", "revision"),
         _TEST_HISTORY,
     ),
     _mutant(
@@ -133,7 +133,7 @@ _WATCHES = [
     ),
     _mutant(
         "a watch gets only some of a revision's changes",
-        *(_HUB, "read_changes", "end = history.position_of(last + 1)", "pass"),
+        *(_HUB, "read_changes", "history.position_of(reached + 1)", "end"),
         seeds=(40,),
     ),
     _mutant(

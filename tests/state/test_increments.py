@@ -101,7 +101,7 @@ def test_key_keeps_its_lease_and_the_history_has_each_number():
     size = driver.machine.state_bytes
     assert apply(driver, incr(), incr(b"5")) == [number(10), number(15)]
     assert decode_record(driver.machine.find(b"n")) == Record(b"15", 1, 3, 3, lease=7)
-    assert [decode_record(record).value for record in driver.machine.history.records] == [b"9", b"10", b"15"]
+    assert [decode_record(each.record).value for each in driver.machine.history.changes(0)] == [b"9", b"10", b"15"]
     assert driver.machine.state_bytes == size + 1
     apply(driver, request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=7)))
     assert (len(driver.machine), driver.machine.state_bytes) == (0, 0)

@@ -146,6 +146,18 @@ class Metrics:
             "The number of watches at this member.",
             [Sample(self._server.watches.count)],
         )
+        history = self._server.retention.measure()
+        yield gauge("raftkv_history_bytes", history.size, "The size of the history, as MAX_HISTORY_BYTES counts it.")
+        yield gauge(
+            "raftkv_history_seconds",
+            round(history.seconds, 1),
+            "How far back revisions can be read, counted up to HISTORY_RETENTION and from this member's start.",
+        )
+        yield gauge(
+            "raftkv_history_cut_short",
+            int(history.is_cut_short),
+            "1 if a limit of the history has dropped revisions that are younger than HISTORY_RETENTION, else 0.",
+        )
         yield gauge("raftkv_leases", measured.leases, "The number of leases.")
         yield gauge("raftkv_sessions", measured.sessions, "The number of client sessions. They outlive their clients.")
         yield Metric(

@@ -87,10 +87,11 @@ class NodeConfig:
 
     # The size of the state
     max_state_bytes: int = size(2 * GIB, 0, TIB, "size of all keys and values; 0: no limit")
-    max_history_revisions: int = number(
-        100_000, 1, 1_000_000_000, "old revisions that clients can still read and watch", "revisions"
-    )
-    max_history_bytes: int = size(32 * MIB, 4096, TIB, "the same in bytes")
+    history_retention: float = seconds(600.0, 0, 3660 * 86400, "how long old revisions are kept; 0: up to the limits")
+    min_history_bytes: int = size(32 * MIB, 0, TIB, "so much history is kept even if it is older")
+    max_history_bytes: int = size(512 * MIB, 4096, TIB, "the most history, even if it is younger")
+    max_history_revisions: int = number(1_000_000_000, 1, 1_000_000_000_000, "the same in revisions", "revisions")
+    watch_progress_interval: float = seconds(5.0, 0.01, 86400, "how often a quiet watch is told the revision")
 
     # Users
     bcrypt_cost: int = number(10, 4, 20, "how hard it is to guess a password from its hash")

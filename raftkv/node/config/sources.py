@@ -54,7 +54,7 @@ def load_config(path: Path | None = None, environment: Mapping[str, str] | None 
         raise ConfigError(f"{path}: {e}") from None
     given = _parse_variables(environment or {})
     try:
-        return NodeConfig(**settings | given)
+        return _config_of(settings | given)
     except ConfigError as e:
         variables = ", ".join(PREFIX + name.upper() for name in sorted(given) if name.upper() in str(e))
         raise ConfigError(f"{e} (from the environment: {variables})" if variables else f"{path}: {e}") from None
@@ -62,7 +62,14 @@ def load_config(path: Path | None = None, environment: Mapping[str, str] | None 
 
 def parse_config(settings: Mapping[str, object]) -> NodeConfig:
     """Check settings that a program gives, with the keys and values of the file. Raises ConfigError."""
-    return NodeConfig(**{key.lower(): _parse(key, str(value)) for key, value in settings.items()})
+    return _config_of({key.lower(): _parse(key, str(value)) for key, value in settings.items()})
+
+
+def _config_of(settings: dict[str, Any]) -> NodeConfig:
+    """Settings that name a limit of the history, but no time, ask for all revisions that fit into this limit."""
+    if settings.keys() & {"max_history_bytes", "max_history_revisions"} and "history_retention" not in settings:
+        settings = {"min_history_bytes": fields.TIB, **settings}
+    return NodeConfig(**settings)
 
 
 def list_settings() -> str:

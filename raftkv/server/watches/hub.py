@@ -20,7 +20,6 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import accumulate, takewhile
 from typing import Final, NamedTuple
 
 from raftkv.server.watches.responses import Encoder
@@ -39,7 +38,6 @@ may get this much before the hub checks whether its client reads."""
 _MAX_TAKEN: Final = 16
 """The most copies that may wait for the hub's thread. Beyond that, `follow` discards them, and the thread reads the
 history."""
-_PROGRESS_S: Final = 600.0
 _PAUSE_S: Final = 0.05
 """The pause after a failed read, and before the next check whether all members run a version that keeps a history."""
 
@@ -63,18 +61,18 @@ def read_changes(machine: StateMachine, first: int, limit: int = _MAX_CHANGES) -
     """Read changes from revision `first` on, up to the limits."""
     history = machine.history
     begin = history.position_of(first)
-    sizes = accumulate(map(len, history.records[begin : begin + limit]))
-    end = begin + sum(1 for _ in takewhile(lambda size: size <= _MAX_BYTES, sizes))
-    end = max(end, min(begin + 1, len(history)))  # a single change may be larger
+    changes: list[Change] = []
+    size = 0
+    for change in history.changes(begin, begin + limit):
+        size += len(change.key) + len(change.record) + len(change.previous or b"")
+        if size > _MAX_BYTES and changes:  # a single change may be larger
+            break
+        changes.append(change)
+    end, reached = begin + len(changes), machine.revision
     if end < len(history):
-        last = mod_revision_of(history.records[end - 1])
-        end = history.position_of(last + 1)  # a revision is sent as a whole
-        reached = last
-    else:
-        reached = machine.revision
-    return Changes(
-        list(history.changes(begin, end)), reached, history.compacted, machine.revision, machine.serves_requests
-    )
+        reached = mod_revision_of(changes[-1].record)
+        changes += history.changes(end, history.position_of(reached + 1))  # a revision is sent as a whole
+    return Changes(changes, reached, history.compacted, machine.revision, machine.serves_requests)
 
 
 def _position_in(changes: list[Change], revision: int) -> int:
@@ -83,12 +81,15 @@ def _position_in(changes: list[Change], revision: int) -> int:
 
 
 class WatchHub:
-    def __init__(self, read: Callable[[Callable[[StateMachine], Changes]], Changes | None], encoder: Encoder) -> None:
+    def __init__(
+        self, read: Callable[[Callable[[StateMachine], Changes]], Changes | None], encoder: Encoder, progress_s: float
+    ) -> None:
         """`read` calls a function with this member's state, under the replica's lock. It returns None if the node is
-        stopping, or if the replica has not answered in time."""
+        stopping, or if the replica has not answered in time. `progress_s`: seconds between progress notifications."""
         self.revision = -1
         """Live watchers have received all changes up to this revision."""
         self._read = read
+        self._progress_s = progress_s
         self._encoder = encoder
         self._live = WatcherIndex()
         self._behind: dict[Watcher, None] = {}
@@ -168,7 +169,7 @@ class WatchHub:
 
     def _run(self) -> None:
         while not self._stopping:
-            self._wake.wait(None if not self._live else _PROGRESS_S / 10)
+            self._wake.wait(None if not self._live else self._progress_s / 10)
             self.run_round()
 
     def _read_soon(self) -> None:
@@ -326,9 +327,9 @@ class WatchHub:
         now = time.monotonic()
         if now < self._next_progress:
             return
-        self._next_progress = now + _PROGRESS_S / 10
+        self._next_progress = now + self._progress_s / 10
         for watcher in self._live:
-            if watcher.notifies and now - watcher.notified_at >= _PROGRESS_S and not watcher.sink.is_full:
+            if watcher.notifies and now - watcher.notified_at >= self._progress_s and not watcher.sink.is_full:
                 if self.is_current(watcher):
                     watcher.sink.send(self._encoder.encode_progress(self.revision) + watcher.encoded_id)
                     watcher.sink.flush()

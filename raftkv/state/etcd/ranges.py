@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from heapq import merge, nlargest, nsmallest
+from heapq import nlargest, nsmallest
 from itertools import islice
 from typing import Any, Final
 
@@ -138,11 +138,15 @@ def require_sort_target(request: RangeRequest) -> None:
 
 
 def keys_to_read(store: Store | RangeCopy, request: RangeRequest) -> int:
-    if request.count_only and not request.revision:
-        return 0
-    is_quick = _stops_at_limit(request) or (_reads_waiters(request) and store.index.by_creation(*bounds_of(request)))
+    """Each change since the request's revision counts as a key."""
+    changes = len(store.history) - store.history.position_of(request.revision) if request.revision > 0 else 0
+    if request.count_only:
+        return changes
+    is_quick = _stops_at_limit(request) or (
+        not changes and _reads_waiters(request) and store.index.by_creation(*bounds_of(request))
+    )
     count = store.index.count(*bounds_of(request))
-    return min(count, request.limit) if is_quick and not request.revision else count
+    return changes + (min(count, request.limit) if is_quick else count)
 
 
 def takes_long(store: Store, *requests: RangeRequest) -> bool:
@@ -207,13 +211,6 @@ def find_range(store: Store | RangeCopy, start: bytes, end: bytes) -> list[Item]
     return [*_found_now(store, start, None if end == NO_END else end)]
 
 
-def old_records(store: Store, revision: int) -> dict[bytes, bytes | None]:
-    """The records, at a revision, of all keys that have changed since. None: the key did not exist. Raises
-    RequestFailed."""
-    past = _past_revision(store, revision)
-    return {} if past is None else store.history.records_at(past)
-
-
 def _find_one(store: Store | RangeCopy, key: bytes, past: int | None) -> list[Item]:
     record = store.find(key) if past is None else store.history.record_at(key, past, store.find)
     return [] if record is None else [(key, record)]
@@ -239,12 +236,8 @@ def _found_in(order: CreationOrder, store: Store | RangeCopy, request: RangeRequ
 
 def _found_at(store: Store | RangeCopy, start: bytes, end: bytes | None, revision: int) -> tuple[int, Iterator[Item]]:
     """The number of a range's keys at an old revision, and the keys as they were, in order."""
-    old = store.history.records_at(revision)
-    changed = sorted(key for key in old if start <= key and (end is None or key < end))
-    existed = [(key, record) for key in changed if (record := old[key]) is not None]
-    exist_now = sum(store.find(key) is not None for key in changed)
-    unchanged = filter(lambda item: item[0] not in old, _found_now(store, start, end))
-    return store.index.count(start, end) - exist_now + len(existed), merge(unchanged, existed)
+    changes = store.history.changes_in_range(revision, start, end)
+    return store.index.count(start, end) - changes.growth, changes.undo(_found_now(store, start, end))
 
 
 # ---- filters and order -----------------------------------------------------------------------------------------------

@@ -20,7 +20,6 @@ from google.protobuf import text_format
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.protocol.requests import RequestKind
-from raftkv.server.watches import hub
 from raftkv.wire.etcd import election_pb2, lock_pb2
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.api.access.members import ENABLE, change_users, grant
@@ -193,10 +192,10 @@ def test_fields_without_an_effect_are_documented():
 
 
 @contextmanager
-def new_node(size=1):
+def new_node(size=1, **settings):
     """The first member of a cluster, alone."""
     with TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as directory:
-        members = Members(Path(directory), size, replace(STEADY, bcrypt_cost=4))
+        members = Members(Path(directory), size, replace(STEADY, bcrypt_cost=4, **settings))
         members.start(1)
         try:
             node = members.nodes[1]
@@ -321,9 +320,8 @@ def test_large_response_comes_in_fragments_if_wanted(is_wanted):
     assert [each.fragment for each in responses if each.events] == ([True, False] if is_wanted else [False])
 
 
-def test_idle_watch_is_told_of_progress_if_wanted(monkeypatch):
-    monkeypatch.setattr(hub, "_PROGRESS_S", 0.05)
-    with new_node() as (_, calls), watching(calls) as exchange:
+def test_idle_watch_is_told_of_progress_if_wanted():
+    with new_node(watch_progress_interval=0.05) as (_, calls), watching(calls) as exchange:
         requests = ({"key": b"a", "watch_id": id, "progress_notify": id == 2} for id in (1, 2))
         received = exchange(*(rpc.WatchRequest(create_request=each) for each in requests))
         wait_until(lambda: received.extend(exchange()) or len(received) > 4, "progress is reported")

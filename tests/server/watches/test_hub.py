@@ -25,7 +25,7 @@ class Client:
         self.reads_of_history = 0
         self.timed_out = 0
         """The number of the read of the history that gets no answer in time."""
-        self.hub = WatchHub(self.read, self.encoder)
+        self.hub = WatchHub(self.read, self.encoder, 600.0)
         self.responses = []
         self.has_responded = threading.Event()
         self.reads = True

@@ -18,7 +18,7 @@ import google_crc32c
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.leases import Lease
-from raftkv.state.etcd.ranges import key_value, old_records
+from raftkv.state.etcd.ranges import key_value, require_readable
 from raftkv.state.history import Change, History
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import mod_revision_of, version_of
@@ -33,8 +33,6 @@ class Contents(NamedTuple):
 
     records: ShardedDict
     """The current records of all keys."""
-    old: Mapping[bytes, bytes | None]
-    """Each key that has changed since `revision` -> its record at that revision, or None if it did not exist."""
     history: History
     revision: int
     leases: Mapping[int, Lease]
@@ -43,8 +41,8 @@ class Contents(NamedTuple):
 
 def copy_at(machine: StateMachine, revision: int) -> Contents:
     """Copy the state at a revision that is not compacted. The caller holds the replica's lock."""
-    old, leases = old_records(machine, revision), machine.leases.frozen()
-    return Contents(machine.copy_records(), old, machine.history.copy(), revision, leases, machine.auth)
+    require_readable(machine, revision)
+    return Contents(machine.copy_records(), machine.history.copy(), revision, machine.leases.frozen(), machine.auth)
 
 
 def changes_in(contents: Contents, has_overwritten: bool = False) -> Iterator[tuple[bytes, bytes]]:
@@ -55,9 +53,9 @@ def changes_in(contents: Contents, has_overwritten: bool = False) -> Iterator[tu
     """
     history = contents.history
     compacted = history.compacted
-    present = (item for item in contents.records.items() if item[0] not in contents.old)
-    overwritten = history.records_at(compacted) if has_overwritten else {}
-    records = chain(present, contents.old.items(), overwritten.items())
+    # A record of a compacted revision is either still current, or exactly one change has replaced it.
+    later = history.changes(history.position_of((compacted if has_overwritten else contents.revision) + 1))
+    records = chain(contents.records.items(), ((change.key, change.previous) for change in later))
     old = _sorted((key, record) for key, record in records if record and mod_revision_of(record) <= compacted)
     recent = history.changes(history.position_of(compacted + 1), history.position_of(contents.revision + 1))
     for changes in (old, recent):

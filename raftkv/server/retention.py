@@ -1,0 +1,101 @@
+"""Compacts the history by age, and does the work on it that writes leave for later.
+
+The leader proposes the compactions, so all members drop the same changes. Every member notes when it had reached which
+revision, since any may become the leader. A member knows no times from before its start, and a follower reaches a
+revision later than the leader. So a revision may be kept for too long, but never for too short a time.
+"""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_left
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from raftkv.state.machine import StateMachine
+
+_MARKS: Final = 600
+"""The most marks within the retention time."""
+_COMPACTIONS: Final = 10
+"""The most compactions within the retention time."""
+_BUSY_REVISIONS: Final = 4000
+"""With more revisions in a tick, no index is built: it could not keep up, and would slow down the writes."""
+
+
+class _Mark(NamedTuple):
+    revision: int
+    time: float
+
+
+class HistoryReach(NamedTuple):
+    size: int
+    seconds: float
+    """For how long all revisions can be read, as far as the marks go back."""
+    is_cut_short: bool
+    """Whether a limit has dropped a revision that was still current within the retention time."""
+
+
+class Retention:
+    def __init__(
+        self,
+        machine: StateMachine,
+        read: Callable[[Callable[[StateMachine], int]], int | None],
+        compact: Callable[[int], None],
+        seconds: float,
+        min_bytes: int,
+    ) -> None:
+        """`read` calls a function under the replica's lock. `compact` proposes a compaction, which may fail silently.
+        Revisions are kept for `seconds` (0: for ever), and beyond that as far as they fit into `min_bytes`."""
+        self._machine = machine
+        self._read = read
+        self._compact = compact
+        self._seconds = seconds
+        self._min_bytes = min_bytes
+        self._marks: list[_Mark] = []
+        """Only the first may be older than the retention time. Other threads read the list, so it is replaced."""
+        self._revision = 0
+        self._now = 0.0
+        self._next_compaction = 0.0
+
+    def tick(self, now: float, is_leader: bool) -> None:
+        """Called several times a second, by a thread that may wait for the replica's lock."""
+        history, revision = self._machine.history, self._machine.revision
+        self._now = now
+        if self._seconds:
+            self._mark(revision, now)
+            if is_leader and now >= self._next_compaction and now - self._marks[0].time >= self._seconds:
+                self._next_compaction = now + self._seconds / _COMPACTIONS
+                self._compact_to(self._marks[0].revision)
+        if revision - self._revision < _BUSY_REVISIONS:
+            history.index_a_chunk()
+        self._revision = revision
+        while history.free_a_chunk():
+            time.sleep(0)
+
+    def _mark(self, revision: int, now: float) -> None:
+        marks = self._marks
+        if not marks or now - marks[-1].time >= self._seconds / _MARKS:
+            marks = [*marks, _Mark(revision, now)]
+        while len(marks) > 1 and now - marks[1].time >= self._seconds:
+            marks = marks[1:]
+        self._marks = marks
+
+    def _compact_to(self, aged: int) -> None:
+        history = self._machine.history
+        if aged > history.compacted and history.size > self._min_bytes:
+            kept = self._read(self._oldest_of_minimum)
+            if kept is not None and min(aged, kept) > history.compacted:
+                self._compact(min(aged, kept))
+
+    def _oldest_of_minimum(self, machine: StateMachine) -> int:
+        """The revision that a compaction may name and still leave `min_bytes` of changes."""
+        history = machine.history
+        position = history.position_within(self._min_bytes)
+        return history.revision_at(position - 1) if position else history.compacted
+
+    def measure(self) -> HistoryReach:
+        """Safe from any thread."""
+        history, marks = self._machine.history, self._marks
+        readable = marks[bisect_left(marks, history.compacted, key=lambda mark: mark.revision) :]
+        seconds = min(self._now - readable[0].time, self._seconds) if readable else 0.0
+        return HistoryReach(history.size, seconds, bool(marks) and history.trimmed > marks[0].revision)

@@ -1,0 +1,112 @@
+"""The history lasts for its time, unless a limit cuts it short."""
+
+from dataclasses import replace
+
+import pytest
+
+from raftkv.node.config.sources import load_config, parse_config
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.server.retention import Retention
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.nodes import STEADY, Members
+from tests.support.processes import wait_until
+from tests.support.request_machine import SETTINGS, Machine
+
+
+class Member:
+    """Writes once a second, so revision `n` is that of second `n`."""
+
+    def __init__(self, seconds=100, min_bytes=0, max_changes=10**9):
+        self.machine = Machine(replace(SETTINGS, max_history_changes=max_changes))
+        self.retention = Retention(self.machine, lambda read: read(self.machine), self.compact, seconds, min_bytes)
+        self.now = self.compactions = 0
+
+    def compact(self, revision):
+        self.compactions += 1
+        self.machine.run(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=revision + 1)))
+
+    def run(self, seconds, is_leader=True, writes=True):
+        for _ in range(seconds):
+            self.now += 1
+            if writes:
+                self.machine.write(b"k")
+            self.retention.tick(self.now, is_leader)
+        return self.machine.history.compacted
+
+
+def test_revision_is_kept_for_its_time_and_little_longer():
+    member = Member()
+    assert member.run(100) < 0
+    for _ in range(200):
+        assert 100 <= member.now + 1 - member.run(1) <= 110
+    assert member.compactions == 20
+    assert member.retention.measure()[1:] == (100, False)
+
+
+def test_follower_compacts_nothing_but_knows_the_times_once_it_leads():
+    member = Member()
+    assert member.run(300, is_leader=False) < 0
+    assert member.run(1) == 201
+
+
+@pytest.mark.parametrize("min_bytes", [0, 5000])
+def test_idle_cluster_keeps_the_minimum_and_stops_compacting(min_bytes):
+    member = Member(min_bytes=min_bytes)
+    member.run(90)
+    member.run(200, writes=False)
+    assert abs(member.machine.history.size - min_bytes) < 200, "as much as fits, to one change"
+    member.compactions = 0
+    member.run(200, writes=False)
+    assert member.compactions == 0
+
+
+def test_without_a_time_only_the_limits_count():
+    member = Member(seconds=0, max_changes=400)
+    assert member.run(300) < 0
+    assert member.run(300) > 0
+    assert not member.retention.measure().is_cut_short
+
+
+def test_limit_that_cuts_the_history_short_is_reported_while_it_matters():
+    member = Member(max_changes=16)
+    member.run(10)
+    assert not member.retention.measure().is_cut_short
+    member.run(40)
+    _, seconds, is_cut_short = member.retention.measure()
+    assert is_cut_short
+    assert 15 <= seconds <= 18
+    member.run(100, writes=False)
+    assert not member.retention.measure().is_cut_short
+
+
+def test_compaction_by_a_client_is_not_reported():
+    member = Member()
+    member.run(50)
+    member.compact(45)
+    assert member.retention.measure()[1:] == (5, False)
+
+
+def test_limit_without_a_time_keeps_all_that_fits(tmp_path):
+    path = tmp_path / "config.ini"
+    path.write_text("MAX_HISTORY_REVISIONS = 100000\nMAX_HISTORY_BYTES = 33554432\n")
+    old = load_config(path)
+    assert (old.max_history_revisions, old.max_history_bytes) == (100_000, 32 << 20)
+    for config in (old, parse_config({"MAX_HISTORY_BYTES": "4 GiB"}), parse_config({"MAX_HISTORY_REVISIONS": 10**6})):
+        assert config.min_history_bytes > 2 * config.max_history_bytes
+    assert parse_config({"MAX_HISTORY_BYTES": "4 GiB", "HISTORY_RETENTION": 600}).min_history_bytes == 32 << 20
+
+
+def test_all_members_drop_what_the_leader_finds_too_old(tmp_path):
+    members = Members(tmp_path, 3, replace(STEADY, history_retention=0.2, min_history_bytes=0))
+    members.start()
+    try:
+        leader, outcomes = members.elect(1), []
+        wait_until(lambda: leader.serves_requests, "the history has begun")
+        for _ in range(3):
+            leader.server.backend.write(put_operation(rpc.PutRequest(key=b"k")), 0, outcomes.append)
+        leader.server.backend.run()
+        wait_until(lambda: len(outcomes) == 3, "all are applied")
+        nodes = members.nodes.values()
+        wait_until(lambda: all(node.state.history.compacted == leader.revision for node in nodes), "all have compacted")
+    finally:
+        members.close()
