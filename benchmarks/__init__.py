@@ -12,6 +12,8 @@ pysyncobj_member.py      a member of PySyncObj
 rows.py, report.py       from rounds to figures, and from figures to tables
 machine.py               the kernel's figures: processor time, memory
 
+`sizes/` measures what large data and large requests do to a cluster.
+
 long_log.py serves growth.py. Each other module is a command of its own: `python -m benchmarks.NAME --help`.
 """
 
