@@ -82,6 +82,8 @@ def service_limits(config: NodeConfig) -> ServiceLimits:
         history_retention=config.history_retention,
         min_history_bytes=config.min_history_bytes,
         watch_progress_interval=config.watch_progress_interval,
+        max_request_bytes=config.max_request_bytes,
+        max_txn_ops=config.max_txn_ops,
     )
 
 

@@ -11,17 +11,22 @@ from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 MAX_OPERATIONS: Final = 128
-"""The most comparisons in a transaction, and the most operations in each of its two branches."""
-
+"""The most comparisons in a transaction, and the most operations in each of its two branches, by default."""
+MAX_REQUEST_BYTES: Final = 3 << 19
+"""The largest write, by default: 1.5 MiB, as in etcd."""
+ENCODING_BYTES: Final = 110
+"""The most bytes that a log entry with a single operation has besides the operation's key and value. 60 of them are for
+the hash of a password: changes of user accounts are writes, too, and have it in the operation's field `expected`."""
 
 _SORT_ORDERS: Final = frozenset(rpc.RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(rpc.RangeRequest.SortTarget.values())
 
 
-def check_request(request: Message) -> None:
+def check_request(request: Message, max_operations: int = MAX_OPERATIONS) -> None:
     """Check a request of any type. Raises RequestFailed, like all functions here."""
-    check = _REQUEST_CHECKS.get(type(request))
-    if check is not None:
+    if isinstance(request, rpc.TxnRequest):
+        check_transaction(request, max_operations)
+    elif check := _REQUEST_CHECKS.get(type(request)):
         check(request)
 
 
@@ -91,7 +96,6 @@ _REQUEST_CHECKS: Final[dict[type[Message], Callable[..., object]]] = {
     rpc.RangeRequest: check_range,
     rpc.PutRequest: check_put,
     rpc.DeleteRangeRequest: check_delete_range,
-    rpc.TxnRequest: check_transaction,
 }
 
 

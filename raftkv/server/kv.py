@@ -24,13 +24,8 @@ from raftkv.state.sorting import Sorter
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_MAX_REQUEST_BYTES: Final = 3 << 19
-"""1.5 MiB, as etcd allows."""
-_ENCODING_BYTES: Final = 110
-"""The most bytes that a log entry with a single operation has besides the operation's key and value. 60 of them are for
-the hash of a password: changes of user accounts are writes, too, and have it in the operation's field `expected`."""
-_MAX_MESSAGE_BYTES: Final = 2 << 20
-"""In etcd, the gRPC library refuses larger messages, with an error of its own."""
+_GRPC_BYTES: Final = 1 << 19
+"""In etcd, the gRPC library refuses a request that exceeds the limit by more than this, with an error of its own."""
 _MAX_RESPONSE_BYTES: Final = (1 << 31) - 1
 """The largest message that protobuf allows."""
 
@@ -70,15 +65,15 @@ class KV:
         sorter: Sorter,
         run_in_background: RunInBackground,
         max_operations: int,
-        max_batch_bytes: int = 2 * _MAX_REQUEST_BYTES,
+        max_request_bytes: int = checks.MAX_REQUEST_BYTES,
     ) -> None:
         """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
-        `max_batch_bytes` is the size of the largest log entry."""
+        `max_request_bytes` is the size of the largest write."""
         self._backend = backend
         self._sorter = sorter
         self._run_in_background = run_in_background
         self._max_operations = max_operations
-        self._max_request_bytes = min(_MAX_REQUEST_BYTES, max_batch_bytes - _ENCODING_BYTES)
+        self._max_request_bytes = max_request_bytes
         self.failed_writes = 0
         """The number of writes for which the backend returned a Failure, for metrics. Errors of the state machine do
         not count. The number may be slightly too low, since threads change it without a lock."""
@@ -147,7 +142,8 @@ class KV:
         """Apply an operation and reply with its response. If it has none, reply with an empty one, `response()`."""
         size = len(operation.key) + len(operation.value)
         if size > self._max_request_bytes:
-            reply(TOO_LARGE if size <= _MAX_MESSAGE_BYTES else too_large_message(size, _MAX_MESSAGE_BYTES))
+            largest = self._max_request_bytes + _GRPC_BYTES
+            reply(TOO_LARGE if size <= largest else too_large_message(size, largest))
             return
 
         def answer(outcome: Result | Failure) -> None:

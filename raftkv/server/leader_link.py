@@ -30,7 +30,7 @@ _PAUSE_S: Final = 0.05
 MAX_UNANSWERED: Final = 1000
 """The most writes in flight. If the cluster's limit for a session (1024 by default) is lower, that one applies."""
 _MAX_BATCH_BYTES: Final = 2 << 20
-"""The most bytes of keys and values in a batch. A single request of etcd's API is always smaller."""
+"""The most bytes of keys and values in a batch. A larger write is sent alone."""
 _MAX_BYTES_IN_FLIGHT: Final = 8 << 20
 """No further write is sent while the leader has this many bytes of batches to answer. If they filled its room for
 waiting requests (MAX_WAITING_BYTES), it would refuse one, and all of them would be sent again."""

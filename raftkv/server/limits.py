@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.protocol.checks import check_request
+from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES, check_request
 from raftkv.protocol.errors import RequestFailed
 from raftkv.protocol.operations import (
     Code,
@@ -46,11 +46,17 @@ class ServiceLimits(SizeLimits):
     min_history_bytes: int = 32 << 20
     """The newest part of the history of this size is kept beyond `history_retention`."""
     watch_progress_interval: float = 5.0
+    max_request_bytes: int = MAX_REQUEST_BYTES
+    """The largest write of etcd's API."""
+    max_txn_ops: int = MAX_OPERATIONS
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises
         Refusal if the whole batch must not be proposed. `is_forwarded`: another member has forwarded the batch, and has
         already checked the requests of etcd's API in it by the limits of that API. So they are not checked here."""
+        if is_forwarded and len(data) > self.max_batch_bytes and count_operations(data) == 1:
+            # That member allows larger requests. After a Refusal, it would send this write again, ahead of all others.
+            return {0: "the request is too large"}
         self.check_batch_size(data)
         try:
             codes, refused = find_refused(data, self, is_forwarded)
@@ -59,7 +65,7 @@ class ServiceLimits(SizeLimits):
         if not codes:
             raise invalid("the batch has no operations")
         if _REQUEST in codes and not is_forwarded:
-            refused = dict(sorted({**_find_invalid(data), **refused}.items()))
+            refused = dict(sorted({**_find_invalid(data, self.max_txn_ops), **refused}.items()))
         return refused
 
     def check_batch_size(self, data: bytes) -> None:
@@ -102,7 +108,7 @@ class ServiceLimits(SizeLimits):
                 raise invalid(f"the value has {len(value)} bytes; at most {self.max_value_bytes} are allowed")
 
 
-def _find_invalid(data: bytes) -> dict[int, str]:
+def _find_invalid(data: bytes, max_txn_ops: int) -> dict[int, str]:
     """Find the requests of etcd's API in a batch that break a rule. Returns position -> reason.
 
     The state machine relies on this check: if a transaction failed at its second operation, the first one would not be
@@ -111,7 +117,7 @@ def _find_invalid(data: bytes) -> dict[int, str]:
     for position, operation in enumerate(decode_batch(data).operations):
         if operation.code is Code.REQUEST:
             try:
-                check_request(decode_request(operation))
+                check_request(decode_request(operation), max_txn_ops)
             except RequestFailed as failed:
                 refused[position] = failed.error.text.removeprefix("etcdserver: ")
             except Malformed:

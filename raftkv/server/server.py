@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from raftkv.peers.conversion import INCREMENTS_VERSION
-from raftkv.protocol.checks import MAX_OPERATIONS
+from raftkv.protocol.checks import ENCODING_BYTES
 from raftkv.protocol.operations import OUTDATED, Code, Operation, codes_of
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import LocalQuery, Served
@@ -74,7 +74,8 @@ class Server:
         )
         self.backend = Backend(host, self._link, timeout, limits.max_batch_bytes)
         self._sorter = Sorter(machine, self.read_locally)
-        self.kv = KV(self.backend, self._sorter, run_in_background, MAX_OPERATIONS, limits.max_batch_bytes)
+        largest = min(limits.max_request_bytes, limits.max_batch_bytes - ENCODING_BYTES)
+        self.kv = KV(self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest)
         self.watches = WatchHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
         self.lessor = Lessor(
             self._read_leases, lambda ended, term: self.leases.end_expired(ended, term), election_timeout

@@ -53,6 +53,8 @@ SET = NodeConfig(
     snapshot_log_entries=114,
     kept_log_bytes=10_015,
     max_state_bytes=113,
+    max_request_bytes=2016,
+    max_txn_ops=117,
 )
 """No two of them alike."""
 
@@ -95,6 +97,8 @@ def test_service_gets_its_limits():
         max_unsent_bytes=1_100_009,
         call_timeout=9.5,
         share_per_address=0.5,
+        max_request_bytes=2016,
+        max_txn_ops=117,
     )
 
 

@@ -10,12 +10,13 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftkv.api.etcd.decoding import PutRequest
+from raftkv.protocol.checks import ENCODING_BYTES
 from raftkv.protocol.operations import Operation, encode_operations
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.replica.inputs import Served
 from raftkv.server.backend import Backend
 from raftkv.server.failures import AUTH_ENABLED
-from raftkv.server.kv import _ENCODING_BYTES, KV
+from raftkv.server.kv import KV
 from raftkv.server.methods import serve
 from raftkv.state.auth.checked_batch import checked_batch
 from raftkv.state.etcd.leases import Lease
@@ -164,4 +165,4 @@ def test_header_is_not_kept_if_the_cluster_gets_its_id_meanwhile():
 def test_entry_with_a_password_fits_into_the_room_for_its_encoding():
     user = request_operation(RequestKind.USER_ADD, rpc.AuthUserAddRequest(name="ann"), hashpw(b"secret", gensalt(4)))
     entry = checked_batch(encode_operations([user], 0, 0), 1)
-    assert len(entry.payload) - len(user.key) - len(user.value) <= _ENCODING_BYTES
+    assert len(entry.payload) - len(user.key) - len(user.value) <= ENCODING_BYTES

@@ -16,9 +16,8 @@ class Calls:
 
     def __init__(self, address, *metadata):
         self.metadata = metadata
-        self.channel = grpc.insecure_channel(
-            address, [("grpc.use_local_subchannel_pool", 1)]
-        )  # a connection of its own
+        own_connection, any_size = ("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1)
+        self.channel = grpc.insecure_channel(address, [own_connection, any_size])
 
     def __getattr__(self, service):
         module, package = _PACKAGES.get(service, (rpc, "etcdserverpb"))

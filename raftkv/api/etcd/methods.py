@@ -38,6 +38,7 @@ class UnaryMethod:
         self._callers = server.callers
         self._run_queued = server.backend.run
         self._run_in_background = server.run_in_background
+        self._max_txn_ops = server.limits.max_txn_ops
         self._guard = guard
         self._admission = admission
         self._is_open = is_open
@@ -71,7 +72,7 @@ class UnaryMethod:
 
     def _begin_checked(self, call: AnyCall, request: Any, reply: Reply) -> None:
         try:
-            check_request(request)  # first, as in etcd
+            check_request(request, self._max_txn_ops)  # first, as in etcd
         except RequestFailed as failed:
             reply(failure_of(failed.error))
             return

@@ -15,9 +15,10 @@ from raftkv.rpc.sockets.accounts import Account
 class Http2Exchange:
     """Receives the request's body (rpc.call.Receiver), and sends the response (session.Responder)."""
 
-    def __init__(self, call: Call, handle: Handle) -> None:
+    def __init__(self, call: Call, handle: Handle, max_body_bytes: int = MAX_BODY_BYTES) -> None:
         self._call = call
         self._handle = handle
+        self._max_body_bytes = max_body_bytes
         self._body = bytearray()
         self._response = Response(self, call.metadata(":method") == "HEAD")
 
@@ -26,14 +27,14 @@ class Http2Exchange:
         return self._call.account
 
     def received(self, data: bytes) -> None:
-        if len(self._body) <= MAX_BODY_BYTES:
+        if len(self._body) <= self._max_body_bytes:
             self._body += data
 
     def closed(self) -> None:
         """The whole request has arrived."""
         if self._call.is_ending:
             return  # it has been refused
-        if len(self._body) > MAX_BODY_BYTES:  # not earlier: curl drops an answer that interrupts its upload
+        if len(self._body) > self._max_body_bytes:  # not earlier: curl drops an answer that interrupts its upload
             self._refuse(413, "the request is too large")
             return
         fields = self._call.request.fields

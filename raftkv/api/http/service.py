@@ -8,7 +8,7 @@ from raftkv.api.http.gateway import Gateway
 from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.origins import Origins
 from raftkv.api.http.pages import Pages
-from raftkv.api.http.session import Connection, Http1Connection, Request, Response
+from raftkv.api.http.session import MAX_BODY_BYTES, Connection, Http1Connection, Request, Response
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.methods import Methods
 from raftkv.server.server import Server
@@ -21,12 +21,13 @@ class HttpApi:
         self._gateway = Gateway(methods.find, self._begin_in_background)
         self._origins = Origins(cors, lambda: server.host.membership.addresses.values())
         self._pages = pages
+        self._max_body_bytes = max(MAX_BODY_BYTES, 2 * server.limits.max_request_bytes)  # base64 and JSON take more
 
     def begin_http1(self, connection: Connection) -> Http1Connection:
-        return Http1Connection(connection, self._handle)
+        return Http1Connection(connection, self._handle, self._max_body_bytes)
 
     def begin_http2(self, call: Call) -> Receiver:
-        return Http2Exchange(call, self._handle)
+        return Http2Exchange(call, self._handle, self._max_body_bytes)
 
     def _handle(self, request: Request, response: Response) -> None:
         is_call = self._gateway.serves(request.path)

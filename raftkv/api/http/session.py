@@ -138,9 +138,10 @@ Handle = Callable[[Request, Response], None]
 class Http1Connection:
     """Receives the connection's bytes (rpc.call.Receiver)."""
 
-    def __init__(self, connection: Connection, handle: Handle) -> None:
+    def __init__(self, connection: Connection, handle: Handle, max_body_bytes: int = MAX_BODY_BYTES) -> None:
         self.connection = connection
         self._handle = handle
+        self._max_body_bytes = max_body_bytes
         self._lock = threading.RLock()
         """Guards `_http`, `_is_reading` and the sending of responses. Reentrant, since `write` may call `sent`, which
         sends more."""
@@ -203,7 +204,7 @@ class Http1Connection:
                 self._body.clear()
             elif isinstance(event, h11.Data):
                 self._body += event.data
-                if len(self._body) > MAX_BODY_BYTES:
+                if len(self._body) > self._max_body_bytes:
                     with self._lock:
                         self._refuse(413, "the request is too large")
                     return

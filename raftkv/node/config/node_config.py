@@ -23,6 +23,7 @@ from raftkv.node.config.fields import (
     switch,
     text,
 )
+from raftkv.protocol.checks import ENCODING_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
 from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 
 _ONE_OPERATION_BYTES: Final = len(encode_batch(Batch([Operation(Code.SET)])))
@@ -55,6 +56,8 @@ class NodeConfig:
     max_batch_operations: int = number(
         10_000, 1, 1_000_000, "the most writes in a batch, or keys in a read", "operations"
     )
+    max_request_bytes: int = size(MAX_REQUEST_BYTES, 1024, 256 * MIB, "the largest write through etcd's API")
+    max_txn_ops: int = number(MAX_OPERATIONS, 2, 100_000, "the most operations in a transaction", "operations")
 
     # Replication
     max_append_bytes: int = size(MIB, 1, GIB, "the most bytes of entries in a request to a follower")
@@ -157,6 +160,13 @@ class NodeConfig:
             raise ConfigError(
                 f"MAX_BATCH_BYTES {self.max_batch_bytes} is too small for one compare-and-set with a key of "
                 f"MAX_KEY_BYTES and two values of MAX_VALUE_BYTES: it must be at least {largest}"
+            )
+        # Up to the default, a small MAX_BATCH_BYTES lowers the limit on requests instead.
+        largest = self.max_request_bytes + ENCODING_BYTES
+        if self.max_request_bytes > MAX_REQUEST_BYTES and largest > self.max_batch_bytes:
+            raise ConfigError(
+                f"MAX_BATCH_BYTES {self.max_batch_bytes} is too small for a request of MAX_REQUEST_BYTES: it must be "
+                f"at least {largest}, on all members"
             )
         if self.max_batch_bytes > self.max_waiting_bytes:
             raise ConfigError(

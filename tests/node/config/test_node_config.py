@@ -255,5 +255,11 @@ def test_the_largest_operation_must_fit_into_a_batch(config_file):
     assert refusal(config_file, "MAX_VALUE_BYTES = 3000000\n").startswith("MAX_BATCH_BYTES 4194304 is too small ")
 
 
+def test_a_raised_limit_on_requests_must_fit_into_a_batch(config_file):
+    message = refusal(config_file, "MAX_REQUEST_BYTES = 4 MiB\n")
+    assert message.startswith("MAX_BATCH_BYTES 4194304 is too small for a request of MAX_REQUEST_BYTES: it must be at")
+    assert NodeConfig(max_request_bytes=4 << 20, max_batch_bytes=4194414).max_request_bytes == 4 << 20
+
+
 def test_the_largest_batch_must_be_allowed_to_wait(config_file):
     assert refusal(config_file, "MAX_WAITING_BYTES = 4194303\n").startswith("MAX_WAITING_BYTES 4194303 is less than")
