@@ -39,7 +39,7 @@ GROUPS = {
         *("raftkv/protocol/operations.py", "raftkv/protocol/protobuf.py"),
         *("raftkv/protocol/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
         *("raftkv/protocol/requests.py", "raftkv/state/etcd/transactions.py", "raftkv/state/etcd/writes.py"),
-        *("raftkv/state/increments.py", "raftkv/state/term_settings.py"),
+        *("raftkv/state/etcd/key_values.py", "raftkv/state/increments.py", "raftkv/state/term_settings.py"),
     ],
     "raftkv._client": [
         *("raftkv/client/pipeline/answers.py", "raftkv/client/pipeline/calls.py"),

@@ -9,18 +9,27 @@ Before each field stands its tag: the field's number in the .proto file times 8,
 
 from __future__ import annotations
 
+from typing import Final
+
 LogEntry = tuple[int, bytes, bytes, int]
 """term, operation, payload and time_ms."""
 
+_BYTES: Final = [bytes([number]) for number in range(0x100)]
+_CONTINUED: Final = _BYTES[0x80:]
+_SHORT: Final = _BYTES[:0x80] + [low + high for high in _BYTES[1:0x80] for low in _CONTINUED]
+"""The encodings of the numbers that need at most two bytes. Looking one up takes a fifth of the time of computing it."""
+
 # ---- etcd's API (wire/etcd/rpc.proto). `header` is a ResponseHeader that is already encoded. ------------------------
+
+
+def _varint(number: int) -> bytes:
+    return _SHORT[number] if number < 0x4000 else _CONTINUED[number & 0x7F] + _varint(number >> 7)
 
 
 def field_head(tag: int, number: int) -> bytes:
     """Encode the tag, then `number`, which must not be negative. For an integer field, it is the value. For bytes or a
     message, it is the length, and the caller appends the contents."""
-    encoded = [tag]
-    _add_number(encoded, number)
-    return bytes(encoded)
+    return _BYTES[tag] + _varint(number)
 
 
 def only_header(header: bytes) -> bytes:
@@ -28,18 +37,21 @@ def only_header(header: bytes) -> bytes:
     return field_head(0x0A, len(header)) + header
 
 
-def encode_range(
-    header: bytes, key: bytes, value: bytes, created: int, modified: int, version: int, lease: int
+def encode_key_value(
+    tag: int, key: bytes, value: bytes, created: int, modified: int, version: int, lease: int
 ) -> bytes:
-    """Encode a RangeResponse with one key."""
-    parts = [field_head(0x0A, len(key)), key, field_head(0x10, created), field_head(0x18, modified)]
-    parts.append(field_head(0x20, version))
+    """Encode a field with this tag whose message is a KeyValue."""
+    if created and version and key:
+        numbers = _varint(len(key)), _varint(created), _varint(modified), _varint(version)
+        begin = b"\x0a%b%b\x10%b\x18%b\x20%b" % (numbers[0], key, numbers[1], numbers[2], numbers[3])
+    else:  # protobuf leaves out the fields that have their defaults
+        begin = field_head(0x0A, len(key)) + key if key else b""
+        for field, number in ((0x10, created), (0x18, modified), (0x20, version)):
+            begin += field_head(field, number) if number else b""
     if value:
-        parts += field_head(0x2A, len(value)), value
-    if lease:
-        parts.append(field_head(0x30, lease % (1 << 64)))  # protobuf encodes a negative id as its two's complement
-    found = b"".join(parts)
-    return b"".join((only_header(header), field_head(0x12, len(found)), found, b"\x20\x01"))  # count = 1
+        begin += b"\x2a" + _varint(len(value))
+    end = field_head(0x30, lease % (1 << 64)) if lease else b""  # a negative id is encoded as its two's complement
+    return b"".join((_BYTES[tag], _varint(len(begin) + len(value) + len(end)), begin, value, end))
 
 
 def decode_put(data: bytes) -> tuple[bytes, bytes] | None:

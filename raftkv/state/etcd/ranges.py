@@ -13,9 +13,10 @@ from itertools import islice
 from typing import Any, Final
 
 from raftkv.protocol.errors import RequestError, RequestFailed
-from raftkv.protocol.protobuf import encode_range, only_header
+from raftkv.protocol.protobuf import only_header
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.creation_order import CreationOrder
+from raftkv.state.etcd.key_values import KVS, encoded_key_value
 from raftkv.state.history import History
 from raftkv.state.key_index import SortedKeys
 from raftkv.state.record import LEASED, VALUE_AT, lease_of, mod_revision_of, unpack_head, value_of, version_of
@@ -55,8 +56,7 @@ def range_of_one_key(header: bytes, key: bytes, record: bytes | None) -> bytes:
     """Encode the RangeResponse with an encoded header and the key's `key_value`. None: there is no such key."""
     if record is None:
         return only_header(header)
-    created, modified, version = unpack_head(record)
-    return encode_range(header, key, value_of(record), created + 1, modified + 1, version & ~LEASED, lease_of(record))
+    return b"".join((only_header(header), encoded_key_value(KVS, key, record), b"\x20\x01"))  # count = 1
 
 
 @dataclass(frozen=True, slots=True)

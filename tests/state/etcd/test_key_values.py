@@ -1,0 +1,27 @@
+"""KeyValues are encoded as protobuf's library encodes them."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftkv.state.etcd.key_values import KVS, encoded_key_value
+from raftkv.state.etcd.ranges import key_value
+from raftkv.state.record import deletion_at, encode_record
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.etcd.rpc_pb2 import RangeResponse
+
+TEXTS = st.sampled_from([0, 1, 100, 127, 128, 16_383, 16_384]).map(lambda size: b"t" * size)
+NUMBERS = st.builds(lambda bits, less: max(1, 2**bits - less), st.integers(0, 62), st.integers(0, 2))
+LEASES = st.sampled_from([0, 1, -1, 2**63 - 1, -(2**63)])
+
+
+@given(TEXTS, st.builds(encode_record, TEXTS, NUMBERS, NUMBERS, NUMBERS, LEASES), st.booleans())
+def test_key_value_has_the_bytes_of_the_message(key, record, with_value):
+    expected = key_value(key, record)
+    if not with_value:
+        expected.value = b""
+    assert encoded_key_value(KVS, key, record, with_value) == RangeResponse(kvs=[expected]).SerializeToString()
+
+
+def test_deletion_has_only_its_key_and_revision():
+    expected = RangeResponse(kvs=[KeyValue(key=b"k", mod_revision=8)])
+    assert encoded_key_value(KVS, b"k", deletion_at(7)) == expected.SerializeToString()
