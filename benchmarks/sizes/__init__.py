@@ -1,4 +1,4 @@
 """What large data and large requests do to a cluster. Each topic is a program: `python -m benchmarks.sizes.TOPIC`.
 
-harness.py has what they share: three nodes with the default settings, and the observation of a cluster during some work.
+harness.py has what they share: three nodes with the default settings, and their observation during some work.
 """

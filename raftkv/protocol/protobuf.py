@@ -17,7 +17,7 @@ LogEntry = tuple[int, bytes, bytes, int]
 _BYTES: Final = [bytes([number]) for number in range(0x100)]
 _CONTINUED: Final = _BYTES[0x80:]
 _SHORT: Final = _BYTES[:0x80] + [low + high for high in _BYTES[1:0x80] for low in _CONTINUED]
-"""The encodings of the numbers that need at most two bytes. Looking one up takes a fifth of the time of computing it."""
+"""The encodings of the numbers that need at most two bytes. Looking one up is faster than computing it."""
 
 # ---- etcd's API (wire/etcd/rpc.proto). `header` is a ResponseHeader that is already encoded. ------------------------
 

@@ -28,14 +28,14 @@ def refusal(call, **fields):
 
 @pytest.mark.parametrize("has_users", [False, True])
 def test_limits_follow_the_settings(has_users):
-    with RaftCluster(1, {"MAX_REQUEST_BYTES": 5000, "MAX_TXN_OPS": 200}, users={} if has_users else None) as cluster:
-        with Calls(cluster.addresses[0]) as calls:
-            if has_users:
-                calls.metadata = (("token", calls.Auth.Authenticate(name="root", password="root").token),)
-            assert len(calls.KV.Txn(success=puts(200)).responses) == 200
-            assert refusal(calls.KV.Txn, success=puts(201)) == "etcdserver: too many operations in txn request"
-            calls.KV.Put(key=b"k", value=bytes(4999))
-            assert refusal(calls.KV.Put, key=b"k", value=bytes(5000)) == "etcdserver: request is too large"
+    settings, users = {"MAX_REQUEST_BYTES": 5000, "MAX_TXN_OPS": 200}, {} if has_users else None
+    with RaftCluster(1, settings, users=users) as cluster, Calls(cluster.addresses[0]) as calls:
+        if has_users:
+            calls.metadata = (("token", calls.Auth.Authenticate(name="root", password="root").token),)
+        assert len(calls.KV.Txn(success=puts(200)).responses) == 200
+        assert refusal(calls.KV.Txn, success=puts(201)) == "etcdserver: too many operations in txn request"
+        calls.KV.Put(key=b"k", value=bytes(4999))
+        assert refusal(calls.KV.Put, key=b"k", value=bytes(5000)) == "etcdserver: request is too large"
 
 
 @long_test
