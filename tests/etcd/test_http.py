@@ -11,6 +11,7 @@ import pytest
 from raftkv.testing import RaftCluster
 from tests.etcd.test_services import line
 from tests.support.etcd_calls import Watching
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.promtool import needs_promtool, promtool
 
@@ -102,6 +103,18 @@ def test_json_gateway_answers_each_request_of_a_stream_and_ends_it(cluster):
             next(answers)
 
 
+@slow_test
+def test_error_within_a_json_stream_has_the_fields_of_etcd_3_4():
+    with RaftCluster(2) as cluster:
+        url, body = f"http://{cluster.nodes[1].address}/v3/watch", b'{"create_request": {"key": "YQ=="}}'
+        request = urllib.request.Request(url, body, {"Grpc-Metadata-Hasleader": "true"})
+        with urllib.request.urlopen(request, timeout=40) as lines:
+            assert json.loads(lines.readline())["result"]["created"]
+            cluster.nodes[0].kill()
+            error = json.loads(lines.readline())["error"]
+    assert (error["grpc_code"], error["http_code"], error["http_status"]) == (14, 503, "Service Unavailable")
+
+
 def test_json_gateway_sends_a_snapshot(cluster):
     with JsonStream(cluster, "maintenance/snapshot", {}) as pieces:
         first = next(pieces)
@@ -145,6 +158,16 @@ def test_metrics_follow_the_conventions_of_prometheus(cluster):
             assert promtool("check", "metrics", text=response.read().decode()) == (0, "")
 
 
+def test_metrics_show_the_member_and_its_revisions(cluster, leader):
+    header = leader.KV.Put(key=b"compacted").header
+    leader.KV.Compact(revision=header.revision)
+    leader.KV.Put(key=b"compacted")
+    found = figures(cluster)
+    assert (found[f'etcd_server_id{{server_id="{header.member_id:x}"}}'], found["etcd_server_is_learner"]) == (1, 0)
+    assert found["etcd_debugging_mvcc_compact_revision"] == header.revision
+    assert found["etcd_debugging_mvcc_current_revision"] == header.revision + 1
+
+
 def test_metrics_have_the_names_that_dashboards_of_etcd_show(cluster, leader):
     def calls(method, code, kind="unary"):
         service, _, name = method.rpartition("/")
@@ -168,4 +191,8 @@ def test_metrics_have_the_names_that_dashboards_of_etcd_show(cluster, leader):
     }
     assert after["etcd_network_client_grpc_received_bytes_total"] >= 10_000
     assert after["etcd_server_leader_changes_seen_total"] >= 1
+    assert grown >= {
+        f'etcd_server_client_requests_total{{client_api_version="unknown",type="{kind}"}}'
+        for kind in ("unary", "stream")
+    }
     assert after["etcd_server_has_leader"] == after["etcd_server_is_leader"] == 1

@@ -249,6 +249,11 @@ def test_alarms_are_shown_wherever_operators_look(cluster, leader, follower):
             leader.Maintenance.Alarm(action=rpc.AlarmRequest.DEACTIVATE, memberID=2, alarm=kind)
 
 
+def test_leader_can_be_moved_to_itself(cluster, leader):
+    own = cluster.leader().id
+    assert leader.Maintenance.MoveLeader(targetID=own).header.member_id == own == cluster.leader().id
+
+
 def test_any_member_changes_the_membership(cluster, follower):
     for _ in range(5):  # each member gets a random id
         url = f"http://127.0.0.1:{free_port()}"

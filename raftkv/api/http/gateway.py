@@ -10,6 +10,7 @@ import re
 import string
 import threading
 from collections.abc import Callable, Iterator
+from http import HTTPStatus
 from typing import Any, Final, cast
 
 from google.protobuf import descriptor_pool, json_format
@@ -152,6 +153,7 @@ def _carry_out(method: Method, call: _JsonCall, body: bytes, description: Method
 
 
 _HEADERS: Final = headers.Request("", None, "identity", {})
+_HEADERS_WITH_LEADER: Final = headers.Request("", None, "identity", {b"hasleader": b"true"})
 
 
 class _JsonCall(HttpCaller):
@@ -172,7 +174,8 @@ class _JsonCall(HttpCaller):
         self._run_in_background = run_in_background
         self._response = response
         self._response_type = GetMessageClass(method.output_type)
-        self.request = _HEADERS
+        requires_leader = (b"grpc-metadata-hasleader", b"true") in request.headers
+        self.request = _HEADERS_WITH_LEADER if requires_leader else _HEADERS
         self.code = StatusCode.CANCELLED
         self._lock = threading.Lock()  # guards the rest
         self._has_begun = False
@@ -227,6 +230,7 @@ class _JsonCall(HttpCaller):
         status = _HTTP_STATUSES.get(failure.status, 500)
         if self._has_begun:
             error = {"code": failure.status, "grpc_code": failure.status, "http_code": status, "message": failure.text}
+            error["http_status"] = HTTPStatus(status).phrase
             self._response.send(_dump({"error": error}) + b"\n")
             self._response.end()
         else:

@@ -94,6 +94,10 @@ class Metrics:
         is_leader = status.leader_id == self._host.member_id
         yield gauge("etcd_server_has_leader", int(status.leader_id != 0), "1 if this member knows a leader, else 0.")
         yield gauge("etcd_server_is_leader", int(is_leader), "1 if this member leads, else 0.")
+        is_learner = self._host.member_id in status.configuration.learners
+        yield gauge("etcd_server_is_learner", int(is_learner), "1 if this member is a learner, else 0.")
+        own_id = labels(server_id=f"{self._host.member_id:x}")
+        yield Metric("etcd_server_id", "gauge", "1, with this member's id in hexadecimal.", [Sample(1, own_id)])
         yield counter(
             "etcd_server_leader_changes_seen_total",
             self._leader_changes,
@@ -139,6 +143,11 @@ class Metrics:
             counts.quota_bytes,
             "The limit on the size of all keys and values (MAX_STATE_BYTES); 0: none.",
         )
+        yield gauge(
+            "etcd_debugging_mvcc_current_revision", counts.revision + 1, "The revision, as etcd's API shows it."
+        )
+        compacted = max(self._host.state.history.compacted + 1, 0)
+        yield gauge("etcd_debugging_mvcc_compact_revision", compacted, "The revision of the last compaction; 0: none.")
         yield Metric("etcd_debugging_mvcc_keys_total", "untyped", "The number of keys.", [Sample(counts.keys)])
         yield Metric(
             "etcd_debugging_mvcc_watcher_total",
@@ -202,8 +211,11 @@ class Metrics:
         started: list[Sample] = []
         handled: list[Sample] = []
         measured: list[tuple[str, Durations]] = []
+        of_etcd = {"unary": 0, "stream": 0}
         for path, tally in self._tallies.items():
             _, service, method = path.split("/")
+            if service.startswith(("etcdserverpb.", "v3lockpb.", "v3electionpb.")):
+                of_etcd["unary" if tally.kind == "unary" else "stream"] += tally.started
             names = {"grpc_service": service, "grpc_method": method, "grpc_type": tally.kind}
             started.append(Sample(tally.started, labels(**names)))
             handled += [
@@ -212,6 +224,12 @@ class Metrics:
             times = self._call_times.get(path)
             if times is not None and times.total_s:
                 measured.append((labels(**names), times))
+        yield Metric(
+            "etcd_server_client_requests_total",
+            "counter",
+            "Calls of etcd's API that clients have begun.",
+            [Sample(count, labels(client_api_version="unknown", type=kind)) for kind, count in of_etcd.items()],
+        )
         yield Metric("grpc_server_started_total", "counter", "Calls that clients and members have begun.", started)
         yield Metric("grpc_server_handled_total", "counter", "Calls that have ended, by their status.", handled)
         yield histogram(
