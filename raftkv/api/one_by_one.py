@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
@@ -17,18 +18,25 @@ from raftkv.server.methods import Reply
 
 
 class OneByOne:
-    """The next request begins when the answer is sent, so unsent answers can't accumulate."""
+    """A request begins when fewer than `at_once` earlier ones are unanswered or unsent, so unsent answers can't
+    accumulate."""
 
-    def __init__(self, call: AnyCall, request_type: type[Message], method: Callable[[Any, Reply], object]) -> None:
+    def __init__(
+        self, call: AnyCall, request_type: type[Message], method: Callable[[Any, Reply], object], at_once: int = 1
+    ) -> None:
         self._call = call
         self._request_type = request_type
         self._method = method
+        self._at_once = at_once
         self._lock = threading.Lock()  # guards the rest
         self._waiting: deque[bytes] = deque()
-        self._steps = 0
-        """The number of steps left of the current request. There are three, in any order: the method returns,
-        `Call.send` returns, and the answer has been sent. After the last one, the next request begins. So it begins
-        neither inside the method, where calls would nest ever deeper, nor inside `Call.send`, which may hold a lock."""
+        self._outcomes: deque[list[object]] = deque()
+        """For each request that has begun, and whose answer was not passed to the call: its outcome, or nothing yet."""
+        self._unsent = 0
+        """How many requests have begun, and their answers have not been sent."""
+        self._is_running = False
+        """Whether a thread is in the loop of `_go_on`. Others leave their work to it. So a request begins neither
+        inside the method, where calls would nest ever deeper, nor inside `Call.send`, which may hold a lock."""
         self._is_closed = False
         self._has_ended = False
 
@@ -44,39 +52,50 @@ class OneByOne:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Process the waiting requests, unless one is in progress."""
-        while (data := self._next()) is not None:
-            self._call.release(len(data) + HEAD_BYTES)
-            try:
-                self._method(self._request_type.FromString(data), self._answered)
-            except DecodeError:
-                self._answered(failures.MALFORMED)
-            with self._lock:
-                self._steps -= 1  # the loop goes on if this was the last one
-
-    def _next(self) -> bytes | None:
         with self._lock:
-            if self._steps or self._has_ended:
-                return None
-            if self._waiting:
-                self._steps = 3
-                return self._waiting.popleft()
-            self._has_ended = has_ended = self._is_closed
-        if has_ended:
-            self._call.finish()
-        return None
+            if self._is_running:
+                return
+            self._is_running = True
+        while (step := self._next_step()) is not None:
+            step()
 
-    def _answered(self, outcome: object) -> None:
+    def _next_step(self) -> Callable[[], None] | None:
+        with self._lock:
+            if self._has_ended:
+                return None
+            if self._outcomes and self._outcomes[0]:
+                return partial(self._send, self._outcomes.popleft()[0])
+            if self._waiting and self._unsent < self._at_once:
+                self._unsent += 1
+                self._outcomes.append([])
+                return partial(self._begin, self._waiting.popleft(), self._outcomes[-1])
+            if self._is_closed and not self._unsent:
+                self._has_ended = True
+                return self._call.finish
+            self._is_running = False
+            return None
+
+    def _begin(self, data: bytes, outcome: list[object]) -> None:
+        def reply(answer: object) -> None:
+            outcome.append(answer)
+            self._go_on()
+
+        self._call.release(len(data) + HEAD_BYTES)
+        try:
+            self._method(self._request_type.FromString(data), reply)
+        except DecodeError:
+            reply(failures.MALFORMED)
+
+    def _send(self, outcome: object) -> None:
         if isinstance(outcome, Failure):
             with self._lock:
                 self._has_ended = True
             self._call.finish(failures.STATUSES[outcome.status], outcome.text)
-            return
-        assert isinstance(outcome, Message)
-        self._call.send(outcome.SerializeToString(), self._end_step)
-        self._end_step()
+        else:
+            assert isinstance(outcome, Message)
+            self._call.send(outcome.SerializeToString(), self._sent)
 
-    def _end_step(self) -> None:
+    def _sent(self) -> None:
         with self._lock:
-            self._steps -= 1
+            self._unsent -= 1
         self._go_on()

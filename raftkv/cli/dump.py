@@ -26,6 +26,7 @@ from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.state.auth.checked_batch import split_checked
+from raftkv.state.etcd.leases import decode_renewals
 from raftkv.state.snapshot_format import decode
 from raftkv.state.text_commands import format_text, parse_text
 from raftkv.storage.data_directory import DataDirectory, stopped_node
@@ -161,6 +162,8 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
             return ["NO-OP"]
         if entry.kind is EntryKind.SETTINGS:
             return ["SETTINGS"]
+        if entry.kind is EntryKind.RENEWALS:
+            return [f"LEASE-RENEW {id:x}" for id in decode_renewals(entry.payload)] or ["TIME"]
         if entry.kind is EntryKind.CONFIGURATION:
             return [f"CONFIGURATION {printable(describe_configuration(decode_configuration(entry.payload)).encode())}"]
         if entry.kind is EntryKind.TEXT:

@@ -32,7 +32,7 @@ from raftkv.protocol.checks import check_transaction
 from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.protocol.member_call import MemberCall
 from raftkv.protocol.operations import Operation
-from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_TTL_S, RequestKind, put_operation, request_operation
 from raftkv.rpc import StatusCode
 from raftkv.rpc.effect import NoEffect, reason_and_advice
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -136,8 +136,8 @@ class RemoteStore:
         return rpc.RangeResponse.FromString(await self._call("Range", request, NOT_READ, timeout))
 
     async def put(self, request: rpc.PutRequest, ttl: int | None = None) -> int:
-        """Write a key. With `ttl`, it gets a lease of its own, which ends after so many seconds. Returns the
-        revision."""
+        """Write a key. With `ttl`, it gets a lease of its own, which ends after so many seconds, or when the
+        key is overwritten or deleted. Returns the revision."""
         deadline = time.monotonic() + self.timeout
         leases = await self._attach_leases([] if ttl is None else [(request, ttl)])
         try:
@@ -170,14 +170,24 @@ class RemoteStore:
             raise WrongType("give either ttl or lease", "INVALID_ARGUMENT")
         ttls = [*{checked_number("ttl", ttl) for _, ttl in puts}]
         try:
-            granted = [await self.grant(*ttls)] if len(ttls) == 1 else await asyncio.gather(*map(self.grant, ttls))
+            grant = self._grant_for_keys
+            granted = [await grant(*ttls)] if len(ttls) == 1 else await asyncio.gather(*map(grant, ttls))
         except OutcomeUnknown as error:
             raise NotApplied(
                 "it is not known whether a lease was granted; the write was not applied", error.code
             ) from error
         for put, ttl in puts:
-            put.lease = granted[ttls.index(ttl)].ID
-        return {lease.ID for lease in granted}
+            put.lease = granted[ttls.index(ttl)]
+        return set(granted)
+
+    async def _grant_for_keys(self, ttl: int) -> int:
+        """Create a lease that also ends when it loses its last key, and return its id. Nobody renews it, so it may be
+        shorter than the minimum of `grant`."""
+        if ttl > MAX_TTL_S:
+            return (await self.grant(ttl)).ID  # the cluster refuses it
+        request = rpc.LeaseGrantRequest(ID=_new_lease_id(), TTL=ttl)
+        await self._write(request_operation(RequestKind.LEASE_GRANT, request, ENDS_WITH_KEYS))
+        return request.ID
 
     async def _revoke_unused(self, leases: Iterable[int], deadline: float) -> None:
         for lease in leases:
@@ -210,8 +220,7 @@ class RemoteStore:
 
     async def grant(self, ttl: int) -> rpc.LeaseGrantResponse:
         """Create a lease of `ttl` seconds. The cluster may make it longer."""
-        # With 17 digits or more, it can't be taken for a hexadecimal id (cli/commands/options.py).
-        lease = random.SystemRandom().randrange(10**16, 1 << 63)
+        lease = _new_lease_id()
         request = rpc.LeaseGrantRequest(ID=lease, TTL=ttl)
         if ttl in self._granted_ttls:
             # The method LeaseGrant would not change this TTL. So write the lease directly: a write can share a message
@@ -437,3 +446,8 @@ class RemoteStore:
         finally:
             with suppress(ValueError):
                 worker.at_end.remove(callback)
+
+
+def _new_lease_id() -> int:
+    """With 17 digits or more, it can't be taken for a hexadecimal id (cli/commands/options.py)."""
+    return random.SystemRandom().randrange(10**16, 1 << 63)

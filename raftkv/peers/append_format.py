@@ -22,6 +22,7 @@ OPERATIONS: Final = {
     EntryKind.SETTINGS: "SETTINGS",
     EntryKind.CHECKED: "CHECKED",
     EntryKind.INCREMENTS: "INCREMENTS",
+    EntryKind.RENEWALS: "RENEWALS",
     EntryKind.BATCH: "",
 }
 """Kind of an entry -> the value of `LogEntry.operation`. In a TEXT entry, this field has the command, which is never
@@ -29,6 +30,7 @@ one of these names."""
 _TEXT: Final = EntryKind.TEXT  # constants, because reading a member of an Enum calls a function
 _CHECKED: Final = EntryKind.CHECKED
 _INCREMENTS: Final = EntryKind.INCREMENTS
+_RENEWALS: Final = EntryKind.RENEWALS
 _KINDS: Final = {operation: kind for kind, operation in OPERATIONS.items()}
 _ENCODED_KINDS: Final = {operation.encode(): kind for operation, kind in _KINDS.items()}
 _ENCODED_OPERATIONS: Final = {kind: operation for operation, kind in _ENCODED_KINDS.items()}
@@ -43,6 +45,8 @@ class Identities:
     """Claims at least protocol version CHECKED_PROTOCOL, so that followers with an earlier one refuse the request."""
     with_increments: bytes
     """Claims at least INCREMENTS_PROTOCOL."""
+    with_renewals: bytes
+    """Claims at least RENEWALS_PROTOCOL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,17 +64,20 @@ class KnownLeader:
 
 def encode_request(request: AppendEntries, identities: Identities, is_strict: bool = False) -> bytes:
     """`is_strict`: followers of an earlier version have to refuse the request. This always holds for entries of the
-    kinds CHECKED and INCREMENTS, which they would take for invalid text commands."""
-    has_increments = False
+    kinds CHECKED, INCREMENTS and RENEWALS, which they would take for invalid text commands."""
+    has_increments = has_renewals = False
     entries: list[protobuf.LogEntry] = []
     for entry in request.entries:
         is_strict = is_strict or entry.kind is _CHECKED
         has_increments = has_increments or entry.kind is _INCREMENTS
+        has_renewals = has_renewals or entry.kind is _RENEWALS
         if entry.kind is _TEXT:
             entries.append((entry.term, entry.payload, b"", entry.time_ms))
         else:
             entries.append((entry.term, _ENCODED_OPERATIONS[entry.kind], entry.payload, entry.time_ms))
     identity = identities.with_increments if has_increments else identities.strict if is_strict else identities.usual
+    if has_renewals:
+        identity = identities.with_renewals
     if IS_COMPILED:
         prev, commit, lease_ms = request.prev, request.leader_commit, request.lease_duration_ms
         numbers = [0, request.term, request.sender, prev.index, prev.term, 0, commit, lease_ms, request.round]

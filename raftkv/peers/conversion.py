@@ -37,7 +37,7 @@ when all members have reported it, so that members can be upgraded one by one.
     3   the requests of etcd's API, the history of keys, leases
     4   users and roles, and the entries of the kind CHECKED
     5   the operation INCREMENT, and the entries of the kind INCREMENTS
-    6   lifetimes that are measured by the log's time
+    6   the entries of the kind RENEWALS, and leases that end with their last key
 """
 
 Request = AppendEntries | RequestVote | TimeoutNow
@@ -56,6 +56,8 @@ Members with an earlier version would take such an entry for an invalid text com
 operations."""
 INCREMENTS_PROTOCOL: Final = 4
 """The same for entries of the kind INCREMENTS."""
+RENEWALS_PROTOCOL: Final = 5
+"""The same for entries of the kind RENEWALS."""
 _MAX_COUNT: Final = 1 << 62
 MAX_LEASE_MS: Final = 3_600_000
 """The longest lease that a leader asks for: the largest allowed value of the setting LEASE_DURATION."""
@@ -74,7 +76,7 @@ def encoded_identities(identity: wire.Identity) -> Identities:
         request.identity.protocol = max(identity.protocol, protocol)
         return request.SerializeToString()
 
-    return Identities(claiming(0), claiming(CHECKED_PROTOCOL), claiming(INCREMENTS_PROTOCOL))
+    return Identities(claiming(0), *map(claiming, (CHECKED_PROTOCOL, INCREMENTS_PROTOCOL, RENEWALS_PROTOCOL)))
 
 
 def request_to_wire(request: Request, identity: wire.Identity, address: str = "", process: bytes = b"") -> WireRequest:

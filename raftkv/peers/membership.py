@@ -18,7 +18,7 @@ from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN
 from raftkv.wire import raft_pb2 as wire
 
-PROTOCOL: Final = 4
+PROTOCOL: Final = 5
 """The version of the messages between members, and of the entries in the log. It is increased whenever an older member
 would misunderstand a message, for example because of a new kind of entry. A member refuses requests that name a later
 version than its own. So it gets no entry that it can't read.
@@ -30,6 +30,7 @@ version than its own. So it gets no entry that it can't read.
         etcd's API, and the recipient can't apply the writes of this API. All other requests name version 2, so that
         members of that version can still take part while the cluster is upgraded, one member at a time
     4   entries of the kind INCREMENTS. Only a request with such an entry names this version
+    5   entries of the kind RENEWALS, likewise
 """
 _WITHOUT_USERS: Final = 2
 

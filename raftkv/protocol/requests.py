@@ -60,6 +60,9 @@ MESSAGES: Final[dict[RequestKind, tuple[type[Message], type[Message]]]] = {
 }
 """Kind -> the types of the request and of the response."""
 LEASE_ID: Final = struct.Struct("<q")
+MAX_TTL_S: Final = 9_000_000_000
+ENDS_WITH_KEYS: Final = b"ends with its keys"
+"""Stored beside a grant whose lease is to end when it loses its last key. Earlier programs ignore it."""
 
 
 def put_operation(request: rpc.PutRequest) -> Operation:
@@ -71,7 +74,8 @@ def put_operation(request: rpc.PutRequest) -> Operation:
 
 def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") -> Operation:
     """`secret` is stored beside the request, and is never printed. For a change of users it is, for example, the hash
-    of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys."""
+    of a password (auth_changes.py). For the revocation of a lease it is a digest of the lease's keys, and for
+    a grant it may be ENDS_WITH_KEYS."""
     return Operation(Code.REQUEST, bytes([kind]), request.SerializeToString(), secret)
 
 

@@ -94,7 +94,7 @@ class Leader:
     make `serve_from` earlier: once the promises of one quorum have ended, no earlier leader holds a lease."""
     elected_at: float
     log_time_ms: int
-    """The log time (see `Entry.time_ms`) at `elected_at`."""
+    """The log time (see `Entry.time_ms`) when the leader begins to serve."""
     quorum_first: QuorumFirst
     reads: deque[WaitingRead] = field(default_factory=deque)
     """The reads that wait, in the order of their arrival."""
@@ -115,8 +115,9 @@ class Leader:
     """Whether a vote may have to be bound or made vacant (disks.py)."""
 
     def log_time(self, now: float) -> int:
-        """The log time for an entry that is appended now, in milliseconds."""
-        return self.log_time_ms + int((now - self.elected_at) * 1000)
+        """The log time for an entry that is appended now, in milliseconds. It stands still until `serve_from`,
+        because clients can't renew their leases before."""
+        return self.log_time_ms + int(max(now - max(self.elected_at, self.serve_from), 0.0) * 1000)
 
     def track_members(self, configuration: Configuration, leader: int, last_index: int, now: float) -> None:
         """Begin to track the members that the configuration adds, and note those that it removes."""

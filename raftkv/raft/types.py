@@ -32,6 +32,9 @@ class EntryKind(IntEnum):
     only open and close sessions."""
     INCREMENTS = 6
     """Like CHECKED, for a batch that has the operation INCREMENT. With the revision 0, it counts as a BATCH."""
+    RENEWALS = 7
+    """The ids of clients' leases that begin their time again (`raftkv.state.etcd.leases`). Without ids, the entry only
+    records the log time."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -57,8 +60,8 @@ class Entry:
     kind: EntryKind
     payload: bytes = b""
     time_ms: int = 0
-    """Log time in milliseconds, set by the leader. It never decreases along the log, and stands still while there is no
-    leader. The state machine has no other clock."""
+    """Log time in milliseconds, set by the leader. It never decreases along the log, and stands still while no leader
+    serves. The state machine has no other clock."""
 
     @property
     def position(self) -> LogPosition:

@@ -75,6 +75,8 @@ class Status:
     """The voters that have lost their data, and have not got their votes back yet."""
     lease_wait_ms: int = 0
     """How long this leader still has to wait for the end of an earlier leader's lease, as of its last input."""
+    log_time_ms: int = 0
+    """The log time (`Entry.time_ms`) of this leader, as of its last input; 0 if it does not lead."""
 
     def membership_of(self, member: int) -> str:
         """A member's part in the latest configuration of this log: voter, learner or none."""
@@ -172,6 +174,7 @@ class Replica:
             has_vote=raft.has_vote,
             wiped=disks.wiped(raft),
             lease_wait_ms=math.ceil(lease_wait * 1000),
+            log_time_ms=role.log_time(raft.now) if isinstance(role, Leader) else 0,
         )
 
     # ---- inputs ------------------------------------------------------------------------------------------------------

@@ -142,6 +142,10 @@ class Backend:
         number, revision = self._begin(done), auth.revision if auth.enabled else 0
         self._propose_together([(operation, number, revision) for operation in operations], term)
 
+    def propose_in_term(self, proposal: Proposal, term: int, waiting: list[Done]) -> None:
+        """Like `write_in_term`, for an entry without operations. Each of `waiting` gets None, or a Failure."""
+        self.host.enqueue(Write(proposal, _Proposer(self, [self._begin(done) for done in waiting], term)))
+
     def _pass_on(self) -> None:
         """Propose the collected writes, or forward them to the leader."""
         host = self.host
@@ -320,6 +324,22 @@ class _Writers:
             failure = failures.LEADER_CHANGED if is_refused else failures.TIMED_OUT_LEADER_LOST
             for write in self._writes:
                 backend.finish(write[1], failure)
+
+
+class _Proposer:
+    """Receives the outcome of `Backend.propose_in_term` (a `replica.inputs.Caller`)."""
+
+    def __init__(self, backend: Backend, numbers: list[int], term: int) -> None:
+        self._backend = backend
+        self._numbers = numbers
+        self._term = term
+
+    def is_waiting(self) -> bool:
+        return self._term == self._backend.host.term
+
+    def answer(self, outcome: Outcome) -> None:
+        for number in self._numbers:
+            self._backend.finish(number, None if isinstance(outcome, Applied) else failures.LEADER_CHANGED)
 
 
 class _Reader:

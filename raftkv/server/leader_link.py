@@ -144,9 +144,9 @@ class LeaderLink:
         with self._lock:
             self._waiting_reads.append((time.monotonic() + self._timeout, done))
 
-    def keep_alive(self, lease: int, done: Done) -> None:
-        """Renew a lease. `done` gets its TTL in seconds, 0 if there is no such lease, or a Failure."""
-        self._ask(wire.ClientRequest(keep_alive=lease), done)
+    def keep_alive(self, lease: int, done: Done, is_anonymous: bool = False) -> None:
+        """Let the leader call `Leases.renew`. `done` gets the outcome."""
+        self._ask(wire.ClientRequest(keep_alive=lease, is_anonymous=is_anonymous), done)
 
     def time_to_live(self, lease: int, done: Done) -> None:
         """`done` gets the lease's remaining seconds, -1 if there is no such lease, or a Failure."""

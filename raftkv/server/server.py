@@ -42,6 +42,7 @@ T = TypeVar("T")
 
 TICK_S: Final = 0.1
 _INCREMENT: Final = int(Code.INCREMENT)
+_REQUEST: Final = int(Code.REQUEST)
 
 
 class Server:
@@ -78,7 +79,10 @@ class Server:
         self.kv = KV(self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest)
         self.watches = WatchHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
         self.lessor = Lessor(
-            self._read_leases, lambda ended, term: self.leases.end_expired(ended, term), election_timeout
+            self._read_leases,
+            lambda ended, term: self.leases.end_expired(ended, term),
+            lambda term: self.leases.record_time(term),
+            election_timeout,
         )
         self.leases: Leases = Leases(self.backend, self.kv, self._link, self.lessor, election_timeout)
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, self._is_corrupt)
@@ -116,9 +120,12 @@ class Server:
         return self.watches.is_needed or self.backend.is_needed
 
     def check_batch(self, batch: bytes, is_forwarded: bool = False) -> dict[int, str]:
-        """Like `ServiceLimits.check_batch`, but also refuses increments unless every member can apply them."""
+        """Like `ServiceLimits.check_batch`, but also refuses increments unless every member can apply them, and
+        prepares the log for the batch's leases."""
         refused = self.limits.check_batch(batch, is_forwarded)
         codes = codes_of(batch)
+        if _REQUEST in codes:
+            self.leases.prepare_for(batch)
         if _INCREMENT not in codes or (version := self.host.cluster_version) >= INCREMENTS_VERSION:
             return refused
         if not version:  # the client sends the batch again
@@ -200,8 +207,9 @@ class Server:
         status = self.host.status()
         if not status.serving:
             return LeaseTable(0, {})
-        leases = self.read_locally(lambda machine: machine.leases.copy()) or {}
-        return LeaseTable(status.term, leases, self._is_corrupt())
+        # Together, since the first entry of the kind RENEWALS gives both a meaning.
+        found = self.read_locally(lambda machine: (machine.leases.copy(), self.leases.log_time(status)))
+        return LeaseTable(0, {}) if found is None else LeaseTable(status.term, found[0], self._is_corrupt(), found[1])
 
     def _is_corrupt(self) -> bool:
         """Whether the alarm CORRUPT is raised. Then writes of etcd's API fail, even those that this member makes

@@ -19,6 +19,7 @@ from raftkv.state.record import is_record, mod_revision_of
 _COUNT: Final = struct.Struct("<I")
 _CHANGE: Final = struct.Struct("<III")
 _LEASE: Final = struct.Struct("<qqI")
+_RENEWAL: Final = struct.Struct("<Q?")
 
 _NONE: Final = 0xFFFFFFFF
 """Stored instead of the previous record's length if there is no such record (see `Change.previous`)."""
@@ -104,11 +105,11 @@ class HistoryDecoder:
             raise ValueError
 
 
-def encode_leases(leases: Mapping[int, Lease]) -> Iterator[bytes]:
-    """Encode the leases in pieces. `decode_leases` needs all pieces joined."""
+def encode_leases(leases: Mapping[int, Lease], has_renewals: bool = False) -> Iterator[bytes]:
+    """Encode the leases in pieces. `decode_leases` needs all pieces joined, and the same `has_renewals`."""
     parts: list[bytes] = []
     size = 0
-    for part in _parts_of_leases(leases):
+    for part in _parts_of_leases(leases, has_renewals):
         parts.append(part)
         size += len(part)
         if len(parts) >= _PIECE_PARTS or size >= _PIECE_BYTES:
@@ -117,26 +118,30 @@ def encode_leases(leases: Mapping[int, Lease]) -> Iterator[bytes]:
     yield b"".join(parts)
 
 
-def _parts_of_leases(leases: Mapping[int, Lease]) -> Iterator[bytes]:
+def _parts_of_leases(leases: Mapping[int, Lease], has_renewals: bool) -> Iterator[bytes]:
     for id, lease in leases.items():
         yield _LEASE.pack(id, lease.ttl, len(lease.keys))
+        if has_renewals:
+            yield _RENEWAL.pack(lease.renewed_ms, lease.ends_with_keys)
         for key in lease.keys:
             yield _COUNT.pack(len(key))
             yield key
 
 
-def decode_leases(body: bytes) -> dict[int, Lease]:
+def decode_leases(body: bytes, has_renewals: bool = False) -> dict[int, Lease]:
     leases: dict[int, Lease] = {}
     offset = 0
     while offset < len(body):
         id, ttl, count = _LEASE.unpack_from(body, offset)
         offset += _LEASE.size
+        renewed_ms, ends_with_keys = _RENEWAL.unpack_from(body, offset) if has_renewals else (0, False)
+        offset += _RENEWAL.size * has_renewals
         keys = set()
         for _ in range(count):
             (length,) = _COUNT.unpack_from(body, offset)
             offset += _COUNT.size + length
             keys.add(body[offset - length : offset])
-        leases[id] = Lease(ttl, keys)
+        leases[id] = Lease(ttl, keys, renewed_ms, ends_with_keys)
     if offset != len(body):
         raise ValueError
     return leases

@@ -24,7 +24,7 @@ from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
 from raftkv.state.auth.checked_batch import UNCHECKED, split_checked
 from raftkv.state.copy_on_write_dict import ShardedDict
-from raftkv.state.etcd.leases import Lease, Leases
+from raftkv.state.etcd.leases import Lease, Leases, decode_renewals
 from raftkv.state.history import History
 from raftkv.state.sessions import Session, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
@@ -77,6 +77,7 @@ class FrozenState:
     auth: Auth
     cluster_version: int = 0
     term_starts: TermStarts = ()
+    has_renewals: bool = False
 
 
 class Observer(Protocol):
@@ -108,7 +109,6 @@ class StateMachine(Store):
         self.auth_changed: Callable[[], None] = lambda: None
         """Called after each change of `auth`, before the answer to the request that has caused it. Not part of the
         replicated state."""
-        self._time_ms = 0
         self._settings = BEFORE_SETTINGS
         self._sessions: OrderedDict[int, Session] = OrderedDict()
         self.observers: dict[int, Observer] = {}
@@ -122,11 +122,13 @@ class StateMachine(Store):
         """
         assert entry.index == self.applied_index + 1, f"entry {entry.index} after {self.applied_index}"
         assert entry.term >= self.applied_term, f"term {entry.term} after {self.applied_term}"
-        self._time_ms = max(self._time_ms, entry.time_ms)
+        self.time_ms = max(self.time_ms, entry.time_ms)
         if entry.kind in (EntryKind.NO_OP, EntryKind.SETTINGS):
             self._adopt_settings(entry.payload)
         self._drop_sessions()
         results = self._apply_operations(entry)
+        if self.leases.emptied:
+            self.leases.drop_emptied()
         self._limit_history()
         if entry.term != self.applied_term:
             self.term_starts = with_start(self.term_starts, entry)
@@ -150,7 +152,7 @@ class StateMachine(Store):
         return FrozenState(
             self.applied_index,
             self.applied_term,
-            self._time_ms,
+            self.time_ms,
             self.revision,
             self.cluster_id,
             self._settings,
@@ -163,6 +165,7 @@ class StateMachine(Store):
             self.auth,
             self.cluster_version,
             self.term_starts,
+            self.has_renewals,
         )
 
     def thaw(self) -> None:
@@ -178,9 +181,9 @@ class StateMachine(Store):
         """Replace the whole state by one from a snapshot. The caller must not use `state` afterwards."""
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
         self.alarms, self.auth = set(state.alarms), state.auth
-        self.cluster_version = state.cluster_version
+        self.cluster_version, self.has_renewals = state.cluster_version, state.has_renewals
         self._sessions = OrderedDict(state.sessions)
-        self._time_ms, self.cluster_id = state.time_ms, state.cluster_id
+        self.time_ms, self.cluster_id = state.time_ms, state.cluster_id
         self._use_settings(state.settings)
         self.term_starts = state.term_starts
         self.applied_term = state.applied_term
@@ -243,7 +246,7 @@ class StateMachine(Store):
         """Drop expired sessions, and the least recently used ones if there are too many."""
         sessions, limits = self._sessions, self._settings
         while sessions:
-            idle_ms = self._time_ms - next(iter(sessions.values())).last_active_ms
+            idle_ms = self.time_ms - next(iter(sessions.values())).last_active_ms
             if idle_ms <= limits.session_timeout_ms and len(sessions) <= limits.max_sessions:
                 return
             sessions.popitem(last=False)
@@ -266,6 +269,9 @@ class StateMachine(Store):
                 case EntryKind.TEXT:
                     write = parse_text(entry.payload.decode())
                     return [_UNCHECKED] if self.auth.enabled else self.execute([write])
+                case EntryKind.RENEWALS:
+                    self._renew_leases(entry.payload)
+                    return []
                 case EntryKind.NO_OP | EntryKind.CONFIGURATION | EntryKind.SETTINGS:
                     return []
         except (Malformed, UnicodeDecodeError):
@@ -290,6 +296,12 @@ class StateMachine(Store):
             else execute(codes, [operation])[0]
             for position, operation in enumerate(operations)
         ]
+
+    def _renew_leases(self, payload: bytes) -> None:
+        # The first such entry renews all leases, since the log lacks their earlier renewals.
+        for id in decode_renewals(payload) if self.has_renewals else [*self.leases]:
+            self.leases.renew(id, self.time_ms)
+        self.has_renewals = True
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
         if _PUT in codes or _REQUEST in codes:
@@ -318,7 +330,7 @@ class StateMachine(Store):
         if position >= _POSITIONS_PER_ENTRY:
             return MALFORMED
         session_id = index * _POSITIONS_PER_ENTRY + position
-        self._sessions[session_id] = Session(last_active_ms=self._time_ms)
+        self._sessions[session_id] = Session(last_active_ms=self.time_ms)
         self._drop_sessions()
         return Result(Status.DONE, session_id)
 
@@ -330,7 +342,7 @@ class StateMachine(Store):
         if session is None:
             return [_SESSION_UNKNOWN] * len(operations)
         self._sessions.move_to_end(session_id)
-        session.last_active_ms = self._time_ms
+        session.last_active_ms = self.time_ms
         session.forget_below(lowest_unanswered)
         lowest_unanswered = session.lowest_unanswered
         # The limit applies to the sequence numbers, not to the count of results. Otherwise the results of later

@@ -1,7 +1,7 @@
 """Encodes and decodes snapshots, the whole state of the state machine. docs/formats.md has the format.
 
 A member writes the lowest format that can hold the state, so that members of earlier versions can read it. Format 1 has
-no HISTORY and LEASES frames, and format 2 no AUTH frame.
+no HISTORY and LEASES frames, format 2 no AUTH frame, and format 3 no times of leases.
 
 `encode` yields the file in pieces of up to about 128 KiB. Encoding one takes about a millisecond, and the thread that
 saves a snapshot sleeps after each, so that other threads can run. A larger record is still one piece, and so is the
@@ -38,7 +38,7 @@ from raftkv.storage.interface import OtherVersion, SnapshotContent
 from raftkv.storage.json_fields import MALFORMED, number
 from raftkv.storage.segment_format import damaged
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
 _MAGIC: Final = b"RAFTSNAP"
 _START: Final = struct.Struct("<8sI")
 _CHECKSUM: Final = struct.Struct("<I")
@@ -76,8 +76,7 @@ def meta_of(state: FrozenState, configuration: bytes) -> SnapshotMeta:
 
 def encode(state: FrozenState, configuration: bytes) -> Iterator[bytes]:
     """The pieces of the file, in order. `configuration` is the cluster's configuration at the last applied entry."""
-    version = FORMAT_VERSION if state.auth != NO_AUTH else 2 if state.settings.max_history_changes else 1
-    start = _START.pack(_MAGIC, version)
+    start = _START.pack(_MAGIC, _version_for(state))
     yield start + _CHECKSUM.pack(google_crc32c.value(start))
     offset = _START_BYTES
     for kind, parts in _frames(state, configuration):
@@ -96,6 +95,12 @@ def encode(state: FrozenState, configuration: bytes) -> Iterator[bytes]:
         offset += _FRAME.size + length
 
 
+def _version_for(state: FrozenState) -> int:
+    if state.has_renewals:
+        return FORMAT_VERSION
+    return 3 if state.auth != NO_AUTH else 2 if state.settings.max_history_changes else 1
+
+
 def _frame_checksum(kind: int, offset: int, body: bytes) -> int:
     checksum: int = google_crc32c.extend(google_crc32c.value(_PLACE.pack(kind, offset)), body)
     return checksum
@@ -109,7 +114,7 @@ def _frames(state: FrozenState, configuration: bytes) -> Iterator[tuple[int, Ite
     if state.settings.max_history_changes:
         for body in encode_changes(state.history, state.records):
             yield _HISTORY, [body]
-        yield _LEASES, encode_leases(state.leases)
+        yield _LEASES, encode_leases(state.leases, state.has_renewals)
     if state.auth != NO_AUTH:
         yield _AUTH, [encode_auth(state.auth)]
     for body in _encode_sessions(state):
@@ -133,6 +138,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
             "cluster_id": state.cluster_id.hex(),
             "settings": settings.hex(),
             **({"cluster_version": state.cluster_version} if state.cluster_version else {}),
+            **({"has_renewals": True} if state.has_renewals else {}),
             **(
                 {"compacted": state.history.compacted, "alarms": sorted(state.alarms)}
                 if state.settings.max_history_changes
@@ -194,7 +200,7 @@ def decode(source: SnapshotContent) -> tuple[SnapshotMeta, FrozenState]:
             elif kind == _HISTORY:
                 changes.add(body)
             elif kind == _LEASES:
-                leases = decode_leases(body)
+                leases = decode_leases(body, header["state"]["has_renewals"])
             elif kind == _AUTH:
                 auth = decode_auth(body)
             elif kind == _SESSIONS:
@@ -292,6 +298,7 @@ def _decode_header(body: bytes) -> dict[str, Any]:
         "cluster_id": bytes.fromhex(fields["cluster_id"]),
         "settings": decode_settings(settings) if settings else BEFORE_SETTINGS,
         "cluster_version": int(fields.get("cluster_version", 0)),
+        "has_renewals": bool(fields.get("has_renewals")),
         "alarms": frozenset((number(member), _signed(kind)) for member, kind in fields.get("alarms", ())),
     }
     # Format 1 has no history, so only the last revision can be read.

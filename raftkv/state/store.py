@@ -95,7 +95,12 @@ class Store:
         self.history = History()
         self.before_compaction: Callable[[], None] = lambda: None
         """Called just before the history drops changes. Not part of the replicated state."""
+        self.time_ms = 0
+        """The log time (`Entry.time_ms`) of the latest entry."""
         self.leases = Leases()
+        self.has_renewals = False
+        """Whether the log has had an entry of the kind RENEWALS. No earlier program can apply it, so every leader since
+        has recorded all renewals of leases."""
         self.alarms: set[Alarm] = set()
         self.auth = NO_AUTH
         """Users and roles. Any thread may read it."""

@@ -22,12 +22,12 @@ from google_crc32c import value as checksum_of
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.storage.interface import Damaged, OtherVersion, StorageError
 
-FORMAT_VERSION: Final = 5
+FORMAT_VERSION: Final = 6
 """Each new kind of entry needs a new version: 2 added EntryKind.CONFIGURATION, 3 EntryKind.SETTINGS,
-4 EntryKind.CHECKED, 5 EntryKind.INCREMENTS."""
-READABLE_VERSIONS: Final = (1, 2, 3, 4, 5)
+4 EntryKind.CHECKED, 5 EntryKind.INCREMENTS, 6 EntryKind.RENEWALS."""
+READABLE_VERSIONS: Final = (1, 2, 3, 4, 5, 6)
 _USUAL_VERSION: Final = 2
-_VERSION_OF_KIND: Final = {EntryKind.SETTINGS: 3, EntryKind.CHECKED: 4, EntryKind.INCREMENTS: 5}
+_VERSION_OF_KIND: Final = {EntryKind.SETTINGS: 3, EntryKind.CHECKED: 4, EntryKind.INCREMENTS: 5, EntryKind.RENEWALS: 6}
 _SEGMENT_MAGIC: Final = b"RAFTLOG\n"
 _SEGMENT: Final = struct.Struct("<8sIQ16sQQQ")
 _CHECKSUM: Final = struct.Struct("<I")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from raftkv.api.one_by_one import OneByOne
 from raftkv.rpc import frames
 from raftkv.rpc.frames import END_STREAM
+from raftkv.rpc.messages import head
 from raftkv.server.methods import Reply
 from raftkv.wire.etcd.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from tests.support.bare_rpc import HUGE, message, serving
@@ -49,3 +50,21 @@ def test_answers_that_the_client_does_not_read_hold_up_its_requests() -> None:
         _, end = client.answer(1)
         assert end["grpc-status"] == "0"
         assert asked == [*range(1, 5001)], "they do not recurse either"
+
+
+def test_several_requests_begin_at_once_and_are_answered_in_order() -> None:
+    replies: list[Reply] = []
+    with serving() as rpc, rpc.connect() as client:
+        rpc.methods["KeepAlive"] = lambda call: OneByOne(
+            call, LeaseKeepAliveRequest, lambda _, reply: replies.append(reply), at_once=3
+        )
+        client.begin(1, "/Test/KeepAlive")
+        client.say(*[message(1, b"")] * 3, message(1, b"", END_STREAM))
+        client.hear_now()
+        assert len(replies) == 3
+        for number in 2, 1, 0, 3:
+            replies[number](LeaseKeepAliveResponse(ID=number))
+        answers, end = client.answer(1)
+        expected = [LeaseKeepAliveResponse(ID=id).SerializeToString() for id in range(4)]
+        assert answers == b"".join(head(len(data)) + data for data in expected)
+        assert end["grpc-status"] == "0"

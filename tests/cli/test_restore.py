@@ -33,8 +33,10 @@ from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OsDisk
 from raftkv.storage.interface import StorageError
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.rpc_pb2 import LeaseGrantRequest
 from tests.support.machines import digest_of, record_of
 from tests.support.processes import free_addresses
+from tests.support.request_machine import Machine
 from tests.support.state_driver import SETTINGS, Driver, set_
 
 MEMBERS = {1: "127.0.0.1:50051", 2: "127.0.0.1:50052", 3: "127.0.0.1:50053"}
@@ -176,6 +178,18 @@ def test_restored_cluster_has_no_old_sessions(admin: Admin, backup: Path, driver
     repeated = encode_batch(Batch([set_(b"key-9", b"again", sequence=10)], session, 10))
     [result] = restored.apply(EntryKind.BATCH, repeated)
     assert result.status.name == "SESSION_UNKNOWN"
+
+
+def test_restored_leases_have_their_full_time(admin: Admin, tmp_path: Path):
+    """The old cluster may have renewed them after the backup."""
+    machine = Machine()
+    machine.run(request_operation(RequestKind.LEASE_GRANT, LeaseGrantRequest(ID=7, TTL=60)))
+    for time_ms in 1000, 50_000:
+        machine.enter(EntryKind.RENEWALS, b"", time_ms)
+    (tmp_path / "backup").write_bytes(b"".join(encode(machine.freeze(), b"")))
+    admin.done("restore", "backup", "1", *ADDRESSES)
+    restored = opened("data/node-1", 1, NEW_MEMBERS)[1]
+    assert (machine.leases[7].renewed_ms, restored.leases[7].renewed_ms, restored.time_ms) == (1000, 50_000, 50_000)
 
 
 def test_name_that_is_not_utf8_is_printed_as_it_is(backup: Path, tmp_path: Path, capsysbinary):

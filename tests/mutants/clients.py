@@ -223,7 +223,7 @@ CLIENTS = [
     ),
     Mutant(
         "a session in use expires",
-        (Patch(_KV, _SESSION, "session.last_active_ms = self._time_ms", "pass"),),
+        (Patch(_KV, _SESSION, "session.last_active_ms = self.time_ms", "pass"),),
         ("tests/state",),
     ),
     Mutant(
@@ -232,8 +232,8 @@ CLIENTS = [
             Patch(
                 _KV,
                 "StateMachine.apply",
-                "self._time_ms = max(self._time_ms, entry.time_ms)",
-                "import time\nself._time_ms = time.monotonic_ns() // 1_000_000",
+                "self.time_ms = max(self.time_ms, entry.time_ms)",
+                "import time\nself.time_ms = time.monotonic_ns() // 1_000_000",
             ),
         ),
         ("tests/state",),

@@ -148,10 +148,20 @@ _WATCHES = [
 
 _OF_LEASES = [
     _mutant(
-        "a lease has less than its full time at a new leader",
-        *(_LESSOR, "Lessor._find_overdue", "start + each.ttl", "start"),
+        "a lease has less than its time at a new leader",
+        *(_LESSOR, "Lessor._find_overdue", "_rest_of(lease, table.time_ms)", "0.0"),
         _TEST_LEASES,
         (16,),
+    ),
+    _mutant(
+        "a renewal is acknowledged before the log has it",
+        *(_LEASES, "Leases.renew", "is_recorded or not self._renewals.is_used", "True"),
+        _TEST_LEASES,
+    ),
+    _mutant(
+        "renewals from before the upgrade are forgotten",
+        *("state/machine.py", "StateMachine._renew_leases", " if self.has_renewals else [*self.leases]", ""),
+        _TEST_LEASES,
     ),
     _mutant(
         "an overdue lease is kept alive while it is revoked",
@@ -160,7 +170,7 @@ _OF_LEASES = [
     ),
     _mutant(
         "a lease cannot be kept alive because of a deadline from an earlier term",
-        *(_LESSOR, "Lessor.keep_alive", "if term == self._term:", "if True:"),
+        *(_LESSOR, "Lessor.keep_alive", "self._enter(term)", "pass"),
         _TEST_LEASES,
     ),
     _mutant(

@@ -102,7 +102,7 @@ OPERATIONS = [
     ),
     _mutant(
         "a restored cluster keeps the clients' old sessions",
-        *(_RESTORE, "make_directory", ", sessions=[])", ")"),
+        *(_RESTORE, "make_directory", " sessions=[],", ""),
         _TEST_RESTORE,
     ),
     _mutant(

@@ -205,3 +205,43 @@ def test_incr_works_once_all_members_know_it_and_the_earlier_program_then_refuse
         finished = first.wait()
         [line] = finished.stderr.strip().splitlines()
         assert (finished.status, "written by another version" in line) == (1, True)
+
+
+@slow_test
+def test_leases_keep_their_time_once_all_members_record_renewals(tmp_path):
+    with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, cluster.client(timeout=30) as client:
+        now, old = cluster.program, [str(program_of(WITHOUT_INCREMENTS, tmp_path / "old"))]
+
+        def restart(node, program):
+            cluster.program = program
+            node.stop()
+            node.start()
+
+        def leaves_a_lease():
+            with Calls(last.address) as calls:
+                before = len(calls.Lease.LeaseLeases().leases)
+                client.put("session", "", ttl=600)
+                client.delete("session")
+                return len(calls.Lease.LeaseLeases().leases) > before
+
+        cluster.start()
+        client.put("k", "")
+        last = cluster.followers()[0]
+        restart(last, old)
+        client.put("k", "", ttl=600)
+        assert leaves_a_lease()
+        restart(last, now)
+        wait_until(lambda: not leaves_a_lease(), "all members have the new version", 30.0)
+        client.put("later", "", ttl=600)
+        wait_until(lambda: client.ttl("later") < 598, "time has passed", 30.0)
+        client.put("k", "")  # records the time
+        cluster.stop()
+        cluster.start()
+        assert 500 < client.ttl("later") < 599
+
+        last.stop()
+        cluster.program = old
+        last.start(wait=False)
+        finished = last.wait()
+        [line] = finished.stderr.strip().splitlines()
+        assert (finished.status, "written by another version" in line) == (1, True)

@@ -28,7 +28,7 @@ def digest_of(machine: StateMachine) -> bytes:
 
 def _canonical_form(machine: StateMachine) -> Iterator[tuple[object, ...]]:
     limits = machine._settings
-    yield machine.applied_index, machine.applied_term, machine.revision, machine.cluster_id, machine._time_ms
+    yield machine.applied_index, machine.applied_term, machine.revision, machine.cluster_id, machine.time_ms
     yield limits.max_sessions, limits.session_timeout_ms, limits.max_unanswered
     if limits.max_state_bytes:  # without a limit, the digest must be that of earlier versions
         yield limits.max_state_bytes, machine.state_bytes
@@ -39,6 +39,8 @@ def _canonical_form(machine: StateMachine) -> Iterator[tuple[object, ...]]:
         yield from machine.history.changes(0)
         yield from ((id, lease.ttl, sorted(lease.keys)) for id, lease in sorted(machine.leases.items()))
         yield (*sorted(machine.alarms),)
+    if machine.has_renewals:
+        yield ([(id, lease.renewed_ms, lease.ends_with_keys) for id, lease in sorted(machine.leases.items())],)
     if machine.auth != NO_AUTH:
         yield (encode_auth(machine.auth),)
     for session_id, session in machine._sessions.items():

@@ -17,8 +17,8 @@ class Machine(StateMachine):
         super().__init__()
         self.enter(EntryKind.SETTINGS, encode_settings(settings))
 
-    def enter(self, kind, payload):
-        return self.apply(Entry(self.applied_index + 1, 1, kind, payload, 0))
+    def enter(self, kind, payload, time_ms=0):
+        return self.apply(Entry(self.applied_index + 1, 1, kind, payload, time_ms))
 
     def run(self, *operations):
         return self.enter(EntryKind.BATCH, encode_operations(operations, 0, 0))

@@ -35,6 +35,8 @@ _LONG: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Calls of these methods wait for other clients. They have a limit of their own: otherwise they could use up the
 limit of concurrent calls, and an Unlock would have to wait for them."""
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
+_RENEWALS_AT_ONCE: Final = 32
+"""A client renews all its leases in one stream, and each renewal waits for a commit."""
 _OBSERVE: Final = "/v3electionpb.Election/Observe"
 _SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
@@ -110,7 +112,7 @@ class EtcdApi:
             else:
                 self._server.leases.keep_alive(request, allowed, reply)
 
-        return OneByOne(call, rpc.LeaseKeepAliveRequest, renew)
+        return OneByOne(call, rpc.LeaseKeepAliveRequest, renew, _RENEWALS_AT_ONCE)
 
     def _begin_watch(self, call: Call) -> Receiver:
         hub, header, callers = self._server.watches, self._server.backend.header, self._server.callers

@@ -167,7 +167,7 @@ class StreamRequests:
         elif request.read_index:
             server.backend.read(lambda machine: machine.applied_index, None, answer)
         elif request.keep_alive:
-            server.leases.renew(request.keep_alive, answer)
+            server.leases.renew(request.keep_alive, answer, request.is_anonymous, may_forward=False)
         else:
             server.leases.remaining(request.time_to_live, answer)
 

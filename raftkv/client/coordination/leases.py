@@ -355,7 +355,7 @@ class LeaseRenewer:
 
     async def _revoke(self, id: int) -> None:
         """Revoke a lease. During an outage, try again until it is over: otherwise the lease's key could keep other
-        clients from a lock for the whole TTL, which begins again with each new leader."""
+        clients from a lock for the rest of its TTL, which does not run during the outage."""
         while True:
             try:
                 await self.store.revoke(id)

@@ -1,9 +1,12 @@
 """Revokes expired leases. Only the leader measures their time; the leases themselves are replicated state.
 
-A lease never ends early. A new leader restarts the TTL of each lease, since the previous leader may have renewed the
-lease just before it lost its leadership. As in etcd, the new leader also adds an election timeout. A revocation is
-proposed only in the term in which the time was measured. Otherwise a leader that was paused could revoke leases that
-its successor has renewed.
+A lease never ends early. A renewal is acknowledged only once the log has it (renewals.py), so a new leader knows the
+log time of each lease's last renewal, and deducts the log time since. That is never more than the real time: it is a
+sum of durations that leaders have measured one after the other, each on its own clock, and it stands still while no
+leader serves. Until all members can record renewals, a new leader restarts the TTL of each lease.
+
+A revocation is proposed only in the term in which the time was measured. Otherwise a leader that was paused could
+revoke leases that its successor has renewed.
 """
 
 from __future__ import annotations
@@ -16,6 +19,8 @@ from typing import Final, NamedTuple
 from raftkv.state.etcd.leases import Lease
 
 _CHECK_INTERVAL_S: Final = 0.5
+"""Each check also records the log time. So a change of the leader loses at most this much of it."""
+_MAX_GRACE_S: Final = 1.0
 
 
 class LeaseTable(NamedTuple):
@@ -28,6 +33,8 @@ class LeaseTable(NamedTuple):
     is_corrupt: bool = False
     """The alarm CORRUPT is raised. Then no lease is revoked: the revocations would fail, and each check would add them
     to the log again."""
+    time_ms: int | None = None
+    """The log time; None if the log may lack renewals."""
 
 
 class Lessor:
@@ -35,16 +42,21 @@ class Lessor:
         self,
         read_leases: Callable[[], LeaseTable],
         revoke: Callable[[Mapping[int, Lease], int], None],
+        record_time: Callable[[int], None],
         election_timeout: float,
     ) -> None:
         """`revoke` gets leases by id, and a term. It proposes to revoke the leases if this member still leads that
-        term."""
+        term. `record_time` gets a term, and appends an entry likewise."""
         self._read_leases = read_leases
         self._revoke = revoke
-        self._election_timeout = election_timeout
-        self._lock = threading.Lock()  # guards the next two
+        self._record_time = record_time
+        self._grace = min(election_timeout, _MAX_GRACE_S)
+        """A new leader ends no lease for so many seconds, in which the holders can find it."""
+        self._lock = threading.Lock()  # guards the next three
         self._term = 0
-        """The term in which the deadlines are valid. The first check in a new term sets new ones."""
+        """The term in which the deadlines are valid."""
+        self._checked_term = 0
+        """The term of the last check."""
         self._deadlines: dict[object, float] = {}
         """`Lease.grant` -> deadline. The lease's id can't be the key, since a client may grant a new lease under the id
         of one that has just ended."""
@@ -62,33 +74,48 @@ class Lessor:
         expired: its revocation may already be in the log."""
         with self._lock:
             now = time.monotonic()
-            if term == self._term:  # else the first check in the new term sets a later deadline
-                if self._deadlines.get(lease.grant, now + lease.ttl) <= now:
-                    return False
-                self._deadlines[lease.grant] = now + lease.ttl
+            self._enter(term)
+            if self._deadlines.get(lease.grant, now + lease.ttl) <= now:
+                return False
+            self._deadlines[lease.grant] = now + lease.ttl
             return True
 
-    def remaining(self, lease: Lease, term: int) -> int:
-        """Return the remaining time of a lease in whole seconds."""
+    def remaining(self, lease: Lease, term: int, time_ms: int | None) -> int:
+        """Return the remaining time of a lease in whole seconds. `time_ms` is as in LeaseTable."""
         with self._lock:
             deadline = self._deadlines.get(lease.grant) if term == self._term else None
-        return lease.ttl if deadline is None else max(int(deadline - time.monotonic()), 0)
+        return max(int(_rest_of(lease, time_ms) if deadline is None else deadline - time.monotonic()), 0)
 
     def _run(self) -> None:
         while not self._stopping.wait(_CHECK_INTERVAL_S):
             self.check()
 
     def check(self) -> None:
-        term, leases, is_corrupt = self._read_leases()
+        table = self._read_leases()
         with self._lock:
-            overdue = self._find_overdue(term, leases)
-        if overdue and not is_corrupt:
-            self._revoke({id: leases[id] for id in overdue}, term)
+            overdue = self._find_overdue(table)
+        if table.leases:
+            self._record_time(table.term)
+        if overdue and not table.is_corrupt:
+            self._revoke(overdue, table.term)
 
-    def _find_overdue(self, term: int, leases: Mapping[int, Lease]) -> list[int]:
-        now = start = time.monotonic()
-        known = self._deadlines
-        if term != self._term:
-            self._term, known, start = term, {}, now + self._election_timeout
-        self._deadlines = {each.grant: known.get(each.grant, start + each.ttl) for each in leases.values()}
-        return [id for id, lease in leases.items() if self._deadlines[lease.grant] <= now]
+    def _enter(self, term: int) -> None:
+        if term > self._term:
+            self._term, self._deadlines = term, {}
+
+    def _find_overdue(self, table: LeaseTable) -> dict[int, Lease]:
+        self._enter(table.term)
+        if table.term != self._term:  # this member does not lead, or the table is out of date
+            return {}
+        now, known, leases = time.monotonic(), self._deadlines, table.leases
+        if table.term != self._checked_term:
+            self._checked_term = table.term
+            for lease in leases.values():
+                known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
+        self._deadlines = {each.grant: known.get(each.grant, now + each.ttl) for each in leases.values()}
+        return {id: lease for id, lease in leases.items() if self._deadlines[lease.grant] <= now}
+
+
+def _rest_of(lease: Lease, time_ms: int | None) -> float:
+    """The seconds that a lease has left according to the log. Log times are rounded down to milliseconds."""
+    return lease.ttl if time_ms is None else lease.ttl - max(time_ms - lease.renewed_ms - 1, 0) / 1000

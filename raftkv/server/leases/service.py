@@ -6,10 +6,12 @@ import math
 import random
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, Protocol
 
 from raftkv.protocol.errors import RequestError, RequestFailed
-from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_TTL_S, RequestKind, request_operation
+from raftkv.replica.replica import Status
 from raftkv.server import failures
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import permissions_of
@@ -18,17 +20,19 @@ from raftkv.server.backend import Backend
 from raftkv.server.failures import Failure
 from raftkv.server.kv import KV
 from raftkv.server.leases.lessor import Lessor
+from raftkv.server.leases.renewals import RenewalLog
 from raftkv.server.methods import Reply
 from raftkv.state.etcd.leases import Lease
 from raftkv.state.machine import StateMachine
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_MAX_TTL_S: Final = 9_000_000_000
 _MAX_REVOKED: Final = 500
 """The most revocations in an entry. While the leader applies it, it can't send heartbeats."""
 _REVOCATION_BYTES: Final = 64
 _EXPIRED: Final = -1
 """The remaining time of a lease that does not exist."""
+NEEDS_LOGIN: Final = -1
+"""What the leader tells a follower instead of a TTL if the caller is anonymous, and authentication is enabled."""
 
 Done = Callable[[int | Failure], None]
 
@@ -36,7 +40,7 @@ Done = Callable[[int | Failure], None]
 class Leader(Protocol):
     """Asks the leader, since only it knows when leases expire (leader_link.py)."""
 
-    def keep_alive(self, lease: int, done: Done) -> None: ...
+    def keep_alive(self, lease: int, done: Done, is_anonymous: bool) -> None: ...
     def time_to_live(self, lease: int, done: Done) -> None: ...
 
 
@@ -48,6 +52,7 @@ class Leases:
         self._kv = kv
         self._leader = leader
         self._lessor = lessor
+        self._renewals = RenewalLog(backend)
         self._min_ttl = math.ceil(1.5 * election_timeout)
         self._most_in_entry = min(_MAX_REVOKED, backend.entry_bytes // _REVOCATION_BYTES) or 1
         self._expired: deque[tuple[int, Lease]] = deque()
@@ -55,7 +60,7 @@ class Leases:
         self._random = random.SystemRandom()
 
     def grant(self, request: rpc.LeaseGrantRequest, caller: Caller, reply: Reply) -> None:
-        if request.TTL > _MAX_TTL_S:
+        if request.TTL > MAX_TTL_S:
             raise RequestFailed(RequestError.LEASE_TTL_TOO_LARGE)
         # Some clients use only the low bits of an id, so these must differ from lease to lease. In etcd they contain a
         # time; here they are random. An id has at least 17 decimal digits, so that the interactive client can tell its
@@ -80,11 +85,13 @@ class Leases:
         def answer(ttl: int | Failure) -> None:
             if isinstance(ttl, Failure):
                 reply(ttl)
+            elif ttl == NEEDS_LOGIN:
+                reply(failures.AUTH_ENABLED)
             else:
                 header = self._backend.header()
                 reply(rpc.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl))
 
-        self.renew(request.ID, answer)
+        self.renew(request.ID, answer, caller.is_unchecked)
 
     def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller, reply: Reply) -> None:
         def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:
@@ -114,16 +121,63 @@ class Leases:
 
     # ---- renewal and expiry ------------------------------------------------------------------------------------------
 
-    def renew(self, lease: int, done: Done) -> None:
-        """Renew a lease. `done` gets its TTL in seconds, or 0 if there is no such lease."""
+    def renew(self, lease: int, done: Done, is_anonymous: bool = False, may_forward: bool = True) -> None:
+        """Renew a lease. `done` gets its TTL in seconds, 0 if there is no such lease, or NEEDS_LOGIN. `is_anonymous`:
+        the caller's member has not checked it, since it took authentication for disabled. Without `may_forward`, `done`
+        gets a Failure if this member can't renew the lease itself."""
 
-        def renew(found: Lease, term: int) -> None:
-            if self._lessor.keep_alive(found, term):
+        def ask_leader(lease: int, done: Done) -> None:
+            if may_forward:
+                self._leader.keep_alive(lease, done, is_anonymous)
+            else:
+                done(failures.LEADER_CHANGED)
+
+        def renew(found: Lease, term: int, is_recorded: bool = False) -> None:
+            if not self._lessor.keep_alive(found, term):
+                self._end_if_present(lease, found, term, done)
+            elif is_recorded or not self._renewals.is_used:
                 done(found.ttl)
             else:
-                self._end([lease], term, lambda outcome: done(outcome if isinstance(outcome, Failure) else 0))
+                self._renewals.record(lease, term, partial(recorded, found, term))
 
-        self._at_leader(lease, renew, self._leader.keep_alive, done, missing=0)
+        def recorded(found: Lease, term: int, failure: Failure | None) -> None:
+            if failure is None:
+                renew(found, term, is_recorded=True)  # again, since etcd's clients count the TTL from the answer
+            elif failure is failures.LEADER_CHANGED:
+                ask_leader(lease, done)
+            else:
+                done(failure)
+
+        def authorize(found: Lease, term: int) -> None:
+            if is_anonymous and self._backend.host.state.auth.enabled:
+                done(NEEDS_LOGIN)
+            else:
+                renew(found, term)
+
+        self._at_leader(lease, authorize, ask_leader, done, missing=0)
+
+    def _end_if_present(self, id: int, expired: Lease, term: int, done: Done) -> None:
+        """`done` gets 0 once the lease has ended. The caller holds the replica's lock."""
+        present = self._backend.host.state.leases.get(id)
+        if present is None or present.grant is not expired.grant:
+            done(0)
+        else:
+            self._end([id], term, lambda outcome: done(outcome if isinstance(outcome, Failure) else 0))
+
+    def record_time(self, term: int) -> None:
+        self._renewals.record_time(term)
+        self._backend.run()
+
+    def prepare_for(self, batch: bytes) -> None:
+        """Call this before a client's batch is proposed. A lease ends with its keys only if the log has an entry of the
+        kind RENEWALS before the grant. If the mark is only part of a value, that entry does no harm."""
+        host = self._backend.host
+        if not host.state.has_renewals and ENDS_WITH_KEYS in batch:
+            self._renewals.record_time(host.term)
+
+    def log_time(self, status: Status) -> int | None:
+        """The leader's log time; None if the log may lack renewals."""
+        return status.log_time_ms if self._backend.host.state.has_renewals else None
 
     def end_expired(self, leases: Mapping[int, Lease], term: int) -> None:
         """Revoke expired leases, if this member is still the leader of `term`.
@@ -170,7 +224,7 @@ class Leases:
         """`done` gets the remaining time of a lease in whole seconds, or -1 if there is no such lease."""
 
         def tell(found: Lease, term: int) -> None:
-            done(self._lessor.remaining(found, term))
+            done(self._lessor.remaining(found, term, self.log_time(self._backend.host.status())))
 
         self._at_leader(lease, tell, self._leader.time_to_live, done, missing=_EXPIRED)
 

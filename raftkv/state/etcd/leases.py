@@ -1,9 +1,14 @@
-"""Leases and the keys attached to them. Only the leader measures time: it revokes an expired lease through the log."""
+"""Leases and the keys attached to them. The state machine ends no lease because of its time: the leader revokes it
+through the log (server/leases/lessor.py)."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+import struct
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+_ID_BYTES: Final = 8
 
 
 @dataclass(slots=True)
@@ -12,6 +17,10 @@ class Lease:
     """The granted time to live, in seconds."""
     keys: set[bytes] = field(default_factory=set)
     """Changed only by `Leases.attach` and `Leases.detach`."""
+    renewed_ms: int = 0
+    """The log time of the grant or of the last renewal; 0 until `Store.has_renewals`."""
+    ends_with_keys: bool = False
+    """Whether the lease ends when it loses its last key. Such a lease was granted only to give keys a time to live."""
     grant: object = field(default_factory=object, compare=False, repr=False)
     """Tells this lease from a later one with the same id. Not part of the replicated state."""
     owner: object = field(default=None, compare=False, repr=False)
@@ -29,20 +38,47 @@ class Leases(dict[int, Lease]):
     def __init__(self, leases: Mapping[int, Lease] | None = None) -> None:
         super().__init__(leases or {})
         self._owner = object()
+        self.emptied: list[int] = []
+        """Leases for `drop_emptied`. A write may detach a key and attach it again, so they can't end at once."""
 
     def attach(self, lease: int, key: bytes) -> None:
         self._own(lease).keys.add(key)
 
     def detach(self, lease: int, key: bytes) -> None:
-        self._own(lease).keys.discard(key)
+        found = self._own(lease)
+        found.keys.discard(key)
+        if found.ends_with_keys and not found.keys:
+            self.emptied.append(lease)
+
+    def drop_emptied(self) -> None:
+        """End the leases that end with their keys, and have lost the last one."""
+        for id in self.emptied:
+            if (lease := self.get(id)) and lease.ends_with_keys and not lease.keys:
+                del self[id]
+        self.emptied.clear()
+
+    def renew(self, id: int, time_ms: int) -> None:
+        """Does nothing if there is no such lease."""
+        if lease := self.get(id):
+            self[id] = replace(lease, renewed_ms=time_ms)
 
     def _own(self, id: int) -> Lease:
         lease = self[id]
         if lease.owner is not self._owner:
-            lease = self[id] = Lease(lease.ttl, lease.keys.copy(), lease.grant, self._owner)
+            keys = lease.keys.copy()
+            lease = self[id] = Lease(lease.ttl, keys, lease.renewed_ms, lease.ends_with_keys, lease.grant, self._owner)
         return lease
 
     def frozen(self) -> dict[int, Lease]:
         """Return a copy that never changes. Any thread may read it."""
         self._owner = object()
         return self.copy()
+
+
+def encode_renewals(ids: Sequence[int]) -> bytes:
+    """The payload of an entry of the kind RENEWALS."""
+    return struct.pack(f"<{len(ids)}q", *ids)
+
+
+def decode_renewals(payload: bytes) -> Sequence[int]:
+    return struct.unpack_from(f"<{len(payload) // _ID_BYTES}q", payload)

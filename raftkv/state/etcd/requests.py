@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.protocol.operations import CHANGED, Code, Fields, Operation, Result, Status
 from raftkv.protocol.protobuf import decode_put
-from raftkv.protocol.requests import LEASE_ID, MESSAGES, RequestKind, request_operation
+from raftkv.protocol.requests import ENDS_WITH_KEYS, LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.state.etcd.auth_changes import change
 from raftkv.state.etcd.leases import Lease
 from raftkv.state.etcd.transactions import transact
@@ -77,6 +77,8 @@ def execute_request(store: Store, operation: Fields, is_checked: bool = False) -
         if is_checked and expected and isinstance(request, rpc.LeaseRevokeRequest):
             _check_keys(store.leases.get(request.ID), expected)
         response = carry_out(store, request)
+        if expected == ENDS_WITH_KEYS and store.has_renewals and isinstance(request, rpc.LeaseGrantRequest):
+            store.leases[request.ID].ends_with_keys = True  # no member of an earlier version applies this entry
         if isinstance(response, rpc.TxnResponse):
             status = Status.DONE if response.succeeded else Status.NOT_DONE
             return Result(
@@ -150,7 +152,7 @@ def compact(store: Store, request: rpc.CompactionRequest) -> rpc.CompactionRespo
 def lease_grant(store: Store, request: rpc.LeaseGrantRequest) -> rpc.LeaseGrantResponse:
     if request.ID in store.leases:
         raise RequestFailed(RequestError.LEASE_EXISTS)
-    store.leases[request.ID] = Lease(request.TTL)
+    store.leases[request.ID] = Lease(request.TTL, renewed_ms=store.time_ms if store.has_renewals else 0)
     return rpc.LeaseGrantResponse(ID=request.ID, TTL=request.TTL)
 
 

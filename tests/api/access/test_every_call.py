@@ -158,7 +158,7 @@ IN_STREAMS = {
 
 
 def test_every_kind_of_request_in_a_stream_is_known():
-    others = {"id", "message", "auth_revision"}
+    others = {"id", "message", "auth_revision", "is_anonymous"}
     assert {field.name for field in wire.ClientRequest.DESCRIPTOR.fields} == {*OF_MEMBERS, *IN_STREAMS, *others}
 
 

@@ -172,7 +172,7 @@ def test_put_with_a_time_to_live_takes_no_longer_than_its_timeout(cluster, monke
     """It revokes the lease of a key that it could not write, though not for a second timeout."""
 
     async def grant(ttl):
-        return rpc.LeaseGrantResponse(ID=5, TTL=ttl)
+        return 5
 
     async def revoke(lease, deadline=None):
         time_left.append(deadline - time.monotonic())
@@ -183,7 +183,7 @@ def test_put_with_a_time_to_live_takes_no_longer_than_its_timeout(cluster, monke
             client.put("key", "1")
         cluster.elect(0)
         times_out(lambda: client.get("key"), "none leads")  # else the write could be sent, and its outcome unknown
-        monkeypatch.setattr(client._portal.store, "grant", grant)
+        monkeypatch.setattr(client._portal.store, "_grant_for_keys", grant)
         monkeypatch.setattr(client._portal.store, "revoke", revoke)
         with pytest.raises(NotApplied):
             client.put("key", "2", ttl=5)

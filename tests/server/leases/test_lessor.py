@@ -1,10 +1,12 @@
 """Leases end after their full time and not before, also when the leader changes."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from raftkv.cli.commands.options import lease_id
+from raftkv.peers.conversion import LIFETIMES_VERSION
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Query, Served, Write
 from raftkv.server import failures
@@ -12,7 +14,7 @@ from raftkv.server.backend import Backend
 from raftkv.server.kv import KV
 from raftkv.server.leases import lessor
 from raftkv.server.leases.lessor import LeaseTable, Lessor
-from raftkv.server.leases.service import Leases
+from raftkv.server.leases.service import NEEDS_LOGIN, Leases
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import UNCHECKED
 from tests.support.request_machine import Machine
@@ -33,7 +35,8 @@ class Member:
     """A leader with one lease. Its inputs wait until they are worked on."""
 
     member_id = cluster_id = term = 1
-    revision = 0
+    revision = log_time_ms = 0
+    cluster_version = LIFETIMES_VERSION - 1
     serves_requests = is_leader = True
 
     def __init__(self):
@@ -46,7 +49,10 @@ class Member:
         self._inputs = []
         backend = Backend(self, self, 60.0)
         self.lessor = Lessor(
-            self._read_leases, lambda leases, term: self.leases.end_expired(leases, term), election_timeout=1.0
+            self._read_leases,
+            lambda leases, term: self.leases.end_expired(leases, term),
+            lambda term: self.leases.record_time(term),
+            election_timeout=1.0,
         )
         self.leases = Leases(backend, KV(backend, None, None, 100), self, self.lessor, 1.0)
         self.lessor.check()
@@ -54,13 +60,15 @@ class Member:
     def _read_leases(self):
         if not self.is_leader:
             return LeaseTable(0, {})
-        return LeaseTable(self.term, self.machine.leases.copy(), is_corrupt=bool(self.machine.alarms))
+        time_ms = self.leases.log_time(self.status())
+        return LeaseTable(self.term, self.machine.leases.copy(), bool(self.machine.alarms), time_ms)
 
     def grant(self, id=LEASE):
         self.machine.run(grant(id))
 
     def status(self):
-        return SimpleNamespace(last_log_index=self.machine.applied_index + len(self.unapplied))
+        last = self.machine.applied_index + len(self.unapplied)
+        return SimpleNamespace(last_log_index=last, log_time_ms=self.log_time_ms)
 
     def monotonic(self):
         return self.now
@@ -75,13 +83,13 @@ class Member:
     def write(self, operation, done, auth_revision):
         raise AssertionError("a revocation is never left to another leader")
 
-    def keep_alive(self, lease, done):
+    def keep_alive(self, lease, done, is_anonymous=False):
         self.asked_leader.append(lease)
 
     time_to_live = keep_alive
 
-    def work(self):
-        while self._inputs:
+    def work(self, commits=True):
+        while self._inputs and (commits or not isinstance(self._inputs[0], Write)):
             item = self._inputs.pop(0)
             if isinstance(item, LocalQuery):
                 if item.index > self.machine.applied_index:
@@ -93,7 +101,8 @@ class Member:
                 item.caller.answer(Served(item.read(self.machine)))
             else:
                 self.apply_log()
-                item.caller.answer(Applied(self.machine.enter(item.proposal.kind, item.proposal.payload)))
+                results = self.machine.enter(item.proposal.kind, item.proposal.payload, self.log_time_ms)
+                item.caller.answer(Applied(results))
 
     def apply_log(self):
         while self.unapplied:
@@ -101,8 +110,16 @@ class Member:
 
     def pass_time(self, seconds):
         self.now += seconds
+        self.log_time_ms += round(seconds * 1000)
         self.lessor.check()
         self.work()
+
+    def change_leader(self, clock_jump=0.0):
+        """Go on as another leader, which knows only the log."""
+        self.term += 1
+        self.now += clock_jump
+        self.log_time_ms = self.machine.time_ms
+        self.pass_time(0)
 
     def renew(self):
         outcomes = []
@@ -124,11 +141,121 @@ def member(monkeypatch):
     return member
 
 
-def test_lease_ends_after_its_time_and_the_grace_of_a_new_leader(member):
-    member.pass_time(TTL + 0.9)
+@pytest.fixture
+def upgraded(member):
+    """All members can record renewals."""
+    member.cluster_version = LIFETIMES_VERSION
+    member.pass_time(0)
+    return member
+
+
+def assert_ends_after(member, seconds):
+    member.pass_time(seconds - 0.1)
     assert member.has_lease
     member.pass_time(0.2)
     assert not member.has_lease
+
+
+def test_lease_ends_after_its_time(member):
+    assert_ends_after(member, TTL)
+
+
+@pytest.mark.parametrize("clock_jump", [0, 3600, -50], ids=["at once", "after an outage", "with an earlier clock"])
+def test_new_leaders_go_on_with_the_time_that_is_left(upgraded, clock_jump):
+    for _ in range(3):
+        upgraded.pass_time(2)
+        upgraded.change_leader(clock_jump)
+    assert_ends_after(upgraded, TTL - 6)
+
+
+def test_new_leader_knows_the_last_renewal(upgraded):
+    upgraded.pass_time(TTL - 1)
+    assert upgraded.renew() == [TTL]
+    upgraded.pass_time(3)
+    upgraded.change_leader()
+    assert_ends_after(upgraded, TTL - 3)
+
+
+def test_new_leader_leaves_the_holder_time_to_find_it(upgraded):
+    upgraded.pass_time(TTL - 0.1)
+    upgraded.change_leader()
+    assert_ends_after(upgraded, 1.0)
+
+
+def test_new_leader_tells_the_time_that_is_left_before_its_first_check(upgraded):
+    upgraded.pass_time(3.5)
+    upgraded.term += 1
+    outcomes = []
+    upgraded.leases.remaining(LEASE, outcomes.append)
+    upgraded.work()
+    assert outcomes == [TTL - 4]
+
+
+def test_renewals_share_an_entry_and_are_acknowledged_once_it_is_committed(upgraded):
+    outcomes, before = [], upgraded.machine.applied_index
+    for _ in range(3):
+        upgraded.leases.renew(LEASE, outcomes.append)
+    upgraded.work(commits=False)
+    assert outcomes == []
+    upgraded.work()
+    assert (outcomes, upgraded.machine.applied_index) == ([TTL] * 3, before + 1)
+
+
+def test_time_of_a_renewed_lease_counts_from_the_commit(upgraded):
+    upgraded.leases.renew(LEASE, lambda _: None)
+    upgraded.work(commits=False)
+    upgraded.now += 3
+    upgraded.work()
+    assert_ends_after(upgraded, TTL)
+
+
+@pytest.mark.parametrize("may_forward", [True, False])
+def test_renewal_that_is_not_committed_is_left_to_the_next_leader(upgraded, may_forward):
+    outcomes = []
+    upgraded.leases.renew(LEASE, outcomes.append, may_forward=may_forward)
+    upgraded.work(commits=False)
+    upgraded.is_leader = False
+    upgraded.work()
+    assert (outcomes, upgraded.asked_leader) == (([], [LEASE]) if may_forward else ([failures.LEADER_CHANGED], []))
+
+
+def test_renewal_from_before_the_upgrade_counts(member):
+    member.pass_time(TTL - 1)
+    assert member.renew() == [TTL]
+    assert not member.machine.has_renewals
+    member.cluster_version = LIFETIMES_VERSION
+    member.pass_time(0)
+    member.change_leader()
+    assert_ends_after(member, TTL)
+
+
+def test_renewals_are_recorded_once_the_first_entry_is_proposed(member):
+    member.cluster_version = LIFETIMES_VERSION
+    member.lessor.check()
+    first = member._inputs.pop()
+    member.cluster_version = 0  # a member has been added
+    outcomes = []
+    member.leases.renew(LEASE, outcomes.append)
+    member.work(commits=False)
+    assert (first.proposal.payload, outcomes) == (b"", [])
+
+
+def test_cluster_without_leases_writes_nothing(upgraded):
+    upgraded.machine.run(revoke())
+    before = upgraded.machine.applied_index
+    upgraded.pass_time(60)
+    assert upgraded.machine.applied_index == before
+
+
+def test_leader_refuses_an_anonymous_caller_of_a_follower_that_has_not_enabled_authentication_yet(member):
+    member.pass_time(TTL - 1)
+    member.machine.auth = replace(member.machine.auth, enabled=True)
+    outcomes = []
+    member.leases.renew(LEASE, outcomes.append, is_anonymous=True)
+    member.leases.keep_alive(rpc.LeaseKeepAliveRequest(ID=LEASE), UNCHECKED, outcomes.append)
+    member.leases.remaining(LEASE, outcomes.append)
+    member.work()
+    assert outcomes == [NEEDS_LOGIN, failures.AUTH_ENABLED, 1]
 
 
 def test_one_check_ends_thousands_of_leases_in_small_entries(member):
@@ -154,7 +281,7 @@ def test_expired_lease_is_revoked_after_the_alarm_that_refuses_it(member):
 
 
 def test_lease_that_is_kept_alive_has_its_full_time_again(member):
-    member.pass_time(TTL)
+    member.pass_time(TTL - 0.1)
     assert member.renew() == [TTL]
     member.pass_time(TTL - 0.1)
     assert member.has_lease
@@ -189,12 +316,10 @@ def test_lease_that_the_log_grants_again_lives_on(member):
     assert member.has_lease
 
 
-def test_lease_has_its_full_time_in_each_new_term(member):
-    member.pass_time(TTL)
-    member.term = 4
-    member.pass_time(1.5)
-    member.pass_time(TTL)
-    assert member.has_lease
+def test_lease_has_its_full_time_in_each_new_term_until_all_members_record_renewals(member):
+    member.pass_time(TTL - 1)
+    member.change_leader()
+    assert_ends_after(member, TTL)
 
 
 def test_former_leader_ends_no_lease(member):
@@ -230,8 +355,18 @@ def test_keep_alive_before_the_first_look_at_a_new_term_is_no_reason_to_end_the_
     member.now += 2 * TTL
     member.term = 4
     assert member.renew() == [TTL]
-    member.pass_time(TTL)
-    assert member.has_lease
+    assert_ends_after(member, TTL)
+
+
+def test_first_check_of_a_term_respects_a_renewal_that_is_not_applied_yet(upgraded):
+    upgraded.pass_time(TTL - 1)
+    upgraded.term += 1
+    upgraded.leases.renew(LEASE, lambda _: None)
+    upgraded.work(commits=False)
+    upgraded.lessor.check()
+    upgraded.now += 2
+    upgraded.work()
+    assert_ends_after(upgraded, TTL)
 
 
 def test_member_that_has_lost_its_leadership_has_the_leader_keep_the_lease_alive(member):

@@ -19,6 +19,7 @@ from raftkv.api.etcd import watch_stream as stream
 from raftkv.api.etcd.service import EtcdApi
 from raftkv.api.guard import Guard
 from raftkv.api.native.service import NativeApi
+from raftkv.peers.conversion import STATE_VERSION
 from raftkv.peers.membership import Membership
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Input, Write
@@ -259,6 +260,7 @@ class Service:
         return self._replica.machine.revision
 
     applies_checked = True
+    cluster_version = STATE_VERSION
 
     @property
     def serves_requests(self) -> bool:
