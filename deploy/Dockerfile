@@ -21,6 +21,8 @@ ENV PATH=/opt/raftkv/bin:$PATH \
     RAFTKV_DATA_DIR=/data \
     RAFTKV_ID=auto \
     RAFTKV_LISTEN=:50051
+# One port serves all, unless RAFTKV_CLIENT_LISTEN=:2379 and RAFTKV_MONITORING_LISTEN=:2381 leave it to the members.
 EXPOSE 50051
+EXPOSE 2379 2381
 HEALTHCHECK --interval=15s --timeout=10s --start-period=60s CMD ["raftkv-node", "--health"]
 ENTRYPOINT ["raftkv-node"]

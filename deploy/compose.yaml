@@ -9,7 +9,9 @@ x-node: &node
     dockerfile: deploy/Dockerfile
   environment:
     RAFTKV_MEMBERS: kv1:50051 kv2:50051 kv3:50051
-    RAFTKV_ADDRESSES: kv1:50051 kv2:50051 kv3:50051 # for the client
+    RAFTKV_CLIENT_LISTEN: ":2379"
+    RAFTKV_MONITORING_LISTEN: ":2381"
+    RAFTKV_ADDRESSES: kv1:2379 kv2:2379 kv3:2379 # for the client
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true
@@ -23,8 +25,8 @@ services:
     hostname: kv1
     volumes: ["kv1:/data"]
     # For etcd's clients on this machine. The Python client follows the leader to its own address, which only the
-    # containers can resolve.
-    ports: ["127.0.0.1:50051:50051"]
+    # containers can resolve. The members' port is not published.
+    ports: ["127.0.0.1:50051:2379"]
   kv2:
     <<: *node
     hostname: kv2

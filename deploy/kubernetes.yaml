@@ -10,7 +10,9 @@ spec:
   publishNotReadyAddresses: true
   selector: { app: raftkv }
   ports:
-    - { name: grpc, port: 50051 }
+    - { name: members, port: 50051 }
+    - { name: grpc, port: 2379 }
+    - { name: monitoring, port: 2381 }
 ---
 apiVersion: v1
 kind: Service
@@ -21,7 +23,19 @@ spec:
   # For clients: only nodes that serve.
   selector: { app: raftkv }
   ports:
-    - { name: grpc, port: 50051 }
+    - { name: grpc, port: 50051, targetPort: grpc }
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: kv
+spec:
+  # Only members reach the members' port.
+  podSelector:
+    matchLabels: { app: raftkv }
+  ingress:
+    - ports: [{ port: grpc }, { port: monitoring }]
+    - from: [{ podSelector: { matchLabels: { app: raftkv } } }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -67,10 +81,15 @@ spec:
           image: raftkv # your registry's name of the image
           env:
             - { name: RAFTKV_MEMBERS, value: "kv-{0..2}.kv.default.svc.cluster.local:50051" }
+            - { name: RAFTKV_CLIENT_LISTEN, value: ":2379" }
+            - { name: RAFTKV_MONITORING_LISTEN, value: ":2381" }
+            - { name: RAFTKV_ADDRESSES, value: "127.0.0.1:2379" } # for the client
             # The node needs one and a half times this size, and MAX_UNSENT_BYTES for its answers.
             - { name: RAFTKV_MAX_STATE_BYTES, value: 1 GiB }
           ports:
-            - { name: grpc, containerPort: 50051 }
+            - { name: members, containerPort: 50051 }
+            - { name: grpc, containerPort: 2379 }
+            - { name: monitoring, containerPort: 2381 }
           resources:
             requests: { cpu: 500m, memory: 1Gi }
             limits: { memory: 2Gi }
@@ -78,22 +97,18 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          # With TLS, add "scheme: HTTPS". If clients need certificates, replace each httpGet by the line below it.
           startupProbe: # a long log may take minutes to replay
-            httpGet: { path: /livez, port: grpc }
-            # exec: { command: [raftkv-node, --live] }
+            httpGet: { path: /livez, port: monitoring }
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 900
           livenessProbe: # must pass without a leader, or the survivors of an outage would be restarted
-            httpGet: { path: /livez, port: grpc }
-            # exec: { command: [raftkv-node, --live] }
+            httpGet: { path: /livez, port: monitoring }
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: grpc }
-            # exec: { command: [raftkv-node, --health] }
+            httpGet: { path: /readyz, port: monitoring }
             periodSeconds: 5
             timeoutSeconds: 10
           volumeMounts:

@@ -9,6 +9,7 @@ import yaml
 from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.node.config import load_config
 from raftkv.node.discovery import find_id
+from raftkv.node.ports import plan_ports
 from raftkv.protocol.addresses import parse_members
 from tests.support.processes import ROOT
 
@@ -25,6 +26,12 @@ def check_nodes(environment, host_names):
     assert [find_id(name, arguments.addresses, members) for name in host_names] == [*members]
     config = load_config(None, environment)
     assert {address.rpartition(":")[2] for address in members.values()} == {config.listen.removeprefix(":")}
+    return ports_of(config)
+
+
+def ports_of(config):
+    """Audience -> its port's number."""
+    return {port.audience.value: int(place.address.rpartition(":")[2]) for place, port in plan_ports(config, "h:50051")}
 
 
 @pytest.fixture(autouse=True)
@@ -54,7 +61,9 @@ def test_compose_file_starts_three_members():
     assert len(services) == 3
     for service in services.values():
         assert service["tmpfs"] == ["/tmp"], "a snapshot of etcd's API needs a temporary file"
-        check_nodes(IMAGE | service["environment"], [each["hostname"] for each in services.values()])
+        ports = check_nodes(IMAGE | service["environment"], [each["hostname"] for each in services.values()])
+        for address in [*service.get("ports", []), *service["environment"]["RAFTKV_ADDRESSES"].split()]:
+            assert address.endswith(f":{ports['clients']}")
 
 
 def test_stateful_set_starts_three_members():
@@ -63,7 +72,12 @@ def test_stateful_set_starts_three_members():
     [container] = pods["template"]["spec"]["containers"]
     environment = IMAGE | {variable["name"]: variable["value"] for variable in container["env"]}
     name = parts["StatefulSet"]["metadata"]["name"]
-    check_nodes(environment, [f"{name}-{number}" for number in range(pods["replicas"])])
+    ports = check_nodes(environment, [f"{name}-{number}" for number in range(pods["replicas"])])
+    named = {port["name"]: port["containerPort"] for port in container["ports"]}
+    assert named == {"members": ports["members"], "grpc": ports["clients"], "monitoring": ports["monitoring"]}
+    assert [port["targetPort"] for port in parts["Service"]["spec"]["ports"]] == ["grpc"]
+    [for_anyone] = [rule for rule in parts["NetworkPolicy"]["spec"]["ingress"] if "from" not in rule]
+    assert {port["port"] for port in for_anyone["ports"]} == {"grpc", "monitoring"}
     assert f".{pods['serviceName']}." in environment["RAFTKV_MEMBERS"]
     [temporary] = [mount["name"] for mount in container["volumeMounts"] if mount["mountPath"] == "/tmp"]
     assert {"name": temporary, "emptyDir": {}} in pods["template"]["spec"]["volumes"]
@@ -76,17 +90,11 @@ def test_systemd_unit_starts_a_node():
     [command] = re.findall(r"^ExecStart=\S+/raftkv-node(.*)$", text, re.M)
     arguments = parse_arguments("", shlex.split(command), environment | {"RAFTKV_MEMBERS": "h:1"})
     assert str(arguments.data_dir) == "/var/lib/" + re.findall(r"^StateDirectory=(.*)$", text, re.M)[0]
+    assert ports_of(load_config(None, environment)) == {"members": 50051, "clients": 2379, "monitoring": 2381}
 
 
 def test_only_the_readiness_probe_needs_a_leader():
-    text = (ROOT / "deploy" / "kubernetes.yaml").read_text().replace("# exec:", "exec:")
+    text = (ROOT / "deploy" / "kubernetes.yaml").read_text()
     [container] = [*yaml.safe_load_all(text)][-1]["spec"]["template"]["spec"]["containers"]
     for name, page in {"startupProbe": "/livez", "livenessProbe": "/livez", "readinessProbe": "/readyz"}.items():
-        probe = container[name]
-        arguments = parse_arguments("", [*probe["exec"]["command"][1:], "1", "h:1"], {})
-        assert (probe["httpGet"]["path"], arguments.live, arguments.health) == (
-            page,
-            page == "/livez",
-            page == "/readyz",
-        )
-        assert probe["timeoutSeconds"] > 5, "the command itself waits for 5 s"
+        assert container[name]["httpGet"] == {"path": page, "port": "monitoring"}

@@ -133,7 +133,9 @@ def test_settings_page_has_every_key_with_its_default_and_range():
         if kind == "number":
             limits = " to ".join(in_words(field.metadata[end], unit) for end in ("low", "high"))
         else:
-            limits = {"file": "a file", "address": "`host:port`", "text": "a text"}.get(kind) or expected_words(field)
+            words = {"file": "a file", "address": "`host:port`", "text": "a text"}
+            words |= {"addresses": "list of `host:port`", "endpoints": "list of `host:port` or URLs"}
+            limits = words.get(kind) or expected_words(field)
         expected.add((field.name.upper(), in_words(field.default, unit), limits))
     assert rows == expected
 

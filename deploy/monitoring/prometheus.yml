@@ -15,4 +15,4 @@ rule_files:
 scrape_configs:
   - job_name: raftkv
     static_configs:
-      - targets: ["127.0.0.1:50051", "127.0.0.1:50052", "127.0.0.1:50053"] # all members
+      - targets: ["127.0.0.1:50051", "127.0.0.1:50052", "127.0.0.1:50053"] # all members; with MONITORING_LISTEN, that port

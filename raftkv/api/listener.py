@@ -27,7 +27,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from raftkv.api.ports import refusal_at
 from raftkv.peers.membership import CLUSTER_HEADER
+from raftkv.protocol.addresses import is_loopback
 from raftkv.raft.log import InvariantBroken
 from raftkv.rpc import headers
 from raftkv.rpc import server as rpc
@@ -35,6 +37,7 @@ from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, Method, ServerConnection
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Methods, Run
+from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import StorageError
@@ -121,7 +124,8 @@ class Listener:
             min(limits.max_connections_per_address, max(int(connections * limits.share_per_address), 1)),
             limits.share_per_address,
         )
-        self._rpc.is_member = self._is_member
+        self._rpc.is_member, self._rpc.refusal_at = self._is_member, refusal_at
+        self.listen_unix = self._rpc.listen_unix
         self._speak_http1: Callable[[ServerConnection], Receiver] = Http1Refusal
         self.client_loop = self._rpc.add_loop("clients", connections)
         self._rpc.default_loop = self.client_loop
@@ -138,14 +142,20 @@ class Listener:
         self.logins = Calls(_LOGINS_AT_ONCE, f"{_LOGINS} clients are logging in already", waiting, submit, share=share)
         self.streams = Calls(streams, f"{streams} clients are connected already (MAX_CLIENT_STREAMS)", share=share)
 
-    def listen(self, address: str) -> int:
-        """Listen on the address, and return the port. Raises CannotListen. Calls wait until `serve`."""
-        return self._rpc.listen(address)
+    def listen(self, address: str, port: Port = SHARED) -> int:
+        """Listen on one more address, and return its port's number. Raises CannotListen. Calls wait until `serve`."""
+        return self._rpc.listen(address, port)
 
     @property
     def hosts(self) -> list[str]:
-        """The IP addresses on which this node listens. A host name may have several."""
-        return self._rpc.hosts
+        """The IP addresses on which this node listens for members. A host name may have several."""
+        return [*dict.fromkeys(host for host, port in self._rpc.hosts if port.is_for_members)]
+
+    @property
+    def open_ports(self) -> set[Port]:
+        """The ports for clients and members to which other machines can connect."""
+        ports = {port for host, port in self._rpc.hosts if not is_loopback(f"{host}:1")}
+        return {port for port in ports if port.audience is not Audience.MONITORING}
 
     def serve(
         self,
@@ -227,7 +237,7 @@ class Listener:
         """Whether another member has passed on this request of a client. If members need no certificates, a header
         shows this."""
         names_cluster = CLUSTER_HEADER.encode() in request.fields
-        return connection.is_member or (names_cluster and not self.needs_proof)
+        return connection.is_member or (names_cluster and not self.needs_proof and connection.port.is_for_members)
 
     # ---- threads -----------------------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Answers the calls of other members: those of Raft, CompareState and Identify.
+"""Answers the calls of other members: those of Raft, CompareState, Identify and Introduce.
 
 Each request of Raft is converted to a message for the algorithm, with a number. The algorithm's reply has the same
 number, which shows the call that it answers.
@@ -37,6 +37,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, Refusal
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.methods import Conversation
+from raftkv.server.directory import Directory
 from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.server.limits import ONLY_MEMBERS, invalid
 from raftkv.wire import raft_pb2 as wire
@@ -100,6 +101,10 @@ class PeerCalls:
         """Tell a voter which process listens here."""
         self._require_member(call)
         return wire.IdentifyReply(process=self._host.membership.process)
+
+    def introduce(self, directory: Directory, request: wire.Introduction, call: PeerCall) -> wire.Introduction:
+        self._require_member(call)
+        return directory.answer(request)
 
     def admit_append(
         self, data: bytes, call: PeerCall, leader: KnownLeader | None
@@ -205,7 +210,7 @@ class PeerCalls:
 class PeerApi:
     """Registers the methods, and keeps only the latest stream of a peer for each purpose."""
 
-    def __init__(self, peers: PeerCalls, listener: Listener) -> None:
+    def __init__(self, peers: PeerCalls, listener: Listener, directory: Directory) -> None:
         self._peers = peers
         self._run = run = listener.pool("peer")
         self.settle = listener.methods.settle
@@ -219,6 +224,7 @@ class PeerApi:
         methods.unary("/RaftNode/TimeoutNow", wire.TimeoutNowRequest, peers.answer, run)
         methods.unary("/RaftNode/CompareState", wire.CompareStateRequest, peers.compare_state, run)
         methods.unary("/RaftNode/Identify", wire.IdentifyRequest, peers.identify, run)
+        methods.unary("/RaftNode/Introduce", wire.Introduction, partial(peers.introduce, directory), run)
         methods.bidirectional("/RaftNode/AppendEntriesStream", partial(AppendStream, self, peers, loop))
         install, admit = listener.pool("install"), listener.count_transfers().admit
         methods.streaming("/RaftNode/InstallSnapshot", wire.InstallSnapshotRequest, self._install, install, admit, loop)

@@ -115,7 +115,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     _tune_garbage_collection()
     node_log.start(arguments.log_level)
     warnings = [*_address_warnings(place.address, server.hosts, members or {})]
-    if not all(is_loopback(f"{host}:1") for host in server.hosts) and (warning := missing_tls(tls)):
+    if warning := missing_tls(tls, server.open_ports):
         warnings.append(warning)
     for note in (*unusual(config), *warnings, *notes):
         log.warning(note)
@@ -143,7 +143,7 @@ def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | 
 
     may_join = arguments.addresses and (is_auto or (known and not known.members))
     members = parse_members(arguments.addresses) if may_join else _members_given(arguments, known)
-    address = config.listen or (known and known.address) or (members or {}).get(arguments.id, "")
+    address = (known and known.address) or (members or {}).get(arguments.id, "")
     page, yes, no = (
         ("/livez", "is alive", "is not alive") if arguments.live else ("/readyz", "serves", "does not serve")
     )

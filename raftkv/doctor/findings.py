@@ -19,8 +19,8 @@ from raftkv.wire.raft_pb2 import StatusRequest
 
 _TIMEOUT_S: Final = 2.0
 
-CallStatus = Callable[[str, StatusRequest, Done], Callable[[], object]]
-"""Calls `Status` at an address, without waiting. Returns a function that cancels the call."""
+CallStatus = Callable[[int, StatusRequest, Done], Callable[[], object]]
+"""Calls `Status` of the member with this id, without waiting. Returns a function that cancels the call."""
 
 
 class Findings:
@@ -48,7 +48,7 @@ class Findings:
     def _examine(self, id: int, address: str) -> MemberView:
         def call(request: StatusRequest) -> bytes:
             ends: SimpleQueue[tuple[bytes, StatusCode, str]] = SimpleQueue()
-            cancel = self._call(address, request, lambda message, code, details: ends.put((message, code, details)))
+            cancel = self._call(id, request, lambda message, code, details: ends.put((message, code, details)))
             try:
                 message, code, details = ends.get(timeout=_TIMEOUT_S)
             except Empty:

@@ -22,6 +22,7 @@ from raftkv.node.config import NodeConfig
 from raftkv.node.measurements import certificate_files
 from raftkv.server.member_calls import call_member
 from raftkv.server.server import Server
+from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
     from raftkv.doctor.findings import Findings
@@ -35,7 +36,9 @@ class Apis:
         self._listener = listener
         self._guard = Guard(server.callers)
         self._has_users = False
-        self.peers = PeerApi(peer_calls, listener)
+        self._announced: dict[int, str] = {}
+        """The client addresses of the members that have some of their own, as clients were last told."""
+        self.peers = PeerApi(peer_calls, listener, server.directory)
         self.native = NativeApi(server, self._guard, listener)
         self.etcd = EtcdApi(server, self._guard, listener)
         register_health(listener.methods, listener.client_loop)
@@ -55,6 +58,23 @@ class Apis:
     def tick(self) -> None:
         self.metrics.tick()
         self.etcd.admission.tick()
+        directory = self._server.directory
+        known = {id: address for id, address in directory.client_addresses().items() if directory.endpoints_of(id)}
+        if new := [wire.Member(id=id, address=address) for id, address in known.items() - self._announced.items()]:
+            self.announce(new)
+        self._announced = known
+
+    def announce(self, members: list[wire.Member]) -> None:
+        """Tell clients of members that are new or have moved. Where members have client addresses of their own, one
+        whose address is not known yet is announced later."""
+        directory = self._server.directory
+
+        def announce() -> None:
+            known = [m for m in members if not directory.has_client_urls or directory.profile_of(m.id) is not None]
+            if known:
+                self.native.announce(directory.for_clients(known))
+
+        self._listener.run_in_background(announce)
 
     def drain(self, seconds: float) -> None:
         self._listener.drain(seconds, self.native.close_streams)
@@ -89,6 +109,6 @@ class Apis:
 
         host = self._server.host
         return Findings(
-            lambda: host.membership.addresses,
-            lambda address, request, done: call_member(host, address, "Status", request, done).cancel,
+            self._server.directory.client_addresses,
+            lambda id, request, done: call_member(host, host.membership.address_of(id), "Status", request, done).cancel,
         )

@@ -61,12 +61,11 @@ class RaftNode:
         """`host:port` of this node."""
         self.error: BaseException | None = None
         """What has stopped the node by itself, such as a full disk; None if nothing has."""
-        self._addresses = [*members.values()]
         self._transport = config.transport
         self._clients: list[Client] = []
         self._is_running = False
         self._lock = threading.Lock()  # held while the node starts or stops
-        start = Start(id, Path(directory), read_identity(Path(directory)), members, self._addresses, config, tls)
+        start = Start(id, Path(directory), read_identity(Path(directory)), members, [*members.values()], config, tls)
         with self._lock:
             try:
                 self._node, _, notes = build_node(start, locate(start), self._fail, lambda done, total: None)
@@ -81,7 +80,8 @@ class RaftNode:
     def client(self, timeout: float = 10.0, **options: Any) -> Client:
         """Create a client of the node's cluster. It is closed with the node at the latest. `options` are those of
         `Client`."""
-        self._clients.append(client := Client(self._addresses, timeout, **{"transport": self._transport, **options}))
+        addresses = [*self._node.server.directory.client_addresses().values()]
+        self._clients.append(client := Client(addresses, timeout, **{"transport": self._transport, **options}))
         return client
 
     def close(self) -> None:

@@ -11,7 +11,6 @@ from raftkv.api.http.exposition import Metric, values
 from raftkv.api.listener import Listener
 from raftkv.node.config import NodeConfig
 from raftkv.peers.sender import PeerSender
-from raftkv.protocol.addresses import is_loopback
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Leader
 from raftkv.replica.commit_times import CommitTimes
@@ -75,8 +74,8 @@ def examine(
         time_us=time.time_ns() // 1000,
         steady_us=int(now * 1e6),
         settings=dict(_shared_settings(config)),
-        is_open=not all(is_loopback(f"{host}:1") for host in listener.hosts),
-        has_client_tls=listener.has_tls,
+        is_open=bool(listener.open_ports),
+        has_client_tls=listener.has_tls and all(port.has_tls is not False for port in listener.open_ports),
         has_member_tls=listener.needs_proof,
         has_users=machine.auth.enabled,
     )

@@ -17,7 +17,7 @@ import os
 import random
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -29,6 +29,7 @@ from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.config import NodeConfig
 from raftkv.node.measurements import examine, measure
+from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.settings import core_config, full_settings, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
@@ -102,13 +103,16 @@ class RaftNode:
         rng: random.Random | None = None,
         is_placed: bool = False,
         is_new: bool = False,
+        others: Sequence[str] = (),
     ) -> None:
         """`machine` has been recovered from `storage` (`recover`), and `listener` listens already. `fail` gets an
         exception that has to stop the node; `fail` should not return. `is_placed`: this node has just asked the cluster
         for its own address, which may be newer than the one in its log. `is_new`: this founding member starts for the
-        first time. Most likely there is no leader to wait for, so it asks for votes at once."""
+        first time. Most likely there is no leader to wait for, so it asks for votes at once. `others` has addresses
+        of members that the log may not have yet."""
         identity = storage.identity
         self._config = config
+        self._others = others
         self._was_empty = not storage.last_index()
         self._fail = fail
         self._storage = storage
@@ -145,7 +149,12 @@ class RaftNode:
             self, IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True)), log.info
         )
         self.server = Server(
-            self, service_limits(config), config.election_timeout, listener.run_call, listener.needs_proof
+            self,
+            service_limits(config),
+            config.election_timeout,
+            listener.run_call,
+            listener.needs_proof,
+            own_profile(config),
         )
         self._flush_writes = self.server.backend.flush
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
@@ -159,6 +168,7 @@ class RaftNode:
         self._checks = ChecksThread(self, self._replica, storage, config, fail)
         self.compare_state, self.raise_corrupt_alarm = self._checks.answer, self.server.raise_corrupt_alarm
         machine.auth_changed = self.apis.follow_auth
+        self._has_started = False
         self._peers = PeerRegistry(
             storage,
             self._replica.raft,
@@ -172,10 +182,12 @@ class RaftNode:
 
     def start(self) -> None:
         """Begin to answer calls and to take part in the cluster."""
+        self._has_started = True
         self._snapshot_thread.start()
         self.apis.start()
         self._replica_lock.start()
         self.server.start()
+        self.server.directory.introduce([*self.membership.addresses.values(), *self._others])
         threading.Thread(target=self._run_ticks, name="ticks", daemon=True).start()
         self._checks.start()
 
@@ -277,7 +289,7 @@ class RaftNode:
         return examine(self._config, self._listener, self._replica.machine, self.apis.metrics.collect(), self.now())
 
     def view(self, request: wire.ViewRequest) -> bytes:
-        address = self.membership.address_of(self.member_id)
+        address = self.server.directory.client_address(self.member_id)
         return encode_view(self._replica, self._recorder, address, self.now(), request)
 
     def propose_settings(self) -> None:
@@ -403,7 +415,8 @@ class RaftNode:
             self._replica_lock.submit(reply)
 
     def _announce(self, members: list[wire.Member]) -> None:
-        self._listener.run_in_background(lambda: self.apis.native.announce(members))
+        if self._has_started:
+            self.apis.announce(members)
 
     def unreachable(self, peer: int) -> None:
         """Tell the replica that a request to the peer, or a snapshot for it, has failed. Safe from any thread."""

@@ -17,6 +17,7 @@ from raftkv.node.config import NodeConfig
 from raftkv.node.joining import CannotJoin, JoinOptions, Place, find_place, find_repair, place_of_founder
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.node import Fail, RaftNode, recover
+from raftkv.node.ports import plan_ports
 from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
 from raftkv.rpc.tls.server import ServerTls
@@ -74,13 +75,16 @@ def build_node(
         listener = Listener(listener_limits(config), len(place.founders or ()) - 1, fail, tls)
         undo.callback(listener.stop)
         undo.callback(listener.drain, 0)
-        listener.listen(config.listen or place.address)
+        for endpoint, port in plan_ports(config, place.address):
+            (listener.listen_unix if endpoint.is_unix else listener.listen)(endpoint.address, port)
         storage, machine = _open_or_clear(start, place, progress)
         undo.callback(storage.close)
         if start.known is None and place.joined and place.founders is not None:
             storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
         is_new = start.known is None and place.founders is not None
-        node = RaftNode(config, storage, machine, listener, fail, is_placed=place.is_current, is_new=is_new)
+        node = RaftNode(
+            config, storage, machine, listener, fail, is_placed=place.is_current, is_new=is_new, others=place.others
+        )
         if tls is not None and tls.members is not None:
             tls.members.members = MemberAddresses(lambda: node.membership, place.others)
         undo.pop_all()

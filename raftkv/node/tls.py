@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
 from raftkv.node.config import ConfigError, NodeConfig
+from raftkv.protocol.endpoints import parse_endpoints
+from raftkv.rpc.sockets.ports import SHARED, Port
 from raftkv.rpc.tls.files import Pair, PemFile, TlsError
 from raftkv.rpc.tls.members import MemberTls
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
@@ -24,12 +27,14 @@ def server_tls(config: NodeConfig) -> ServerTls | None:
         raise ConfigError(str(error)) from None
     if clients is None and members is None:
         return None
-    return ServerTls(clients, members, config.plain)
+    has_https = any(endpoint.has_tls for endpoint in parse_endpoints(config.monitoring_listen))
+    monitoring = ClientAccess(clients.pair, None, False, log.log) if clients is not None and has_https else None
+    return ServerTls(clients, members, config.plain, monitoring)
 
 
 def check_members_can_connect(config: NodeConfig, tls: ServerTls | None) -> None:
     """Raises ConfigError if a node with these settings could not be one of several members."""
-    if tls is not None and tls.members is None and not config.plain:
+    if tls is not None and tls.members is None and not config.plain and config.peer_tls:
         if config.transport != BUILTIN:
             raise ConfigError(f"TRANSPORT = {config.transport} has no TLS between members: set TRANSPORT = {BUILTIN}")
         if config.tls_ca is not None:
@@ -37,9 +42,10 @@ def check_members_can_connect(config: NodeConfig, tls: ServerTls | None) -> None
                 _members_by_host(config)
             except TlsError as error:
                 raise ConfigError(f"{error}; or set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA") from None
+        or_off = ", or PEER_TLS = off" if config.client_listen else ""
         raise ConfigError(
             "members would connect without TLS, which TLS_CERT and PLAIN = off forbid: set TLS_CA, or "
-            "PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA, or PLAIN = on"
+            f"PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA, or PLAIN = on{or_off}"
         )
 
 
@@ -80,13 +86,16 @@ def _is_for_members(config: NodeConfig) -> bool:
 
 def _member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls | None:
     """The TLS between members; None if there are no files for it."""
+    if not config.peer_tls:
+        return None
     if not _is_for_members(config):
         # The only member of a cluster, or one with PLAIN = on, may have files that are good only for clients.
         with suppress(TlsError):
             is_possible = clients is not None and config.tls_ca is not None and config.transport == BUILTIN
             return _members_by_host(config) if is_possible else None
         return None
-    members = MemberTls(*_member_files(config), config.peer_tls_name, config.plain, log.log)
+    is_standard = bool(config.client_listen)
+    members = MemberTls(*_member_files(config), config.peer_tls_name, config.plain, log.log, is_standard=is_standard)
     if clients is None or config.peer_tls_name:
         return members
     if not clients.is_apart_from(members):
@@ -96,7 +105,8 @@ def _member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls |
 
 
 def _members_by_host(config: NodeConfig) -> MemberTls:
-    return MemberTls(*_member_files(config), "", config.plain, log.log, checks_hosts=True)
+    is_standard = bool(config.client_listen)
+    return MemberTls(*_member_files(config), "", config.plain, log.log, checks_hosts=True, is_standard=is_standard)
 
 
 def _member_files(config: NodeConfig) -> tuple[Pair, PemFile]:
@@ -121,13 +131,14 @@ def _pair(prefix: str, certificate: Path, key: Path | None) -> Pair:
     return Pair(PemFile(f"{prefix}_CERT", certificate), PemFile(f"{prefix}_KEY", key or certificate))
 
 
-def missing_tls(tls: ServerTls | None) -> str:
-    """A warning for a node to which other machines can connect. It names the settings to change. Empty if all
-    connections need TLS."""
+def missing_tls(tls: ServerTls | None, ports: Collection[Port] = (SHARED,)) -> str:
+    """A warning for a node to which other machines can connect at these ports. It names the settings to change. Empty
+    if all connections need TLS."""
     plain = []
-    if tls is None or not tls.needs_clients:
-        plain.append(f"clients ({'PLAIN' if tls and tls.clients else 'TLS_CERT'})")
-    if tls is None or not tls.needs_members:
+    if clients := [port for port in ports if port.is_for_clients and (tls is None or not tls.is_needed(port))]:
+        allowing = "CLIENT_LISTEN" if any(port.has_tls is False for port in clients) else "PLAIN"
+        plain.append(f"clients ({allowing if tls and tls.clients else 'TLS_CERT'})")
+    if any(port.is_for_members for port in ports) and (tls is None or not tls.needs_members):
         plain.append(f"members ({'PLAIN' if tls and tls.members else 'PEER_TLS_CERT'})")
     text = (
         "other machines can connect without TLS, so anyone on the network can read and change the data; to prevent "

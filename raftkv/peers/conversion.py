@@ -37,7 +37,7 @@ when all members have reported it, so that members can be upgraded one by one.
     3   the requests of etcd's API, the history of keys, leases
     4   users and roles, and the entries of the kind CHECKED
     5   the operation INCREMENT, and the entries of the kind INCREMENTS
-    6   the entries of the kind RENEWALS, and leases that end with their last key
+    6   the entries of the kind RENEWALS, and leases that end with their last key; the members' names and client URLs
 """
 
 Request = AppendEntries | RequestVote | TimeoutNow

@@ -23,6 +23,7 @@ from raftkv.rpc.effect import no_effect
 from raftkv.rpc.http2 import Http2, Stream
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
+from raftkv.rpc.sockets.ports import SHARED, Port
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
 STREAM_WINDOW: Final = 1 << 20
@@ -54,6 +55,8 @@ class Carrier(Channel):
         self.account = MEMBERS
         """Counts the memory that the calls use: `MEMBERS` until the connection proves to be a client's, then the
         account of the client's address."""
+        self.port: Port = SHARED
+        """Where the server has accepted the connection."""
         self.http2 = Http2[Call](
             self.out,
             headers.Reader().request,
@@ -205,6 +208,10 @@ class Call(Stream):
     def is_member(self) -> bool:
         """Whether the client has proved to be a member of the cluster, by its certificate."""
         return self._connection.is_member
+
+    @property
+    def port(self) -> Port:
+        return self._connection.port
 
     def metadata(self, name: str) -> str:
         """A header of the call; empty if it has none with this name."""

@@ -24,6 +24,7 @@ from raftkv.rpc.headers import Request, begin_response
 from raftkv.rpc.http2 import ERROR, Event
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS
+from raftkv.rpc.sockets.ports import SHARED, Audience
 from raftkv.rpc.tls.members import MEMBER
 from raftkv.rpc.tls.server import ServerTls
 
@@ -70,6 +71,9 @@ class ConnectionHost(Protocol):
 
     def find_page(self, path: str) -> Method | None:
         """Return the handler for a request of HTTP/2 that is not gRPC; None if only gRPC is allowed at this path."""
+
+    def refusal_at(self, audience: Audience, request: Request) -> str:
+        """Why a gRPC call is not served at a port for this audience; empty if it is."""
 
     def speak_http1(self, connection: ServerConnection) -> Receiver:
         """Return the handler for an HTTP/1.1 client. It gets the bytes as they arrive."""
@@ -125,6 +129,9 @@ class _Refusing:
 
     def find_page(self, path: str) -> Method:
         return self.find(path)
+
+    def refusal_at(self, audience: Audience, request: Request) -> str:
+        return self._reason
 
     def _refuse(self, call: Call) -> Receiver:
         if call.request.is_grpc:
@@ -354,7 +361,9 @@ class ServerConnection(Carrier):
         beginning = self._beginning + data
         size = len(frames.PREFACE)
         tls = self._host.tls
-        if tls is not None and (secure := tls.accept(self.socket, beginning)) is not None:
+        if tls is not None and tls.needs_more(self.socket, beginning, self.port):
+            self._beginning = beginning
+        elif tls is not None and (secure := tls.accept(self.socket, beginning, self.port)) is not None:
             self._beginning = b""
             self.socket = secure
             if not secure.is_member:
@@ -364,7 +373,7 @@ class ServerConnection(Carrier):
             self._beginning = None
             with self.lock:
                 self.http2.greet()
-            if tls is not None and (refusal := tls.refusal(self.socket)):
+            if tls is not None and (refusal := tls.refusal(self.socket, self.port)):
                 self._host = _Refusing(self._host, refusal)
             self._take(beginning[size:])
             self.push()
@@ -376,7 +385,7 @@ class ServerConnection(Carrier):
         elif frames.PREFACE.startswith(beginning) or any(word.startswith(beginning) for word in _BEGINNINGS):
             self._beginning = beginning
         elif beginning.startswith(_HTTP1):
-            self._speak_http1(beginning, "" if tls is None else tls.refusal(self.socket))
+            self._speak_http1(beginning, "" if tls is None else tls.refusal(self.socket, self.port))
         else:
             self.end()
 
@@ -389,7 +398,8 @@ class ServerConnection(Carrier):
         """Whether the client connects, without TLS, from the address to which it connects."""
         with suppress(OSError):
             if isinstance(self.socket, socket.socket):
-                return bool(self.socket.getpeername()[0] == self.socket.getsockname()[0])
+                is_unix = self.socket.family == socket.AF_UNIX
+                return is_unix or bool(self.socket.getpeername()[0] == self.socket.getsockname()[0])
         return False
 
     def _take(self, data: bytes) -> None:
@@ -415,7 +425,7 @@ class ServerConnection(Carrier):
             if kind == frames.DATA:
                 call.take(value, is_end)
             elif kind == frames.HEADERS:
-                method = self._host.find(value.path) if value.is_grpc else self._host.find_page(value.path)
+                method = self._find(value)
                 loop = self._host.default_loop if method is None else method.loop
                 if not self._is_settled and loop is not None:
                     events = chain((event,), events)
@@ -433,6 +443,14 @@ class ServerConnection(Carrier):
             if self._next_loop is not None:
                 self._go_on(partial(self._dispatch, events))
                 return
+
+    def _find(self, request: Request) -> Method | None:
+        host = self._host
+        if not request.is_grpc:
+            return host.find_page(request.path)
+        if self.port is not SHARED and (refusal := host.refusal_at(self.port.audience, request)):
+            host = _Refusing(host, refusal)
+        return host.find(request.path)
 
     def _refuse(self, error: ProtocolError) -> None:
         """Close the connection of a client that violates the protocol."""

@@ -1,4 +1,4 @@
-"""A gRPC server: listens on one address, and manages its connections and the threads that read them.
+"""A gRPC server: listens on its addresses, and manages its connections and the threads that read them.
 
 The first event loop (loop.py) accepts connections and begins to read them. It never blocks, so connections with urgent
 calls, such as heartbeats, stay there. Any other connection moves to the loop of the method that it calls first, or to
@@ -8,11 +8,13 @@ one that this method chooses (`Call.move`). Clients' TLS handshakes have a loop 
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -25,7 +27,8 @@ from raftkv.rpc.counting.limits import Arriving, Deadlines, Limits
 from raftkv.rpc.headers import Request
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import Account
-from raftkv.rpc.sockets.listening import bind, show_host
+from raftkv.rpc.sockets.listening import bind, bind_unix, show_host
+from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.server import ServerTls
 
 _ARRIVING_BYTES: Final = 256 << 20
@@ -82,7 +85,11 @@ class Server:
         self.is_member: Callable[[ServerConnection, Request], bool] = lambda connection, request: connection.is_member
         """Whether the first request on a connection of `default_loop`, the loop for clients, was passed on by another
         member. Then the limits per address do not apply to this connection."""
+        self.refusal_at: Callable[[Audience, Request], str] = lambda audience, request: ""
+        """Why a gRPC call is not served at a port for this audience; empty if it is."""
         self._listening: list[_Listening] = []
+        self.hosts: list[tuple[str, Port]] = []
+        """The IP addresses on which this server listens. A host name may have several."""
         self._connections: dict[ServerConnection, None] = {}
         """The open connections, in the order in which they were accepted."""
         self.pinged: dict[ServerConnection, None] = {}
@@ -110,18 +117,19 @@ class Server:
         self._loops.append(Loop(name, lambda: None, self._fail, max_connections=max_connections))
         return self._loops[-1]
 
-    # ---- the address -------------------------------------------------------------------------------------------------
+    # ---- the addresses -----------------------------------------------------------------------------------------------
 
-    def listen(self, address: str) -> int:
-        """Bind an address (`host:port`), and return its port. Raises CannotListen. Clients that connect wait until
-        `start`."""
-        self._listening = [_Listening(opened, self._accept) for opened in bind(address)]
-        return int(self._listening[0].socket.getsockname()[1])
+    def listen(self, address: str, port: Port = SHARED) -> int:
+        """Bind one more address (`host:port`), and return its port's number. Raises CannotListen. Clients that connect
+        wait until `start`."""
+        sockets = bind(address)
+        self._listening += [_Listening(opened, port, self._accept) for opened in sockets]
+        self.hosts += [(show_host(opened.getsockname()), port) for opened in sockets]
+        return int(sockets[0].getsockname()[1])
 
-    @property
-    def hosts(self) -> list[str]:
-        """The addresses on which this server listens, without the port."""
-        return [show_host(each.socket.getsockname()) for each in self._listening]
+    def listen_unix(self, path: str, port: Port) -> None:
+        """Like `listen`, for a Unix socket."""
+        self._listening.append(_Listening(bind_unix(path), port, self._accept, os.path.abspath(path)))
 
     def start(self) -> None:
         """Answer calls from now on."""
@@ -209,7 +217,7 @@ class Server:
 
     def _close_listening(self) -> None:
         for listening in self._listening:
-            listening.socket.close()
+            listening.close()
         self._listening.clear()
 
     def _pause(self) -> None:
@@ -220,17 +228,17 @@ class Server:
         for listening in self._listening:
             self._first_loop.forget(listening)
 
-    def _accept(self, listening: socket.socket, now: float) -> None:
+    def _accept(self, listening: _Listening, now: float) -> None:
         for _ in range(_ACCEPT_AT_ONCE):
             try:
-                connected, place = listening.accept()
+                connected, place = listening.socket.accept()
             except OSError as error:
                 if error.errno in _OUT_OF_FILES:
                     # Spare connections that were active within the last tick: they may be about to begin a call.
                     self._make_room(_ENDED_AT_ONCE, now - _TICK_S, self._connections)
                     self._pause()
                 return
-            host = show_host(place)
+            host, number = ("unix", 0) if listening.path else (show_host(place), place[1])
             origin = self._accounts.get(host) or Account(host)
             self._accounts[host] = origin
             if len(origin.connections) >= self._max_per_address:
@@ -239,14 +247,15 @@ class Server:
                 self._make_room(1, now, self._connections)
             try:
                 connected.setblocking(False)
-                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if not listening.path:
+                    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 # So the system will detect that the client's machine has failed, even if there are no calls.
                 connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             except OSError:  # on some systems, if the client has disconnected already
                 connected.close()
                 continue
-            connection = ServerConnection(connected, f"{host}:{place[1]}", self.limits, self, self._first_loop, now)
-            connection.origin = origin
+            connection = ServerConnection(connected, f"{host}:{number}", self.limits, self, self._first_loop, now)
+            connection.origin, connection.port = origin, listening.port
             self._connections[connection] = origin.connections[connection] = None
             self._first_loop.watch(connection)
 
@@ -301,14 +310,25 @@ def _traffic_of(connection: ServerConnection) -> dict[tuple[Loop, str], int]:
 class _Listening:
     """A socket that accepts connections."""
 
-    def __init__(self, listening: socket.socket, accept: Callable[[socket.socket, float], None]) -> None:
+    def __init__(
+        self, listening: socket.socket, port: Port, accept: Callable[[_Listening, float], None], path: str = ""
+    ) -> None:
+        """`path` is that of a Unix socket."""
         self.socket = listening
+        self.port = port
+        self.path = path
         self._accept = accept
+
+    def close(self) -> None:
+        if self.path:
+            with suppress(OSError):
+                os.unlink(self.path)  # first: once the socket is closed, another process may take the path
+        self.socket.close()
 
     def fileno(self) -> int:
         return self.socket.fileno()
 
     def can_read(self, now: float) -> None:
-        self._accept(self.socket, now)
+        self._accept(self, now)
 
     def can_write(self) -> None: ...

@@ -20,6 +20,7 @@ from raftkv.server.access.passwords import Passwords
 from raftkv.server.access.token_exchange import TokenExchange
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
+from raftkv.server.directory import Directory
 from raftkv.server.failures import SERVER_STOPPED, Failure
 from raftkv.server.host import BlockingCaller, Host, RunInBackground
 from raftkv.server.kv import KV
@@ -35,6 +36,7 @@ from raftkv.server.users import Users
 from raftkv.server.watches.hub import WatchHub
 from raftkv.server.watches.responses import Encoder
 from raftkv.state.machine import StateMachine
+from raftkv.state.profiles import DEFAULT_PROFILE, Profile
 from raftkv.state.sorting import Sorter
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -53,8 +55,9 @@ class Server:
         election_timeout: float,
         run_in_background: RunInBackground,
         needs_proof: bool = False,
+        profile: Profile = DEFAULT_PROFILE,
     ) -> None:
-        """`needs_proof`: members prove by certificates that they are members."""
+        """`needs_proof`: members prove by certificates that they are members. `profile` is that of this member."""
         self.host = host
         self.limits = limits
         self.election_timeout = election_timeout
@@ -93,6 +96,7 @@ class Server:
         self.retention = Retention(
             machine, self.read_locally, self._compact, limits.history_retention, limits.min_history_bytes
         )
+        self.directory = Directory(host, profile)
         self._revision = -1
         """The last revision for which the watches were notified."""
         machine.before_compaction = self.applied
@@ -113,6 +117,7 @@ class Server:
         self._link.close()
         self._passwords.stop()
         self._token_exchange.cancel()
+        self.directory.cancel()
 
     @property
     def has_clients(self) -> bool:
@@ -172,6 +177,7 @@ class Server:
         self.locks.tick()
         self._link.tick()
         self._token_exchange.tick()
+        self.directory.tick()
         if self.host.status().is_removed:
             self._fail_all(SERVER_STOPPED)
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
 from raftkv.compiling import mypyc_attr
@@ -26,6 +26,7 @@ from raftkv.state.auth.checked_batch import UNCHECKED, split_checked
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.leases import Lease, Leases, decode_renewals
 from raftkv.state.history import History
+from raftkv.state.profiles import Profiles, with_profile, without_removed
 from raftkv.state.sessions import Session, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
 from raftkv.state.term_settings import TermSettings, decode_settings, decode_version
@@ -78,6 +79,7 @@ class FrozenState:
     cluster_version: int = 0
     term_starts: TermStarts = ()
     has_renewals: bool = False
+    profiles: Profiles = field(default_factory=dict)
 
 
 class Observer(Protocol):
@@ -106,6 +108,8 @@ class StateMachine(Store):
         self.cluster_version = 0
         """The highest version of the state machine that all members have supported; 0: none is recorded. A new leader
         needs it while a member is down. No result depends on it, since earlier programs do not record it."""
+        self.profiles: Profiles = {}
+        """Replaced as a whole, so any thread may read it."""
         self.auth_changed: Callable[[], None] = lambda: None
         """Called after each change of `auth`, before the answer to the request that has caused it. Not part of the
         replicated state."""
@@ -125,6 +129,8 @@ class StateMachine(Store):
         self.time_ms = max(self.time_ms, entry.time_ms)
         if entry.kind in (EntryKind.NO_OP, EntryKind.SETTINGS):
             self._adopt_settings(entry.payload)
+        elif entry.kind is EntryKind.CONFIGURATION and self.profiles:
+            self.profiles = without_removed(self.profiles, entry.payload)
         self._drop_sessions()
         results = self._apply_operations(entry)
         if self.leases.emptied:
@@ -166,6 +172,7 @@ class StateMachine(Store):
             self.cluster_version,
             self.term_starts,
             self.has_renewals,
+            self.profiles,
         )
 
     def thaw(self) -> None:
@@ -182,6 +189,7 @@ class StateMachine(Store):
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
         self.alarms, self.auth = set(state.alarms), state.auth
         self.cluster_version, self.has_renewals = state.cluster_version, state.has_renewals
+        self.profiles = state.profiles
         self._sessions = OrderedDict(state.sessions)
         self.time_ms, self.cluster_id = state.time_ms, state.cluster_id
         self._use_settings(state.settings)
@@ -194,6 +202,7 @@ class StateMachine(Store):
 
     def _adopt_settings(self, payload: bytes) -> None:
         self.cluster_version = max(self.cluster_version, decode_version(payload))
+        self.profiles = with_profile(self.profiles, payload)
         try:
             settings = decode_settings(payload)
         except Malformed:

@@ -121,6 +121,18 @@ class IdentifyReply(_message.Message):
     process: bytes
     def __init__(self, process: _Optional[bytes] = ...) -> None: ...
 
+class Introduction(_message.Message):
+    __slots__ = ("identity", "name", "client_urls", "address")
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    identity: Identity
+    name: str
+    client_urls: _containers.RepeatedScalarFieldContainer[str]
+    address: str
+    def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ...) -> None: ...
+
 class RequestVoteReply(_message.Message):
     __slots__ = ("term", "vote_granted", "remaining_lease", "pre_vote", "incarnation", "joined")
     TERM_FIELD_NUMBER: _ClassVar[int]

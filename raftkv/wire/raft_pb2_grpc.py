@@ -94,6 +94,11 @@ class RaftNodeStub(object):
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.IdentifyRequest.SerializeToString,
                 response_deserializer=raftkv_dot_wire_dot_raft__pb2.IdentifyReply.FromString,
                 _registered_method=True)
+        self.Introduce = channel.unary_unary(
+                '/RaftNode/Introduce',
+                request_serializer=raftkv_dot_wire_dot_raft__pb2.Introduction.SerializeToString,
+                response_deserializer=raftkv_dot_wire_dot_raft__pb2.Introduction.FromString,
+                _registered_method=True)
         self.TransferLeadership = channel.unary_unary(
                 '/RaftNode/TransferLeadership',
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.TransferLeadershipRequest.SerializeToString,
@@ -192,6 +197,13 @@ class RaftNodeServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Introduce(self, request, context):
+        """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def TransferLeadership(self, request, context):
         """For operators: make another member the leader. The reply comes once it leads. FAILED_PRECONDITION: the transfer was
         refused, and nothing has changed. ABORTED: the target was not elected in time, and the old leader continues.
@@ -266,6 +278,11 @@ def add_RaftNodeServicer_to_server(servicer, server):
                     servicer.Identify,
                     request_deserializer=raftkv_dot_wire_dot_raft__pb2.IdentifyRequest.FromString,
                     response_serializer=raftkv_dot_wire_dot_raft__pb2.IdentifyReply.SerializeToString,
+            ),
+            'Introduce': grpc.unary_unary_rpc_method_handler(
+                    servicer.Introduce,
+                    request_deserializer=raftkv_dot_wire_dot_raft__pb2.Introduction.FromString,
+                    response_serializer=raftkv_dot_wire_dot_raft__pb2.Introduction.SerializeToString,
             ),
             'TransferLeadership': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeadership,
@@ -575,6 +592,33 @@ class RaftNode(object):
             '/RaftNode/Identify',
             raftkv_dot_wire_dot_raft__pb2.IdentifyRequest.SerializeToString,
             raftkv_dot_wire_dot_raft__pb2.IdentifyReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Introduce(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/RaftNode/Introduce',
+            raftkv_dot_wire_dot_raft__pb2.Introduction.SerializeToString,
+            raftkv_dot_wire_dot_raft__pb2.Introduction.FromString,
             options,
             channel_credentials,
             insecure,

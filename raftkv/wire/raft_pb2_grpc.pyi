@@ -101,6 +101,12 @@ class RaftNodeStub:
     ]
     """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
 
+    Introduce: grpc.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.Introduction,
+        raftkv.wire.raft_pb2.Introduction,
+    ]
+    """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py)."""
+
     TransferLeadership: grpc.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
         raftkv.wire.raft_pb2.TransferLeadershipReply,
@@ -195,6 +201,12 @@ class RaftNodeAsyncStub:
         raftkv.wire.raft_pb2.IdentifyReply,
     ]
     """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
+
+    Introduce: grpc.aio.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.Introduction,
+        raftkv.wire.raft_pb2.Introduction,
+    ]
+    """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py)."""
 
     TransferLeadership: grpc.aio.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.TransferLeadershipRequest,
@@ -312,6 +324,14 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[raftkv.wire.raft_pb2.IdentifyReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.IdentifyReply]]:
         """Between members: a voter checks that a candidate is the process at its member's address, and not a copy."""
+
+    @abc.abstractmethod
+    def Introduce(
+        self,
+        request: raftkv.wire.raft_pb2.Introduction,
+        context: _ServicerContext,
+    ) -> typing.Union[raftkv.wire.raft_pb2.Introduction, collections.abc.Awaitable[raftkv.wire.raft_pb2.Introduction]]:
+        """Between members: each tells the other its name, and where it serves clients (raftkv/server/directory.py)."""
 
     @abc.abstractmethod
     def TransferLeadership(

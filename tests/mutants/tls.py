@@ -48,7 +48,7 @@ TLS = [
         "clients need no TLS although it is required",
         _SERVER,
         "ServerTls.refusal",
-        'return _NEEDS_TLS if self.needs_clients else ""',
+        'return _NEEDS_TLS if self.is_needed(port) else ""',
         'return ""',
         by="rpc/tls/test_connections",
     ),

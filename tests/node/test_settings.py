@@ -132,7 +132,7 @@ def test_highest_append_limit_allows_every_message(limits):
     assert limits(NodeConfig(max_append_bytes=1 << 30)).max_message_bytes >= (1 << 32) - 1
 
 
-READ_BY_THE_NODE = {"state_check_interval", "file_check_interval", "segment_bytes", "plain", "web_page"}
+READ_BY_THE_NODE = {"state_check_interval", "file_check_interval", "segment_bytes", "plain", "peer_tls", "web_page"}
 LIMITS = [field.name for field in fields(NodeConfig) if field.metadata["kind"] in ("number", "switch")]
 
 

@@ -13,10 +13,12 @@ from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller, Denied
 from raftkv.server.access.permissions import Administer
 from raftkv.server.backend import Backend
+from raftkv.server.directory import Directory
 from raftkv.server.failures import Failure
 from raftkv.server.host import Host, RunInBackground
 from raftkv.server.member_changes import MemberChanges
 from raftkv.server.methods import Reply
+from raftkv.state.profiles import DEFAULT_PROFILE
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _SCHEMES: Final = ("http://", "https://")
@@ -30,6 +32,7 @@ class Cluster:
         host: Host,
         backend: Backend,
         changes: MemberChanges,
+        directory: Directory,
         run_in_background: RunInBackground,
         has_tls: bool,
     ) -> None:
@@ -37,6 +40,7 @@ class Cluster:
         self._host = host
         self._backend = backend
         self._changes = changes
+        self._directory = directory
         self._run_in_background = run_in_background
         self._scheme = "https" if has_tls else "http"
         self._random = random.SystemRandom()
@@ -140,12 +144,17 @@ class Cluster:
         ]
 
     def _member(self, id: int, address: str, is_learner: bool) -> rpc.Member:
-        """Describe a member. A learner gets no name and no client URLs, like a member of etcd that has not started: it
-        may not run yet, and clients that take their endpoints from this list must not call it."""
+        """Describe a member. A learner that has not introduced itself gets no name and no client URLs, like a member of
+        etcd that has not started: clients that take their endpoints from this list must not call it."""
         peer_url = f"{'http' if self._host.membership.tls is None else 'https'}://{address}"
-        if is_learner:
+        profile = self._directory.profile_of(id)
+        if is_learner and profile in (None, DEFAULT_PROFILE):
             return rpc.Member(ID=id, peerURLs=[peer_url], isLearner=True)
-        return rpc.Member(ID=id, name=f"node-{id}", peerURLs=[peer_url], clientURLs=[f"{self._scheme}://{address}"])
+        urls = [str(endpoint) for endpoint in self._directory.endpoints_of(id)]
+        if not (self._directory.has_client_urls if profile is None else profile.client_urls):
+            urls = [f"{self._scheme}://{address}"]
+        name = profile.name if profile is not None and profile.name else f"node-{id}"
+        return rpc.Member(ID=id, name=name, peerURLs=[peer_url], clientURLs=urls, isLearner=is_learner)
 
 
 def _address_in(urls: Sequence[str], known: Mapping[int, str]) -> str | None:

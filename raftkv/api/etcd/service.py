@@ -48,7 +48,7 @@ class EtcdApi:
         self._guard = guard
         self._listener = listener
         host, backend, background = server.host, server.backend, server.run_in_background
-        self._cluster = Cluster(host, backend, server.member_changes, background, listener.has_tls)
+        self._cluster = Cluster(host, backend, server.member_changes, server.directory, background, listener.has_tls)
         self._maintenance = Maintenance(host, backend, server.kv, background, lambda: list(host.state.alarms))
         self.admission = Admission(host.status, server.election_timeout, server.timeout)
 

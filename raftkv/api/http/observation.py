@@ -28,11 +28,11 @@ _NOT_KEPT: Final = (("Cache-Control", "no-store"), ("X-Content-Type-Options", "n
 class Observation:
     def __init__(self, server: Server, diagnose: Callable[[], Future[dict[str, Any]]]) -> None:
         """`diagnose` begins the checks of DOCTOR, whose report is JSON."""
-        self._host = host = server.host
+        self._host = server.host
         self._callers = server.callers
         self._run_in_background = server.run_in_background
         self._diagnose = diagnose
-        self._observer = Observer(lambda: host.membership.addresses, self._ask)
+        self._observer = Observer(server.directory.client_addresses, self._ask)
         self.close = self._observer.close
         self.pages = {"/": self._show_page, "/raft.json": self._show_moment, "/doctor.json": self._show_findings}
 
@@ -84,7 +84,9 @@ class Observation:
         def done(message: bytes, code: StatusCode, details: str) -> None:
             answer(wire.StatusReply.FromString(message) if code is StatusCode.OK else details or code.name)
 
-        return call_member(self._host, address, "Status", request, done).cancel
+        return call_member(
+            self._host, self._host.membership.address_of(member) or address, "Status", request, done
+        ).cancel
 
 
 @cache

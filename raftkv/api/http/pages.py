@@ -33,16 +33,21 @@ class Pages:
         self._backend = backend
         self._metrics = metrics
         self._refusal = refusal
-        self._pages: dict[str, Handle] = {
-            "/version": self._show_version,
+        self._monitoring: dict[str, Handle] = {
             "/health": self._show_health,
             "/metrics": self._show_metrics,
             **Probes(host, backend, refusal).pages,
-            **more,
         }
+        self._pages = {"/version": self._show_version, **self._monitoring, **more}
 
     def handle(self, request: Request, response: Response) -> None:
-        page = self._pages.get(request.path)
+        self._serve(self._pages.get(request.path), request, response)
+
+    def handle_monitoring(self, request: Request, response: Response) -> None:
+        """Serve only the metrics and the health checks."""
+        self._serve(self._monitoring.get(request.path), request, response)
+
+    def _serve(self, page: Handle | None, request: Request, response: Response) -> None:
         if page is None:
             response.respond(404, b"404 page not found\n", "text/plain")
         elif request.method not in ("GET", "HEAD"):

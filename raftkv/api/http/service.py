@@ -8,9 +8,11 @@ from raftkv.api.http.gateway import Gateway
 from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.origins import Origins
 from raftkv.api.http.pages import Pages
-from raftkv.api.http.session import MAX_BODY_BYTES, Connection, Http1Connection, Request, Response
+from raftkv.api.http.session import MAX_BODY_BYTES, Connection, Handle, Http1Connection, Request, Response
+from raftkv.api.ports import ONLY_FOR_MEMBERS
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.methods import Methods
+from raftkv.rpc.sockets.ports import Audience, Port
 from raftkv.server.server import Server
 
 
@@ -19,15 +21,29 @@ class HttpApi:
         """`cors`: the origins whose pages may use the JSON gateway."""
         self._server = server
         self._gateway = Gateway(methods.find, self._begin_in_background)
-        self._origins = Origins(cors, lambda: server.host.membership.addresses.values())
+        self._origins = Origins(cors, self._own_addresses)
         self._pages = pages
         self._max_body_bytes = max(MAX_BODY_BYTES, 2 * server.limits.max_request_bytes)  # base64 and JSON take more
 
     def begin_http1(self, connection: Connection) -> Http1Connection:
-        return Http1Connection(connection, self._handle, self._max_body_bytes)
+        return Http1Connection(connection, self._handler_at(connection.port), self._max_body_bytes)
 
     def begin_http2(self, call: Call) -> Receiver:
-        return Http2Exchange(call, self._handle, self._max_body_bytes)
+        return Http2Exchange(call, self._handler_at(call.port), self._max_body_bytes)
+
+    def _own_addresses(self) -> list[str]:
+        addresses, directory = self._server.host.membership.addresses, self._server.directory
+        endpoints = [each for member in addresses for each in directory.endpoints_of(member) if not each.is_unix]
+        return [*addresses.values(), *(each.address for each in endpoints)]
+
+    def _handler_at(self, port: Port) -> Handle:
+        if port.is_for_clients:
+            return self._handle
+        return self._handle_monitoring if port.audience is Audience.MONITORING else _refuse
+
+    def _handle_monitoring(self, request: Request, response: Response) -> None:
+        self._pages.handle_monitoring(request, response)
+        self._server.backend.run()
 
     def _handle(self, request: Request, response: Response) -> None:
         is_call = self._gateway.serves(request.path)
@@ -47,3 +63,7 @@ class HttpApi:
             self._server.backend.run()
 
         self._server.run_in_background(work)
+
+
+def _refuse(_: Request, response: Response) -> None:
+    response.respond(403, f"{ONLY_FOR_MEMBERS}\n".encode(), "text/plain")

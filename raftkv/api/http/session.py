@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, Protocol
 import h11
 
 from raftkv.rpc.sockets.accounts import Account
+from raftkv.rpc.sockets.ports import Port
 
 MAX_BODY_BYTES: Final = 4 << 20
 
@@ -22,6 +23,9 @@ class Connection(Protocol):
 
     @property
     def common_name(self) -> str: ...
+
+    @property
+    def port(self) -> Port: ...
 
     @property
     def is_going_away(self) -> bool:

@@ -203,8 +203,8 @@ class CheckedRequests:
     # ---- AnswerStream, for StreamRequests ----------------------------------------------------------------------------
 
     @property
-    def is_member(self) -> bool:
-        return self._stream.is_member
+    def may_be_member(self) -> bool:
+        return self._stream.may_be_member
 
     @property
     def takes(self) -> Callable[[int], bool]:

@@ -70,6 +70,7 @@ class ClientCalls:
     def __init__(self, context: ClientContext) -> None:
         self.context = context
         self._host = context.host
+        self._directory = context.server.directory
         self._limits = context.limits
         self._backend = context.server.backend
 
@@ -188,14 +189,14 @@ class ClientCalls:
             success=True,
             data=data,
             leader_id=membership.me,
-            leader_address=membership.addresses[membership.me],
+            leader_address=self._directory.client_address(membership.me),
             results=results,
             values=values,
         )
 
     def redirect(self, leader_id: int) -> wire.ServeClientReply:
         """The reply if this member does not lead: nothing has been done. `leader_id` is 0 if no leader is known."""
-        address = self._host.membership.address_of(leader_id)
+        address = self._directory.client_address(leader_id)
         return wire.ServeClientReply(success=False, leader_id=leader_id, leader_address=address)
 
 

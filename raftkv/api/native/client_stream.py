@@ -138,8 +138,8 @@ class ClientStream:
             self._end()
 
     @property
-    def is_member(self) -> bool:
-        return self._call.is_member
+    def may_be_member(self) -> bool:
+        return self._call.port.is_for_members and (self._call.is_member or not self._context.server.callers.needs_proof)
 
     # ---- the end -----------------------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
+from raftkv.api.ports import claims_membership
 from raftkv.peers.membership import MisdirectedRequest, members_to_wire
 from raftkv.protocol.addresses import AddressError, check_reachable, known_spelling, parse_members
 from raftkv.raft.configuration import Add, Change, Remove
@@ -49,6 +50,7 @@ class ClusterCalls:
     def status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
         """Return the status of this member, and the cluster's members."""
         status, membership, counts = self._host.status(), self._host.membership, self._host.count()
+        members = members_to_wire(membership, status.configuration, status.wiped)
         return wire.StatusReply(
             id=membership.me,
             role=status.role,
@@ -58,7 +60,7 @@ class ClusterCalls:
             applied_index=status.applied_index,
             last_log_index=status.last_log_index,
             cluster_id=membership.cluster_id,
-            members=members_to_wire(membership, status.configuration, status.wiped),
+            members=members if claims_membership(call.request) else self._server.directory.for_clients(members),
             version=__version__,
             keys=counts.keys,
             revision=counts.revision,
@@ -98,7 +100,7 @@ class ClusterCalls:
         return wire.TransferLeadershipReply(
             success=isinstance(outcome, Transferred),
             leader_id=outcome.leader_id,
-            leader_address=self._host.membership.address_of(outcome.leader_id),
+            leader_address=self._server.directory.client_address(outcome.leader_id),
         )
 
     def change_membership(self, request: wire.ChangeMembershipRequest, call: Call) -> wire.ChangeMembershipReply:
@@ -121,7 +123,7 @@ class ClusterCalls:
                 raise Refusal(StatusCode.DEADLINE_EXCEEDED, f"no answer from a quorum in time; {_UNKNOWN}")
 
     def _change_reply(self, leader_id: int, success: bool) -> wire.ChangeMembershipReply:
-        address = self._host.membership.address_of(leader_id)
+        address = self._server.directory.client_address(leader_id)
         return wire.ChangeMembershipReply(success=success, leader_id=leader_id, leader_address=address)
 
 

@@ -90,8 +90,8 @@ class AnswerStream(Protocol):
         """Send an answer. `reserved` is the number of bytes that were reserved for it."""
 
     @property
-    def is_member(self) -> bool:
-        """Whether the client has proved to be a member."""
+    def may_be_member(self) -> bool:
+        """Whether the client has used a port for members, with a member's certificate if members have one."""
 
     def is_full(self) -> bool:
         """Whether the client has to read earlier answers before it gets more."""
@@ -172,7 +172,7 @@ class StreamRequests:
             server.leases.remaining(request.time_to_live, answer)
 
     def _require_member(self) -> None:
-        if self._server.callers.needs_proof and not self._stream.is_member:
+        if not self._stream.may_be_member:
             raise Refusal(StatusCode.PERMISSION_DENIED, ONLY_MEMBERS)
 
     def _call(self, request: wire.ClientRequest, caller: Caller) -> None:

@@ -8,14 +8,20 @@ import ssl
 from contextlib import closing, suppress
 
 from raftkv.node.config import NodeConfig
+from raftkv.protocol.endpoints import Endpoint, parse_endpoints, split_list
 from raftkv.rpc.connection import PROBES
 
 _TIMEOUT_S = 5.0
 
 
 def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str:
-    """Return why the node with these settings fails the checks of the page; empty if it passes them. `address` is where
-    it listens."""
+    """Return why the node with these settings fails the checks of the page; empty if it passes them. `address` is its
+    address as a member."""
+    if apart := parse_endpoints(config.monitoring_listen or config.client_listen):
+        endpoint = apart[0]
+    else:
+        endpoint = Endpoint("", next(iter(split_list(config.listen)), address))
+    address = endpoint.address
     if config.transport == "grpcio":
         if not config.http_listen:
             return "it can't be asked: with TRANSPORT = grpcio, the check needs HTTP_LISTEN"
@@ -25,6 +31,13 @@ def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str
     host, _, port = address.rpartition(":")
     host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host).strip("[]")
     try:
+        if endpoint.is_unix:
+            with socket.socket(socket.AF_UNIX) as connected:
+                connected.settimeout(_TIMEOUT_S)
+                connected.connect(address)
+                return _probe(connected, page)
+        if apart:
+            return _ask_without_certificate(host, int(port), page)
         if config.tls_cert is None or config.plain:
             return _ask(http.client.HTTPConnection(host, int(port), timeout=_TIMEOUT_S), page)
         # The node may refuse its own certificate from a client, or the files may be half replaced. TLS comes first all
@@ -52,10 +65,14 @@ def _ask(connection: http.client.HTTPConnection, page: str) -> str:
 
 def _ask_without_certificate(host: str, port: int, page: str) -> str:
     with socket.create_connection((host, port), _TIMEOUT_S, source_address=(host, 0)) as connected:
-        connected.sendall(PROBES[page])
-        with http.client.HTTPResponse(connected) as response:
-            response.begin()
-            return _problem_in(response)
+        return _probe(connected, page)
+
+
+def _probe(connected: socket.socket, page: str) -> str:
+    connected.sendall(PROBES[page])
+    with http.client.HTTPResponse(connected) as response:
+        response.begin()
+        return _problem_in(response)
 
 
 def _problem_in(response: http.client.HTTPResponse) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import configparser
 import dataclasses
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +16,7 @@ from typing import Any, Final
 from raftkv.node.paths import parse_path
 from raftkv.node.units import parse_bytes, parse_seconds
 from raftkv.protocol.addresses import AddressError, check_address
+from raftkv.protocol.endpoints import parse_endpoints, split_list
 
 MIB: Final = 1 << 20
 GIB: Final = 1 << 30
@@ -63,6 +65,16 @@ def text(words: str) -> Any:
 def address(words: str) -> Any:
     """The `host:port` on which to listen, as a `str`. Empty by default."""
     return _field("", "address", words)
+
+
+def addresses(words: str) -> Any:
+    """Like `address`, for a list with commas or spaces between its items. Port 0 means any free one."""
+    return _field("", "addresses", words)
+
+
+def endpoints(words: str) -> Any:
+    """Like `addresses`, without port 0; an item may be a URL (protocol/endpoints.py)."""
+    return _field("", "endpoints", words)
 
 
 def file(words: str) -> Any:
@@ -128,11 +140,16 @@ def check(key: str, field: Field[Any], value: Any) -> None:
             raise ConfigError(f"{key} must be from {low} to {high} {unit}".rstrip() + f", not {value}{hint}")
     elif kind == "choice" and value not in field.metadata["choices"]:
         raise ConfigError(f"{key} must be {expected(field)}, not {value!r}")
-    elif kind == "address" and value:
-        try:
+    try:
+        if kind == "address" and value:
             check_address(value, needs_host=False)
-        except AddressError as e:
-            raise ConfigError(f"{key}: {e}") from None
+        elif kind == "addresses":
+            for word in split_list(value):
+                check_address(re.sub(":0$", ":1", word), needs_host=False)
+        elif kind == "endpoints":
+            parse_endpoints(value)
+    except AddressError as e:
+        raise ConfigError(f"{key}: {e}") from None
 
 
 def other_unit(value: float, low: float, high: float, unit: str) -> str:

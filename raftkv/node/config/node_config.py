@@ -14,8 +14,10 @@ from raftkv.node.config.fields import (
     TIB,
     ConfigError,
     address,
+    addresses,
     check,
     choice,
+    endpoints,
     file,
     number,
     seconds,
@@ -24,6 +26,7 @@ from raftkv.node.config.fields import (
     text,
 )
 from raftkv.protocol.checks import ENCODING_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
+from raftkv.protocol.endpoints import parse_endpoints, split_list
 from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 
 _ONE_OPERATION_BYTES: Final = len(encode_batch(Batch([Operation(Code.SET)])))
@@ -38,7 +41,11 @@ class NodeConfig:
     """
 
     # Addresses
-    listen: str = address("where this node listens, if others reach it elsewhere")
+    name: str = text("this member's name in etcd's list of members")
+    listen: str = addresses("where this node listens, if others reach it elsewhere")
+    client_listen: str = endpoints("where it listens for clients, apart from the members")
+    client_advertise: str = endpoints("where clients reach it, if that is elsewhere")
+    monitoring_listen: str = endpoints("where it serves only metrics and health checks")
     transport: str = choice(("builtin", "grpcio"), "which implementation of gRPC carries the calls")
     http_listen: str = address("with grpcio: where this node serves metrics and other HTTP")
 
@@ -115,6 +122,7 @@ class NodeConfig:
     tls_ca: Path | None = file("authorities of the clients' certificates")
     client_certs: str = choice(["optional", "required", "off"], "whether clients show certificates, if TLS_CA is set")
     plain: bool = switch(False, "on: connections without TLS are accepted too")
+    peer_tls: bool = switch(True, "off: members connect without TLS, even if clients use it")
     peer_tls_cert: Path | None = file("certificate to show to other members")
     peer_tls_key: Path | None = file("its key")
     peer_tls_ca: Path | None = file("authority of the members' certificates")
@@ -131,13 +139,36 @@ class NodeConfig:
         for name, field in FIELDS.items():
             check(name.upper(), field, getattr(self, name))
         self._check_contradictions()
+        self._check_ports()
         self._check_transport()
+
+    def _check_ports(self) -> None:
+        if not self.name.isprintable():
+            raise ConfigError(f"NAME must be printable text, not {self.name!r}")
+        for name in ("listen", "client_listen", "client_advertise", "monitoring_listen"):
+            if getattr(self, name) and not split_list(getattr(self, name)):
+                raise ConfigError(f"{name.upper()} has no address: give one, or leave it empty")
+        for name in ("client_listen", "monitoring_listen"):
+            secure = [each for each in parse_endpoints(getattr(self, name)) if each.has_tls]
+            if secure and not self.tls_cert:
+                raise ConfigError(f"{name.upper()}: {secure[0]} needs TLS_CERT")
+        if not self.client_listen and any(word.endswith(":0") for word in split_list(self.listen)):
+            raise ConfigError("LISTEN: a port lies between 1 and 65535; 0, for any, needs CLIENT_LISTEN")
+        if not self.peer_tls and not self.client_listen:
+            raise ConfigError("PEER_TLS = off needs a port for the members alone: set CLIENT_LISTEN")
+        if not self.peer_tls and (self.peer_tls_cert or self.peer_tls_key or self.peer_tls_ca or self.peer_tls_name):
+            raise ConfigError("PEER_TLS = off contradicts the other settings PEER_TLS_*: remove one or the other")
 
     def _check_transport(self) -> None:
         if self.transport != "grpcio":
             if self.http_listen:
                 raise ConfigError("HTTP_LISTEN is for TRANSPORT = grpcio: this node serves HTTP at its own address")
             return
+        if self.client_listen or self.monitoring_listen or len(split_list(self.listen)) > 1:
+            raise ConfigError(
+                "with TRANSPORT = grpcio, a node has one address for gRPC: for CLIENT_LISTEN, MONITORING_LISTEN or "
+                "several addresses in LISTEN, use the transport builtin"
+            )
         if self.peer_tls_cert or self.peer_tls_key or self.peer_tls_ca or self.peer_tls_name:
             raise ConfigError(
                 "with TRANSPORT = grpcio, TLS between members (PEER_TLS_*) would need a port of its own, and a member "

@@ -25,6 +25,7 @@ from raftkv.rpc.effect import trailer_of
 from raftkv.rpc.headers import Request
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS
+from raftkv.rpc.sockets.ports import SHARED
 
 _MAX_DETAILS_BYTES: Final = 2000
 """As in headers.py: grpcio refuses a status of more than 8 KB, and encoding may triple the size."""
@@ -36,6 +37,7 @@ class GrpcioCall:
 
     is_member = False
     """No connection can prove that: TLS between members is not possible."""
+    port = SHARED
 
     def __init__(self, path: str, context: Any, loop: Loop, note_bug: Callable[[BaseException], None]) -> None:
         fields = {

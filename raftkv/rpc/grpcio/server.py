@@ -22,6 +22,7 @@ from raftkv.rpc.grpcio.call import GrpcioCall
 from raftkv.rpc.server import SILENCE_S, Server
 from raftkv.rpc.sockets.accounts import Account
 from raftkv.rpc.sockets.listening import CannotListen, bind, show_host
+from raftkv.rpc.sockets.ports import SHARED, Port
 from raftkv.rpc.tls.server import ClientAccess
 
 T = TypeVar("T")
@@ -50,16 +51,15 @@ class GrpcioServer(Server):
         super().__init__(*arguments)
         self._http_address = http_address
         self._server: grpc.aio.Server | None = None
-        self._hosts: tuple[str, ...] = ()
         self._is_started = False
         self._calls: set[asyncio.Task[Any] | None] = set()
 
-    def listen(self, address: str) -> int:
+    def listen(self, address: str, port: Port = SHARED) -> int:
         if self._http_address:
             super().listen(self._http_address)
         # grpcio does not tell why it can't listen, and is content with one of a name's addresses. So try them first.
         places = [_close(opened) for opened in bind(address)]
-        self._hosts = tuple(map(show_host, places))
+        self.hosts += [(show_host(place), port) for place in places]
         try:
             _submit(self._listen([f"{show_host(place)}:{place[1]}" for place in places])).result()
         except RuntimeError:
@@ -88,10 +88,6 @@ class GrpcioServer(Server):
                 self._server.add_secure_port(address, _credentials(self.tls.clients))
             else:
                 self._server.add_insecure_port(address)
-
-    @property
-    def hosts(self) -> list[str]:
-        return [*dict.fromkeys([*self._hosts, *super().hosts])]
 
     def start(self) -> None:
         assert self._server is not None

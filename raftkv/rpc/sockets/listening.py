@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
+import stat
+from contextlib import suppress
 from typing import Any, Final
 
 _BACKLOG: Final = 1024
@@ -61,6 +64,30 @@ def _bind(family: int, kind: int, protocol: int, _: str, place: Any, *, ipv6_onl
         listening.close()
         raise
     return listening
+
+
+def bind_unix(path: str) -> socket.socket:
+    """Listen on a Unix socket, in the place of one that a stopped process has left. Raises CannotListen."""
+    listening = socket.socket(socket.AF_UNIX)
+    try:
+        if _is_abandoned(path):
+            os.unlink(path)
+        listening.bind(path)
+        listening.listen(_BACKLOG)
+    except OSError as error:
+        listening.close()
+        is_taken = error.errno == errno.EADDRINUSE
+        why = "another process uses it, or it is not a socket" if is_taken else error.strerror or error
+        raise CannotListen(f"cannot listen on {path}: {why}; choose another path") from None
+    listening.setblocking(False)
+    return listening
+
+
+def _is_abandoned(path: str) -> bool:
+    with suppress(FileNotFoundError), socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        return stat.S_ISSOCK(os.lstat(path).st_mode) and probe.connect_ex(path) == errno.ECONNREFUSED
+    return False
 
 
 def show_host(place: tuple[Any, ...]) -> str:

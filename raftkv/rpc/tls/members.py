@@ -18,7 +18,9 @@ from raftkv.rpc.tls.names import Certificate, has_name, host_of, is_for_host
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
 MEMBER: Final = b"RAFTKV MEMBER\n"
-"""The first bytes of a member's connection, before the TLS handshake."""
+"""The first bytes of a member's connection, before the TLS handshake. Members with a port of their own send none."""
+MEMBER_PROTOCOL: Final = "raftkv-member"
+"""Those offer this protocol beside h2 (ALPN), so that a member with a shared port can tell them from its clients."""
 _STRANGER: Final = "the certificate is not for the host of any member (a new member needs ADD id=address first)"
 
 
@@ -35,12 +37,21 @@ class MemberTls:
     """Secures connections to other members, as a `Connector` (client.py), and accepts theirs."""
 
     def __init__(
-        self, pair: Pair, authorities: PemFile, name: str, may_be_plain: bool, note: Note, checks_hosts: bool = False
+        self,
+        pair: Pair,
+        authorities: PemFile,
+        name: str,
+        may_be_plain: bool,
+        note: Note,
+        checks_hosts: bool = False,
+        is_standard: bool = False,
     ) -> None:
         """`name` is the name that the certificate of each member must have. In its place, `checks_hosts` demands that
         each member's certificate is for the host in its address. Without either, any certificate signed by the
         authorities will do. `may_be_plain`: if the TLS handshake with a member fails, for example because the member
-        does not speak TLS yet, connect to it without TLS. `note` gets lines for the log. Raises TlsError."""
+        does not speak TLS yet, connect to it without TLS. `note` gets lines for the log. `is_standard`: connect without
+        sending MEMBER, which earlier versions need. Raises TlsError."""
+        self._is_standard = is_standard
         self.checks_hosts = checks_hosts
         self.members: Members | None = None
         """With `checks_hosts`, all connections are refused until this is set."""
@@ -58,6 +69,8 @@ class MemberTls:
         """Return the contexts for the server's and for the client's side."""
         server, client = server_context(self._pair), client_context()
         add_pair(client, self._pair)
+        if self._is_standard:
+            client.set_alpn_protocols(["h2", MEMBER_PROTOCOL])
         client.check_hostname = bool(self._name)
         for context in (server, client):
             add_authorities(context, self._authorities)
@@ -90,7 +103,8 @@ class MemberTls:
             )
 
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
-        connected.sendall(MEMBER)
+        if not self._is_standard:
+            connected.sendall(MEMBER)
         name = host_of(f"{host}:") if self.checks_hosts else self._name
         return SecureSocket(connected, self.reloading.current[1], name or None)
 
@@ -104,7 +118,7 @@ class MemberTls:
         return self._may_be_plain
 
     def accept(self, connected: socket.socket, early: bytes) -> SecureSocket:
-        """Return the server's side of a connection. `early` has the bytes that have arrived after MEMBER."""
+        """Return the server's side of a connection. `early` has the bytes of the handshake that have arrived."""
         return SecureSocket(connected, self.reloading.current[0], is_server=True, early=early, is_member=True)
 
     def refusal(self, connected: SecureSocket) -> str:

@@ -1,7 +1,8 @@
-"""The server's side of TLS: chooses the certificates for each connection by its first bytes.
+"""The server's side of TLS: chooses the certificates for each connection by its port and its first bytes.
 
 Clients and members may have different authorities, and OpenSSL does not tell which one has vouched for a certificate.
-So a member's connection begins with a short text before the TLS handshake (MEMBER).
+So at a port for both, a member shows what it is before the handshake (MEMBER), or in its first message
+(MEMBER_PROTOCOL).
 """
 
 from __future__ import annotations
@@ -12,13 +13,18 @@ import threading
 from typing import Final
 
 from raftkv.rpc.loop import Loop
+from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.contexts import own_certificate, server_context
 from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, TlsError, add_authorities
-from raftkv.rpc.tls.members import MEMBER, MemberTls
+from raftkv.rpc.tls.members import MEMBER, MEMBER_PROTOCOL, MemberTls
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
 _HANDSHAKE: Final = b"\x16"
 """The first byte that a TLS client sends."""
+_RECORD_HEAD_BYTES: Final = 5
+_MAX_RECORD_BYTES: Final = 1 << 14
+_OFFER: Final = b"\x02h2" + bytes([len(MEMBER_PROTOCOL)]) + MEMBER_PROTOCOL.encode()
+"""A member's list of protocols, as it stands in the ClientHello (RFC 7301)."""
 _CHECK_INTERVAL_S: Final = 1.0
 """How often the files are checked for changes."""
 _NEEDS_TLS: Final = "this port needs TLS"
@@ -94,9 +100,16 @@ def _has_roots(context: ssl.SSLContext) -> bool:
 
 
 class ServerTls:
-    def __init__(self, clients: ClientAccess | None, members: MemberTls | None, accepts_plain: bool) -> None:
+    def __init__(
+        self,
+        clients: ClientAccess | None,
+        members: MemberTls | None,
+        accepts_plain: bool,
+        monitoring: ClientAccess | None = None,
+    ) -> None:
         """If `clients` is None, clients connect without TLS; if `members` is None, members do. `accepts_plain`:
-        connections without TLS are accepted in any case."""
+        connections without TLS are accepted in any case. `monitoring` is for the ports of that audience."""
+        self._monitoring = monitoring
         self.clients = clients
         self.members = members
         self.needs_clients = clients is not None and not accepts_plain
@@ -121,23 +134,42 @@ class ServerTls:
 
     def refresh(self) -> None:
         """Read the files again if they have changed."""
-        for side in (self.clients, self.members):
+        for side in (self.clients, self.members, self._monitoring):
             if side is not None:
                 side.reloading.refresh()
 
-    def accept(self, connected: socket.socket | SecureSocket, beginning: bytes) -> SecureSocket | None:
+    def needs_more(self, connected: socket.socket | SecureSocket, beginning: bytes, port: Port) -> bool:
+        """Whether `accept` has to wait for the rest of the ClientHello, to see whether it is a member's."""
+        is_hello = beginning.startswith(_HANDSHAKE) and not isinstance(connected, SecureSocket)
+        if not is_hello or self.members is None or port.audience is not Audience.ALL:
+            return False
+        size = int.from_bytes(beginning[3:_RECORD_HEAD_BYTES], "big")
+        return size <= _MAX_RECORD_BYTES and len(beginning) < _RECORD_HEAD_BYTES + size
+
+    def accept(self, connected: socket.socket | SecureSocket, beginning: bytes, port: Port) -> SecureSocket | None:
         """Return the secure form of a connection that begins with these bytes; None if it is secure already, or does
-        not use TLS."""
+        not use TLS as this port offers it."""
         if isinstance(connected, SecureSocket):
             return None
-        if beginning.startswith(_HANDSHAKE) and self.clients is not None:
-            return SecureSocket(connected, self.clients.reloading.current, is_server=True, early=beginning)
-        if beginning.startswith(MEMBER) and self.members is not None:
-            return self.members.accept(connected, beginning[len(MEMBER) :])
-        return None
+        is_hello = beginning.startswith(_HANDSHAKE)
+        if self.members is not None and port.is_for_members:
+            if beginning.startswith(MEMBER):
+                return self.members.accept(connected, beginning[len(MEMBER) :])
+            if is_hello and (not port.is_for_clients or _OFFER in beginning):
+                return self.members.accept(connected, beginning)
+        access = self._monitoring if port.audience is Audience.MONITORING else self.clients
+        if not is_hello or access is None or port.has_tls is False or port.audience is Audience.MEMBERS:
+            return None
+        return SecureSocket(connected, access.reloading.current, is_server=True, early=beginning)
 
-    def refusal(self, connected: socket.socket | SecureSocket) -> str:
+    def is_needed(self, port: Port = SHARED) -> bool:
+        """Whether the port refuses connections without TLS."""
+        if port.has_tls is not None:
+            return port.has_tls
+        return self.needs_clients if port.is_for_clients else self.needs_members
+
+    def refusal(self, connected: socket.socket | SecureSocket, port: Port) -> str:
         """Why this connection is refused; empty if it is accepted. If it uses TLS, the handshake must have ended."""
         if not isinstance(connected, SecureSocket):
-            return _NEEDS_TLS if self.needs_clients else ""
+            return _NEEDS_TLS if self.is_needed(port) else ""
         return self.members.refusal(connected) if connected.is_member and self.members is not None else ""

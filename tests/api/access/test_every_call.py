@@ -25,7 +25,7 @@ Need = Enum("Need", "OPEN MEMBER USER ROOT RIGHTS")
 """Who may call a method. RIGHTS: that depends on the request."""
 _GROUPS = {
     ("RaftNode", Need.MEMBER): (
-        "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSnapshot CompareState Identify"
+        "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSnapshot CompareState Identify Introduce"
     ),
     ("RaftNode", Need.RIGHTS): "ServeClient ServeClientStream",
     ("RaftNode", Need.USER): "Status",

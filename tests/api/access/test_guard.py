@@ -16,6 +16,7 @@ from raftkv.replica.inputs import Applied, Served, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.rpc.sockets.accounts import MEMBERS
+from raftkv.rpc.sockets.ports import SHARED
 from raftkv.server.access.callers import Caller, Callers, Denied, proof_of_membership
 from raftkv.server.server import Server
 from raftkv.state.auth.auth import Auth, Role, User
@@ -51,6 +52,7 @@ class Call:
     """Of a client whose certificate names a user."""
 
     is_member = False
+    port = SHARED
     account = MEMBERS
     request = SimpleNamespace(fields={})
 

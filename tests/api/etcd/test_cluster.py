@@ -8,6 +8,9 @@ import pytest
 from raftkv.api.etcd.cluster import Cluster
 from raftkv.raft.configuration import Add, Change, Configuration, Remove
 from raftkv.server import failures
+from raftkv.server.directory import Directory
+from raftkv.state.machine import StateMachine
+from raftkv.state.profiles import Profile
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import UNCHECKED
 
@@ -17,13 +20,14 @@ class Follower:
 
     def __init__(self) -> None:
         addresses = {1: "one:1", 2: "two:2", 3: "three:3"}
-        self.membership = SimpleNamespace(addresses=addresses, new_addresses={})
+        self.membership = SimpleNamespace(me=1, addresses=addresses, new_addresses={})
+        self.state = StateMachine()
         self.configuration = Configuration(frozenset({1, 2, 3}))
         self.changes: list[Change] = []
         self.replies: list[object] = []
         self.membership.tls = None
         host: Any = self
-        self.cluster = Cluster(host, host, host, lambda work: work(), has_tls=False)
+        self.cluster = Cluster(host, host, host, Directory(host, Profile()), lambda work: work(), has_tls=False)
 
     def status(self) -> Any:
         return SimpleNamespace(configuration=self.configuration)

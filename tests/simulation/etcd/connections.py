@@ -14,6 +14,7 @@ from typing import Protocol
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Receiver, Refusal
 from raftkv.rpc.sockets.accounts import MEMBERS
+from raftkv.rpc.sockets.ports import SHARED
 from tests.simulation.network import Network
 from tests.simulation.plan import Plan
 from tests.simulation.world import World
@@ -201,6 +202,7 @@ class ServerCall:
     """A call as the services see it (rpc.call.Call)."""
 
     is_member = False
+    port = SHARED
 
     def __init__(self, client: ClientCall, path: str, requires_leader: bool) -> None:
         self.path = path

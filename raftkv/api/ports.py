@@ -1,0 +1,46 @@
+"""Decides which gRPC calls are served at a port that is only for clients, for members or for monitoring.
+
+Members also use some of the clients' methods, and mark these calls with a header. The header proves nothing: it only
+tells which port the call is meant for. A firewall or TLS keeps others away from the members' port.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.peers.membership import CLUSTER_HEADER, MEMBER_HEADER
+from raftkv.rpc.headers import Request
+from raftkv.rpc.sockets.ports import Audience
+
+ONLY_FOR_MEMBERS: Final = "this port is only for members: connect to an address in the node's CLIENT_LISTEN"
+_ONLY_FOR_CLIENTS: Final = "this port is only for clients: members, and --join, need the address of a member"
+_ONLY_FOR_MONITORING: Final = "this port has only /metrics and the health checks"
+
+_OF_MEMBERS: Final = frozenset(
+    f"/RaftNode/{name}"
+    for name in (
+        *("AppendEntries", "AppendEntriesStream", "RequestVote", "TimeoutNow", "InstallSnapshot"),
+        *("CompareState", "Identify", "Introduce"),
+    )
+)
+_OF_BOTH: Final = frozenset(
+    f"/RaftNode/{name}" for name in ("Status", "ServeClient", "ServeClientStream", "ChangeMembership")
+)
+_HEADERS: Final = CLUSTER_HEADER.encode(), MEMBER_HEADER.encode()
+
+
+def claims_membership(request: Request) -> bool:
+    """Whether a header says that the caller is a member, or is about to join."""
+    return any(header in request.fields for header in _HEADERS)
+
+
+def refusal_at(audience: Audience, request: Request) -> str:
+    """Why the call is not served at a port for this audience; empty if it is."""
+    match audience:
+        case Audience.CLIENTS if request.path in _OF_MEMBERS or claims_membership(request):
+            return _ONLY_FOR_CLIENTS
+        case Audience.MEMBERS if request.path not in _OF_MEMBERS:
+            return "" if request.path in _OF_BOTH and claims_membership(request) else ONLY_FOR_MEMBERS
+        case Audience.MONITORING:
+            return _ONLY_FOR_MONITORING
+    return ""

@@ -1,0 +1,154 @@
+"""Knows the members' names and where they serve clients, and announces those of this member.
+
+A member introduces itself to all others until the log has its profile (state/profiles.py). The leader appends it, so
+that it is also known while the member is down. The others use it meanwhile, so that clients get the right addresses
+even before there is a leader. Members that all have the default settings make no call and append no entry.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv.peers.conversion import LIFETIMES_VERSION
+from raftkv.protocol.addresses import AddressError
+from raftkv.protocol.endpoints import Endpoint, parse_endpoint, split_url
+from raftkv.protocol.member_call import MemberCall
+from raftkv.raft.types import EntryKind, Proposal
+from raftkv.replica.inputs import Write
+from raftkv.rpc import StatusCode
+from raftkv.server.host import BlockingCaller, Host
+from raftkv.server.member_calls import call_member
+from raftkv.state.profiles import DEFAULT_PROFILE, Profile, encode_profile
+from raftkv.wire import raft_pb2 as wire
+
+_INTERVAL_S: Final = 0.5
+
+
+class Directory:
+    """Safe from any thread, but only one at a time may call `introduce` and `tick`."""
+
+    def __init__(self, host: Host, own: Profile) -> None:
+        self._host = host
+        self._own = own
+        self.has_client_urls = bool(own.client_urls)
+        """Whether clients reach this member at other addresses than the members do."""
+        self._is_default = own == DEFAULT_PROFILE
+        self._heard: dict[int, Profile] = {}
+        """What members have said whose profiles are not in the state. Single operations on a dict are atomic."""
+        self._calls: dict[str, MemberCall] = {}
+        self._waiting: set[str] = set()
+        """The addresses whose calls have not ended."""
+        self._due_at = 0.0
+
+    # ---- looking up --------------------------------------------------------------------------------------------------
+
+    def profile_of(self, member: int) -> Profile | None:
+        """None if the member has not started yet, or has the default settings."""
+        if member == self._host.membership.me:
+            return self._own
+        return self._host.state.profiles.get(member) or self._heard.get(member)
+
+    def endpoints_of(self, member: int) -> list[Endpoint]:
+        """Where the member serves clients; empty if that is its member's address, or is not known."""
+        profile, membership = self.profile_of(member), self._host.membership
+        if profile is None or not profile.client_urls or member not in membership.addresses:
+            return []
+        if member != membership.me and profile.address not in membership.all_addresses_of(member):
+            return []
+        host = membership.address_of(member).rpartition(":")[0]
+        return [each.at(host) if each.lacks_host else each for each in map(split_url, profile.client_urls)]
+
+    def client_address(self, member: int) -> str:
+        """The `host:port` that raftkv's clients are told; empty if there is no such member."""
+        endpoints = self.endpoints_of(member)
+        if not endpoints:
+            return self._host.membership.address_of(member)
+        return next((each.address for each in endpoints if not each.is_unix), str(endpoints[0]))
+
+    def client_addresses(self) -> dict[int, str]:
+        return {member: self.client_address(member) for member in self._host.membership.addresses}
+
+    def for_clients(self, members: list[wire.Member]) -> list[wire.Member]:
+        """Replace the members' addresses by those for clients."""
+        for member in members:
+            member.address = self.client_address(member.id) or member.address
+        return members
+
+    # ---- announcing --------------------------------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        membership, recorded = self._host.membership, self._host.state.profiles
+        for member in [*self._heard]:
+            if member in recorded or member not in membership.addresses:
+                del self._heard[member]
+        if (self._is_default and membership.me not in recorded) or time.monotonic() < self._due_at:
+            return
+        self._due_at = time.monotonic() + _INTERVAL_S
+        own = self._own_now()
+        self._record(membership.me, own)
+        self.introduce(
+            address
+            for member, address in membership.addresses.items()
+            if recorded.get(membership.me) != own or self.profile_of(member) is None
+        )
+
+    def introduce(self, addresses: Iterable[str]) -> None:
+        """Exchange profiles with the members at these addresses, without waiting."""
+        membership = self._host.membership
+        if self._is_default and membership.me not in self._host.state.profiles:
+            return
+        for address in {*addresses} - self._waiting - {membership.address_of(membership.me)}:
+            self._waiting.add(address)
+            done = partial(self._take_reply, address)
+            self._calls[address] = call_member(self._host, address, "Introduce", self._introduction(), done)
+
+    def answer(self, introduction: wire.Introduction) -> wire.Introduction:
+        """Answer another member's call."""
+        self._learn(introduction)
+        return self._introduction()
+
+    def cancel(self) -> None:
+        for call in [*self._calls.values()]:
+            call.cancel()
+
+    def _own_now(self) -> Profile:
+        membership = self._host.membership
+        return self._own._replace(address=membership.address_of(membership.me))
+
+    def _introduction(self) -> wire.Introduction:
+        name, urls, address = self._own_now()
+        identity = self._host.membership.identity_for(0)
+        return wire.Introduction(identity=identity, name=name, client_urls=urls, address=address)
+
+    def _take_reply(self, address: str, message: bytes, code: StatusCode, _: str) -> None:
+        self._waiting.discard(address)
+        if code is StatusCode.OK:
+            with suppress(DecodeError):
+                self._learn(wire.Introduction.FromString(message))
+
+    def _learn(self, said: wire.Introduction) -> None:
+        membership, identity = self._host.membership, said.identity
+        if identity.cluster_id and membership.cluster_id:
+            is_of_cluster = identity.cluster_id == membership.cluster_id
+        else:
+            is_of_cluster = bool(membership.digest) and identity.members_digest == membership.digest
+        if not is_of_cluster or identity.sender == membership.me:
+            return
+        with suppress(AddressError):
+            urls = tuple(str(parse_endpoint(url)) for url in said.client_urls)
+            profile = self._heard[identity.sender] = Profile(said.name, urls, said.address)
+            if profile.name or urls or identity.sender in self._host.state.profiles:
+                self._record(identity.sender, profile)
+
+    def _record(self, member: int, profile: Profile) -> None:
+        """On the leader, propose the profile if it is new. If that fails, its member introduces itself again."""
+        host = self._host
+        is_new = member in host.membership.addresses and host.state.profiles.get(member) != profile
+        if is_new and host.is_leader and host.cluster_version >= LIFETIMES_VERSION:
+            host.delegate(Write(Proposal(EntryKind.SETTINGS, encode_profile(member, profile)), BlockingCaller()))

@@ -1,0 +1,69 @@
+"""The names of members, and the URLs at which they serve clients.
+
+A profile is the payload of a SETTINGS entry, which earlier programs ignore. No result of an operation depends on it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from raftkv.raft.configuration import MalformedConfiguration, decode_configuration
+from raftkv.storage.json_fields import MALFORMED, number, text
+
+_MARK: Final = b"\0member "
+
+
+class Profile(NamedTuple):
+    name: str = ""
+    """Empty: the member has been given none."""
+    client_urls: tuple[str, ...] = ()
+    """A URL without a host (`http://:2379`) means the host in the member's address. Empty: clients use that address."""
+    address: str = ""
+    """The member's address when it announced this. A copy of a cluster has other addresses, and must not send its
+    clients to the original."""
+
+
+DEFAULT_PROFILE: Final = Profile()
+Profiles = Mapping[int, Profile]
+
+
+def profiles_to_json(profiles: Profiles) -> list[Any]:
+    return [[member, *profile] for member, profile in sorted(profiles.items())]
+
+
+def profiles_from_json(rows: Any) -> Profiles:
+    """Raises one of MALFORMED."""
+    return {
+        number(member): Profile(_unicode(name), tuple(map(_unicode, urls)), _unicode(address))
+        for member, name, urls, address in rows
+    }
+
+
+def _unicode(value: object) -> str:
+    """JSON allows lone surrogates, but protobuf does not."""
+    return text(value).encode().decode()
+
+
+def encode_profile(member: int, profile: Profile) -> bytes:
+    return _MARK + json.dumps(profiles_to_json({member: profile})).encode()
+
+
+def with_profile(profiles: Profiles, payload: bytes) -> Profiles:
+    """The profiles after a SETTINGS entry, which may have another kind of payload."""
+    if not payload.startswith(_MARK):
+        return profiles
+    try:
+        return {**profiles, **profiles_from_json(json.loads(payload[len(_MARK) :]))}
+    except MALFORMED:
+        return profiles
+
+
+def without_removed(profiles: Profiles, payload: bytes) -> Profiles:
+    """The profiles after a CONFIGURATION entry. A later member with the id of a removed one has a name of its own."""
+    try:
+        members = decode_configuration(payload).members
+    except MalformedConfiguration:
+        return profiles
+    return {member: profile for member, profile in profiles.items() if member in members}

@@ -1,0 +1,109 @@
+"""A running cluster gets ports of its own, and etcdctl adds a member by name."""
+
+import json
+import re
+import shutil
+
+import pytest
+
+from raftkv import Client
+from raftkv.local.cluster import write_config
+from tests.support.certificates import Authority
+from tests.support.long_tests import long_test
+from tests.support.processes import Cluster, Node, free_addresses, run, unexpected_in, wait_until
+from tests.support.rolling import Writers
+
+pytestmark = long_test
+
+
+def launch(node, **settings):
+    file = node.data_dir.with_suffix(".ini")
+    write_config(file, settings)
+    node.launch(f"--config={file}")
+
+
+def restart(node, client, **settings):
+    assert node.stop().status == 0
+    launch(node, **settings)
+    node.wait_ready()
+    index = max(row.commit_index for row in client.status())
+
+    def has_caught_up():
+        return any(row.id == node.id and row.commit_index > index for row in client.status())
+
+    wait_until(has_caught_up, f"{node} has caught up")
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_members_move_to_ports_of_their_own_while_clients_write(tmp_path, has_tls):
+    authority = Authority(tmp_path)
+    cert, key = authority.issue("node")
+    tls = {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca} if has_tls else {}
+    with Cluster(tmp_path, 3, tls, is_forked=True) as cluster:
+        cluster.ca = authority.ca if has_tls else None
+        cluster.start()
+        with cluster.client(30) as client, Writers(cluster.addresses, 1, 1, 30, ca=cluster.ca) as noticed:
+            for node, address in zip(cluster.nodes, free_addresses(3), strict=True):
+                client.add_member(node.id, address)
+                wait_until(lambda node=node: "has the new address" in node.log, "it knows its new address")
+                former, node.address = node.address, address
+                restart(node, client, CLIENT_LISTEN=former, **tls)
+            wait_until(lambda: [row.address for row in client.members()] == cluster.founders, "clients are told")
+            for node in cluster.nodes:
+                assert client.transfer_leadership(node.id) == node.id
+        assert noticed.failed == []
+        assert [unexpected_in(node.whole_log) for node in cluster.nodes] == ["", "", ""]
+
+
+def test_clients_move_to_ports_of_their_own_while_they_write(tmp_path):
+    clients = free_addresses(3)
+    with Cluster(tmp_path, 3, is_forked=True) as cluster:
+        cluster.start()
+        with cluster.client(30) as client, Writers(cluster.addresses, 1, 1, 30) as before:
+            for node, address in zip(cluster.nodes, clients, strict=True):
+                restart(node, client, CLIENT_LISTEN=f"{address}, {node.address}")
+        with Client(clients, 30) as client, Writers(clients, 1, 1, 30) as after:
+            for node, address in zip(cluster.nodes, clients, strict=True):
+                restart(node, client, CLIENT_LISTEN=address)
+            assert [row.address for row in client.members()] == clients
+        assert before.failed == after.failed == []
+        assert [node.status() for node in cluster.nodes] == [None] * 3
+
+
+def test_members_connect_without_tls_although_clients_use_it(tmp_path):
+    authority, clients = Authority(tmp_path), free_addresses(2)
+    cert, key = authority.issue("node")
+    with Cluster(tmp_path, 2, is_forked=True) as cluster, Client(clients[:1], 30, ca=authority.ca) as client:
+        for node, address in zip(cluster.nodes, clients, strict=True):
+            launch(node, CLIENT_LISTEN=address, TLS_CERT=cert, TLS_KEY=key, PEER_TLS="off")
+        client.set("key", "value")
+        assert client.get("key") == b"value"
+
+
+@pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
+def test_etcdctl_adds_a_member_by_name(tmp_path):
+    def etcdctl(*words):
+        return run(["etcdctl", f"--endpoints={clients[0]}", "--command-timeout=15s", *words], tmp_path).stdout
+
+    def listed():
+        members = json.loads(etcdctl("member", "list", "-w", "json") or "{}").get("members", [])
+        return [(member.get("name", ""), member.get("clientURLs", [])) for member in members]
+
+    *clients, peer = free_addresses(4)
+    expected = [(name, [f"http://{address}"]) for name, address in zip("abc", clients, strict=True)]
+    with Cluster(tmp_path, 2, is_forked=True) as cluster:
+        for node, name in zip(cluster.nodes, "ab", strict=True):
+            launch(node, NAME=name, CLIENT_LISTEN=clients[node.id - 1])
+        wait_until(lambda: listed() == expected[:2], "both have their names")
+        printed = etcdctl("member", "add", "c", f"--peer-urls=http://{peer}")
+        one, two = cluster.addresses
+        assert f'ETCD_INITIAL_CLUSTER="a=http://{one},b=http://{two},c=http://{peer}"' in printed
+        assert listed() == [*expected[:2], ("", [])]
+
+        added = Node(cluster, int(re.search(r"Member +(\w+) added", printed)[1], 16), peer)
+        added.joins = True
+        cluster.nodes.append(added)
+        launch(added, NAME="c", CLIENT_LISTEN=clients[2])
+        wait_until(lambda: listed() == expected, "the new member has its name")
+        with Client(clients[2:], 30) as client:
+            cluster.wait_voter(client, added)
