@@ -39,6 +39,7 @@ GROUPS = {
         *("raftkv/protocol/operations.py", "raftkv/protocol/protobuf.py"),
         *("raftkv/protocol/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
         *("raftkv/protocol/requests.py", "raftkv/state/etcd/transactions.py", "raftkv/state/etcd/writes.py"),
+        "raftkv/state/etcd/responses.py",
         *("raftkv/state/etcd/key_values.py", "raftkv/state/increments.py", "raftkv/state/term_settings.py"),
     ],
     "raftkv._client": [
@@ -47,7 +48,7 @@ GROUPS = {
         *("raftkv/client/pipeline/pipeline.py", "raftkv/client/pipeline/sender.py", "raftkv/client/worker.py"),
     ],
     "raftkv._server": [
-        *("raftkv/server/large_range.py", "raftkv/server/limits.py", "raftkv/server/methods.py"),
+        *("raftkv/server/range_reads.py", "raftkv/server/limits.py", "raftkv/server/methods.py"),
         *("raftkv/api/etcd/admission.py", "raftkv/server/backend.py"),
         *("raftkv/server/kv.py", "raftkv/api/etcd/methods.py", "raftkv/api/etcd/decoding.py"),
     ],

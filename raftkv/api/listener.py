@@ -6,6 +6,7 @@ Each kind has its own pool, so that no kind can starve another:
 
     peer      unary calls of members, which clients must not delay
     client    changes of the cluster, and work that would block the replica for long, such as searching all keys
+    answers   encodes large answers of etcd's API
     aside     Status
     install   InstallSnapshot
     backup    Backup, and Snapshot of etcd's API
@@ -102,6 +103,7 @@ class Listener:
         self._pools = {
             "peer": _pool("peer", 4 * peers),
             "client": _pool("client", limits.client_threads),
+            "answers": _pool("answers", 1),
             "aside": _pool("aside", _ASIDE_THREADS),
             "install": _pool("install", peers + 1),
             "backup": _pool("backup", _BACKUP_THREADS),

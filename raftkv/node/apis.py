@@ -58,6 +58,7 @@ class Apis:
     def tick(self) -> None:
         self.metrics.tick()
         self.etcd.admission.tick()
+        self.etcd.large_answers.tick()
         directory = self._server.directory
         known = {id: address for id, address in directory.client_addresses().items() if directory.endpoints_of(id)}
         if new := [wire.Member(id=id, address=address) for id, address in known.items() - self._announced.items()]:

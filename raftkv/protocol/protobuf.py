@@ -54,6 +54,14 @@ def encode_key_value(
     return b"".join((_BYTES[tag], _varint(len(begin) + len(value) + len(end)), begin, value, end))
 
 
+def size_with_value(key_value: bytes, value_bytes: int) -> int:
+    """The size that a result of `encode_key_value` without a value would have with a value of this size."""
+    if not value_bytes:
+        return len(key_value)
+    size = _number(key_value, 1)[0] + 1 + len(_varint(value_bytes)) + value_bytes
+    return 1 + len(_varint(size)) + size
+
+
 def decode_put(data: bytes) -> tuple[bytes, bytes] | None:
     """Decode a PutRequest that has a key and a value of less than 128 bytes each, and nothing else."""
     size = len(data)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 from raftkv.rpc import StatusCode, frames, headers, messages
@@ -284,23 +284,9 @@ class Call(Stream):
             connection.http2.send(self, data, headers.END_WELL, self.end)
         connection.push(may_wait=True)
 
-    def respond_in_pieces(
-        self, size: int, pieces: Iterator[bytes], run: Callable[[Callable[[], None]], object]
-    ) -> None:
-        """Like `respond`, for a message of `size` bytes. Each piece is taken only when the one before has been sent, by
-        the thread to which `run` passes its argument."""
-
-        def send_next() -> None:
-            piece = next(pieces, None)
-            if piece is None:
-                self.finish()
-            else:
-                self.send_plain(b"", piece, False, send_later)
-
-        def send_later() -> None:
-            run(send_next)
-
-        self.send_plain(self.head, messages.head(size), False, send_later)
+    def send_piece(self, data: bytes, sent: Callable[[], None]) -> None:
+        """Like `send`, for a piece of a message. The first one begins with `messages.head`."""
+        self.send_plain(self.head, data, False, sent)
 
     def send_plain(self, head: bytes, data: bytes, is_last: bool, sent: Callable[[], None] | None = None) -> None:
         """Answer a request that is not gRPC: with the headers `head` (`headers.begin_response`), which are empty in all

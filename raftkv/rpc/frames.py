@@ -126,6 +126,8 @@ Sent = Callable[[], None]
 
 EARLY_BYTES: Final = 1 << 16
 """If no more than this many bytes are unsent, new data counts as sent at once."""
+_JOINED_BYTES: Final = 1 << 18
+"""About the most that is joined for one system call. It stays in the processor's cache."""
 
 
 class Outgoing:
@@ -161,14 +163,32 @@ class Outgoing:
             else:
                 self.due.append(sent)
 
+    def write_data(self, stream: int, payload: memoryview) -> None:
+        """Add a DATA frame. A large payload is copied only once, by `next`."""
+        size = len(payload)
+        head = _pack_head(size << 8 | DATA, 0, stream)
+        if size < DEFAULT_FRAME:
+            self.parts.append(head + payload)
+        else:
+            self.parts.append(head)
+            self.parts.append(payload)
+        self.written += HEAD_BYTES + size
+
     def next(self) -> bytes | memoryview:
         """Remove and return the next data to send; empty if there is none. This is all data, unless the first piece is
-        large."""
+        large or there is very much."""
         parts = self.parts
         if not parts:
             return b""
         if len(parts) == 1 or len(parts[0]) > EARLY_BYTES:
             return parts.pop(0)
+        if self.written - self.taken > _JOINED_BYTES:
+            count = size = 0
+            while count < len(parts) and size < _JOINED_BYTES:
+                size += len(parts[count])
+                count += 1
+            self.parts = parts[count:]
+            return b"".join(parts[:count])
         self.parts = []
         return b"".join(parts)
 

@@ -63,7 +63,7 @@ class _Piece:
 
     __slots__ = ("end", "rest", "sent")
 
-    def __init__(self, data: bytes, end: bytes | None, sent: Sent | None) -> None:
+    def __init__(self, data: bytes | memoryview, end: bytes | None, sent: Sent | None) -> None:
         self.rest = memoryview(data)
         self.end = end
         self.sent = sent
@@ -202,7 +202,12 @@ class Http2(Generic[S]):
             self.answer_late_ping()  # the client's ping now has something to measure: see `_answer_ping`
             if head:
                 self.out.write(head)
-            self._wait(stream, _Piece(messages.head(len(data)) + data, end, sent))
+            first = self._max_frame - messages.HEAD_BYTES  # only the first frame is copied to put the head before it
+            if len(data) > first:
+                self._wait(stream, _Piece(messages.head(len(data)) + data[:first], None, None))
+                self._wait(stream, _Piece(memoryview(data)[first:], end, sent))
+            else:
+                self._wait(stream, _Piece(messages.head(len(data)) + data, end, sent))
             self._advance(stream)
             return
         self.room -= size
@@ -290,7 +295,7 @@ class Http2(Generic[S]):
                     return
                 self.room -= size
                 stream.room -= size
-                self.out.write(frame(frames.DATA, 0, stream.id, piece.rest[:size]))
+                self.out.write_data(stream.id, piece.rest[:size])
                 piece.rest = piece.rest[size:]
             waiting.popleft()
             self.out.write(b"" if piece.end is None else self._end_frames(stream, piece.end), piece.sent)

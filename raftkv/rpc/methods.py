@@ -75,10 +75,12 @@ class Methods:
         run: Run | None = None,
         calls: Calls | None = None,
         loop: Loop | None = None,
+        kind: str = "unary",
     ) -> None:
         """Register a unary method. `answer` may raise Refusal. If it returns None, it answers later with
-        `Call.respond`. Without `run`, it runs on the loop. `calls` limits the number of concurrent calls."""
-        method = _Unary(request_type, answer, run, calls, self._tally(path, "unary"), self.settle)
+        `Call.respond`. Without `run`, it runs on the loop. `calls` limits the number of concurrent calls. `kind`
+        is for metrics: `answer` may also send several messages."""
+        method = _Unary(request_type, answer, run, calls, self._tally(path, kind), self.settle)
         self._methods[path] = Method(method.begin, loop, is_long=calls is not None and calls.are_long)
 
     def streaming(

@@ -13,6 +13,7 @@ UNKNOWN, INVALID_ARGUMENT, _NOT_FOUND, _PERMISSION_DENIED, _RESOURCE_EXHAUSTED =
 _FAILED_PRECONDITION, _UNIMPLEMENTED, _INTERNAL, _UNAVAILABLE, UNAUTHENTICATED = 9, 12, 13, 14, 16
 STATUSES: Final[Mapping[int, StatusCode]] = {status.value[0]: status for status in StatusCode}
 _LARGER_THAN_MAX: Final = "grpc: received message larger than max"
+_READ_LESS: Final = "read in pages (limit), or with RangeStream; if the request has writes, they have been applied"
 
 
 class Failure(NamedTuple):
@@ -41,6 +42,14 @@ def response_too_large(size: int, limit: int) -> Failure:
     return Failure(_RESOURCE_EXHAUSTED, f"grpc: trying to send message larger than max ({size} vs. {limit})")
 
 
+def too_large_for_grpcio(size: int, limit: int) -> Failure:
+    return Failure(
+        _RESOURCE_EXHAUSTED,
+        f"the answer has {size} bytes, and with TRANSPORT = grpcio at most {limit} are sent at once (half of "
+        f"MAX_UNSENT_BYTES): {_READ_LESS}",
+    )
+
+
 def is_too_large(failure: Failure) -> bool:
     """Whether a request was refused because of its size, so that it would be refused again."""
     return failure == TOO_LARGE or failure.text.startswith(_LARGER_THAN_MAX)
@@ -60,6 +69,10 @@ TIMED_OUT_LEADER_LOST: Final = Failure(
 NOT_CAPABLE: Final = Failure(_UNAVAILABLE, "etcdserver: not capable")
 TOO_LARGE: Final = Failure(INVALID_ARGUMENT, "etcdserver: request is too large")
 TOO_MANY_REQUESTS: Final = Failure(UNKNOWN, "etcdserver: too many requests")
+TOO_MANY_READS: Final = Failure(
+    _RESOURCE_EXHAUSTED, "too many large reads wait, or their answers are not read (MAX_UNSENT_BYTES): try again later"
+)
+TOO_MANY_KEYS: Final = Failure(_RESOURCE_EXHAUSTED, f"the ranges of the transaction have too many keys: {_READ_LESS}")
 NOT_LEADER: Final = Failure(_FAILED_PRECONDITION, "etcdserver: not leader")
 BAD_TRANSFEREE: Final = Failure(_FAILED_PRECONDITION, "etcdserver: bad leader transferee")
 MEMBER_NOT_FOUND: Final = Failure(_NOT_FOUND, "etcdserver: member not found")

@@ -13,21 +13,19 @@ from raftkv.protocol.protobuf import only_header
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
-from raftkv.server.failures import TOO_LARGE, Failure, failure_of, response_too_large, too_large_message
+from raftkv.server.failures import TOO_LARGE, Failure, failure_of, too_large_message
 from raftkv.server.host import RunInBackground
-from raftkv.server.large_range import LargeRange, read_any_range
-from raftkv.server.methods import Reply
-from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, range_of_one_key, read_range, takes_long
+from raftkv.server.methods import Pending, Reply
+from raftkv.server.range_reads import RangeReads
+from raftkv.state.etcd.ranges import range_of_one_key, read_range
+from raftkv.state.etcd.responses import SMALL_BYTES, LargeResponse, range_response
 from raftkv.state.etcd.transactions import transact
 from raftkv.state.machine import StateMachine
 from raftkv.state.sorting import Sorter
-from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _GRPC_BYTES: Final = 1 << 19
 """In etcd, the gRPC library refuses a request that exceeds the limit by more than this, with an error of its own."""
-_MAX_RESPONSE_BYTES: Final = (1 << 31) - 1
-"""The largest message that protobuf allows."""
 
 
 class Response(Protocol):
@@ -51,9 +49,8 @@ def _attempt(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], tupl
     return attempt
 
 
-def _reply_measured(large: LargeRange, reply: Reply) -> None:
-    large.measure()
-    reply(large if large.size <= _MAX_RESPONSE_BYTES else response_too_large(large.size, _MAX_RESPONSE_BYTES))
+def _reply_message(reply: Reply, outcome: object) -> None:
+    reply(rpc.TxnResponse.FromString(outcome.encode()) if isinstance(outcome, LargeResponse) else outcome)
 
 
 class KV:
@@ -66,12 +63,12 @@ class KV:
         run_in_background: RunInBackground,
         max_operations: int,
         max_request_bytes: int = checks.MAX_REQUEST_BYTES,
+        lacks_room: Callable[[], bool] = bool,
     ) -> None:
         """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
-        `max_request_bytes` is the size of the largest write."""
+        `max_request_bytes` is the size of the largest write. For `lacks_room` see `RangeReads`."""
         self._backend = backend
-        self._sorter = sorter
-        self._run_in_background = run_in_background
+        self.ranges = RangeReads(backend, sorter, run_in_background, lacks_room)
         self._max_operations = max_operations
         self._max_request_bytes = max_request_bytes
         self.failed_writes = 0
@@ -80,30 +77,29 @@ class KV:
 
     def range(self, request: rpc.RangeRequest, caller: Caller, reply: Reply) -> None:
         checks.check_range(request)
-        self._read_ranges([request], lambda store: read_range(store, request), caller, reply, request.serializable)
+        self.ranges.begin([request], partial(read_range, request=request), caller, reply, request.serializable)
 
-    def encoded_range(self, request: rpc.RangeRequest, caller: Caller, reply: Reply) -> None:
-        """Like `range`, for a client: the response may also be encoded already, or be a measured `LargeRange`."""
+    def encoded_range(self, request: rpc.RangeRequest, caller: Caller, reply: Reply) -> Pending | None:
+        """Like `range`, for a client: the response may also be encoded already, or be a `LargeResponse`."""
         key, is_serializable = request.key, request.serializable
         # Two bytes precede a key of less than 128 bytes, and `serializable` has two. A request with a longer key, or
         # with any other field, has more bytes.
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
             checks.check_range(request)
-            measuring = partial(self._measure, reply)
-            self._read_ranges([request], partial(read_any_range, request=request), caller, measuring, is_serializable)
-            return
+            select = partial(range_response, request=request)
+            return self.ranges.begin([request], select, caller, reply, is_serializable)
         backend = self._backend
 
-        def read(machine: StateMachine) -> bytes:
-            return range_of_one_key(backend.encoded_header(machine.revision), key, machine.find(key))
+        def read(machine: StateMachine) -> object:
+            header, record = backend.encoded_header(machine.revision), machine.find(key)
+            if record is None or len(record) <= SMALL_BYTES:
+                return range_of_one_key(header, key, record)
+            response = range_response(machine, request)
+            response.header.MergeFromString(header)
+            return response
 
         backend.read(read, caller, reply, is_serializable)
-
-    def _measure(self, reply: Reply, outcome: object) -> None:
-        if isinstance(outcome, LargeRange):
-            self._run_in_background(partial(_reply_measured, outcome, reply))
-        else:
-            reply(outcome)
+        return None
 
     def put(self, request: rpc.PutRequest | Operation, caller: Caller, reply: Reply) -> None:
         if isinstance(request, Operation):
@@ -120,13 +116,18 @@ class KV:
         )
 
     def txn(self, request: rpc.TxnRequest, caller: Caller, reply: Reply) -> None:
+        """For transactions that read only single keys."""
+        self.encoded_txn(request, caller, partial(_reply_message, reply))
+
+    def encoded_txn(self, request: rpc.TxnRequest, caller: Caller, reply: Reply) -> Pending | None:
+        """Like `txn`, for a client: the response may also be a `LargeResponse`."""
         if checks.check_transaction(request, self._max_operations):
             ranges = [op.request_range for op in (*request.success, *request.failure)]
             is_serializable = all(each.serializable for each in ranges) and bool(ranges)
             ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
-            self._read_ranges(ranges, lambda store: transact(store, request), caller, reply, is_serializable)
-        else:
-            self.write(request_operation(RequestKind.TXN, request), rpc.TxnResponse, caller.revision, reply)
+            return self.ranges.begin(ranges, partial(transact, request=request), caller, reply, is_serializable)
+        self.write(request_operation(RequestKind.TXN, request), rpc.TxnResponse, caller.revision, reply)
+        return None
 
     def compact(self, request: rpc.CompactionRequest, caller: Caller, reply: Reply) -> None:
         self.write(request_operation(RequestKind.COMPACT, request), rpc.CompactionResponse, caller.revision, reply)
@@ -154,6 +155,8 @@ class KV:
                 reply(failure_of(ERRORS[outcome.value]))
             elif outcome.response is None and response is rpc.PutResponse:
                 reply(only_header(self._backend.encoded_header(outcome.revision)))
+            elif isinstance(outcome.response, LargeResponse) and outcome.response.has_copies:
+                self.ranges.run_in_background(partial(self._read_copies, outcome.response, outcome.revision, reply))
             else:
                 self._reply(outcome.response or response(), outcome.revision, reply)
 
@@ -170,44 +173,9 @@ class KV:
 
         self._backend.read(_attempt(read), caller, answer)
 
-    def _read_ranges(
-        self,
-        ranges: list[rpc.RangeRequest],
-        read: Callable[[Store | RangeCopy], R],
-        caller: Caller,
-        reply: Reply,
-        is_serializable: bool,
-    ) -> None:
-        """Reply with the result of `read`, which may read only these ranges. If they are large, another thread reads
-        them, and the replica's lock is held only while they are copied."""
-        of_many = [each for each in ranges if each.range_end]
-
-        def attempt(machine: StateMachine) -> R | RangeCopy | None:
-            if of_many and self._sorter.is_needed_by(machine, *bounds_of_all(of_many)):
-                return None
-            return copy_ranges(machine, *ranges) if takes_long(machine, *ranges) else read(machine)
-
-        def answer(outcome: tuple[R | RangeCopy | None, int] | Failure) -> None:
-            if isinstance(outcome, Failure):
-                reply(outcome)
-                return
-            found, revision = outcome
-            if found is None:
-                self._sorter.run_when_sorted(lambda: self._read_ranges(ranges, read, caller, reply, is_serializable))
-            elif isinstance(found, RangeCopy):
-                self._run_in_background(lambda: self._read_copy(found, read, reply))
-            else:
-                self._reply(found, revision, reply)
-
-        self._backend.read(_attempt(attempt), caller, answer, is_serializable)
-
-    def _read_copy(self, copy: RangeCopy, read: Callable[[RangeCopy], R], reply: Reply) -> None:
-        try:
-            response = read(copy)
-        except RequestFailed as failed:
-            reply(failure_of(failed.error))
-        else:
-            self._reply(response, copy.revision, reply)
+    def _read_copies(self, response: LargeResponse, revision: int, reply: Reply) -> None:
+        response.read_copies()
+        self._reply(response, revision, reply)
 
     def _reply(self, response: R, revision: int, reply: Reply) -> None:
         response.header.MergeFromString(self._backend.encoded_header(revision))

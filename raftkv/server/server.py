@@ -20,6 +20,7 @@ from raftkv.server.access.passwords import Passwords
 from raftkv.server.access.token_exchange import TokenExchange
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.backend import Backend
+from raftkv.server.budgets import AnswerBudget
 from raftkv.server.directory import Directory
 from raftkv.server.failures import SERVER_STOPPED, Failure
 from raftkv.server.host import BlockingCaller, Host, RunInBackground
@@ -79,7 +80,10 @@ class Server:
         self.backend = Backend(host, self._link, timeout, limits.max_batch_bytes)
         self._sorter = Sorter(machine, self.read_locally)
         largest = min(limits.max_request_bytes, limits.max_batch_bytes - ENCODING_BYTES)
-        self.kv = KV(self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest)
+        self.answers = answers = AnswerBudget(limits.max_unsent_bytes, limits.share_per_address)
+        self.kv = KV(
+            self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest, lambda: answers.is_short
+        )
         self.watches = WatchHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
         self.lessor = Lessor(
             self._read_leases,
@@ -174,6 +178,7 @@ class Server:
         """Repeat what has failed, and end what has timed out. Called every TICK_S seconds."""
         self.backend.run()
         self.backend.tick()
+        self.kv.ranges.tick()
         self.locks.tick()
         self._link.tick()
         self._token_exchange.tick()
@@ -197,6 +202,7 @@ class Server:
 
     def _fail_all(self, failure: Failure) -> None:
         self.locks.fail_all(failure)
+        self.kv.ranges.fail_waiting(failure)
         self.backend.fail_all(failure)
 
     # ---- for the parts -----------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Final
 
 from raftkv.state.etcd.creation_order import CreationOrder
+from raftkv.state.pauses import let_others_run
 
 _CHUNK_KEYS: Final = 1000
 """An insertion moves half of a chunk's keys on average, and `KeyIndex.frozen` copies the list of chunks. With this
@@ -93,6 +94,21 @@ class SortedKeys:
         return None
 
 
+class _FrozenKeys(SortedKeys):
+    """A copy for a thread without the replica's lock, which may read very many keys."""
+
+    __slots__ = ()
+
+    def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        return chain.from_iterable(_with_pauses(self._slices(start, end)))
+
+
+def _with_pauses(chunks: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
+    for chunk in chunks:
+        yield chunk
+        let_others_run()
+
+
 class KeyIndex(SortedKeys):
     """Only the thread that holds the replica's lock may use it."""
 
@@ -124,7 +140,7 @@ class KeyIndex(SortedKeys):
         many keys than for few, but the changed keys of the range have to be inserted first."""
         self._prepare(start, end)
         self._shared = set(map(id, self._chunks))
-        return SortedKeys(self._chunks.copy(), self._first.copy())
+        return _FrozenKeys(self._chunks.copy(), self._first.copy())
 
     def copy(self) -> list[bytes]:
         """Copy all keys, unsorted and with duplicates. This takes 10 ms for a million."""

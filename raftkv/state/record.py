@@ -63,6 +63,10 @@ def value_of(record: bytes) -> bytes:
     return record[VALUE_AT:] if record[FLAGS_AT] < 0x80 else record[VALUE_AT:_LEASE_AT]
 
 
+def value_size_of(record: bytes) -> int:
+    return len(record) - VALUE_AT + (0 if record[FLAGS_AT] < 0x80 else _LEASE_AT)
+
+
 def lease_of(record: bytes) -> int:
     """Return the id of the lease; 0: none."""
     if record[FLAGS_AT] < 0x80:

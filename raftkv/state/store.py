@@ -77,10 +77,6 @@ class Found(NamedTuple):
         ]
 
 
-def keys_with_prefix(keys: Iterable[bytes], prefix: bytes) -> list[bytes]:
-    return sorted(key for key in keys if key.startswith(prefix))
-
-
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Store:
     def __init__(self) -> None:
@@ -164,7 +160,7 @@ class Store:
 
     def all_keys(self) -> list[bytes]:
         """Return all keys, unsorted. Call this with the replica's lock. All readers between two changes get the same
-        list, and should filter and sort it without the lock (`keys_with_prefix`)."""
+        list, and should filter and sort it without the lock."""
         if self._all_keys_at != self.revision:
             self._all_keys_at, self._all_keys = self.revision, self._records.keys()
         return self._all_keys

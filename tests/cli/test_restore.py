@@ -23,7 +23,7 @@ from raftkv.raft.configuration import decode_configuration
 from raftkv.raft.types import EntryKind, HardState
 from raftkv.replica.saving import load_snapshot
 from raftkv.state.auth.auth import Auth, Role, User
-from raftkv.state.etcd import transactions
+from raftkv.state.etcd import responses
 from raftkv.state.etcd.ranges import require_readable
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode, encode
@@ -452,7 +452,7 @@ def test_force_new_cluster_leaves_out_the_reads_of_transactions(
     assert result.status is Status.DONE
     survivor(tmp_path / "old", driver, commit_index=5)
     reads: list[object] = []
-    monkeypatch.setattr(transactions, "read_range", lambda *read: reads.append(read))
+    monkeypatch.setattr(responses, "select_range", lambda *read: reads.append(read))
     assert read_survivor(str(tmp_path / "old")).last.index == driver.log[-1].index
     assert reads == []
 

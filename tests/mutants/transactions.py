@@ -17,7 +17,7 @@ def _mutant(name: str, *patch: str, tests: tuple[str, ...] = _STORES) -> Mutant:
 TRANSACTIONS = [
     _mutant(
         "a session forgets which operations of a transaction were carried out",
-        *(_REQUESTS, "execute_request", "Status.DONE if response.succeeded else Status.NOT_DONE", "Status.DONE"),
+        *(_REQUESTS, "execute_request", "Status.DONE if message.succeeded else Status.NOT_DONE", "Status.DONE"),
     ),
     _mutant(
         "a session forgets whether a transaction has changed a key",

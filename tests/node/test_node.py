@@ -24,7 +24,7 @@ from raftkv.raft.messages import AppendEntries, InstallSnapshot
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, HardState, LogPosition, SnapshotMeta
 from raftkv.replica.inputs import Input, NotLeader, Unreachable, Write
 from raftkv.server.failures import Failure
-from raftkv.state.etcd import transactions
+from raftkv.state.etcd import responses
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import encode, meta_of
 from raftkv.state.term_settings import encode_settings
@@ -106,7 +106,7 @@ def test_replay_sorts_the_keys_once_a_write_needs_a_range() -> None:
 
 def test_replay_leaves_out_the_reads_of_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
     reads: list[Any] = []
-    monkeypatch.setattr(transactions, "read_range", lambda *read: reads.append(read))
+    monkeypatch.setattr(responses, "select_range", lambda *read: reads.append(read))
     put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"k"))
     read = rpc.RequestOp(request_range=rpc.RangeRequest(key=b"\0", range_end=b"\0"))
     machine = replayed([request_operation(RequestKind.TXN, rpc.TxnRequest(success=[put, read]))])

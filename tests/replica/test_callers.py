@@ -20,8 +20,8 @@ from raftkv.replica.inputs import (
     Unknown,
     Unreachable,
 )
-from raftkv.state.etcd import transactions
-from raftkv.state.etcd.ranges import read_range
+from raftkv.state.etcd import responses
+from raftkv.state.etcd.ranges import select_range
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.lone_replica import DONE, NO_LEASES, LoneReplica, leading
 from tests.support.raft_cluster import Cluster
@@ -78,11 +78,11 @@ def test_transaction_reads_only_where_its_caller_waits(monkeypatch: pytest.Monke
     for member in cluster.members.values():
         member.machine._use_settings(SETTINGS)
 
-    def note_and_read(store: Any, request: rpc.RangeRequest) -> rpc.RangeResponse:
+    def note_and_read(store: Any, request: rpc.RangeRequest) -> Any:
         readers.append(store)
-        return read_range(store, request)
+        return select_range(store, request)
 
-    monkeypatch.setattr(transactions, "read_range", note_and_read)
+    monkeypatch.setattr(responses, "select_range", note_and_read)
     put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"k", value=b"v"))
     read = rpc.RequestOp(request_range=rpc.RangeRequest(key=b"k"))
     answer = cluster.batch(leader.id, request_operation(RequestKind.TXN, rpc.TxnRequest(success=[put, read])))

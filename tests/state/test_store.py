@@ -4,9 +4,10 @@ import threading
 
 import pytest
 
+from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import Record
-from raftkv.state.store import KEY_OVERHEAD_BYTES, keys_with_prefix
+from raftkv.state.store import KEY_OVERHEAD_BYTES
 from tests.support.machines import record_of
 from tests.support.state_driver import (
     DONE,

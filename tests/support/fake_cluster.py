@@ -29,13 +29,13 @@ from typing import Any, NoReturn
 
 import grpc
 
+from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.api.native.stream_requests import _results, _values, _without
 from raftkv.protocol.errors import RequestFailed
 from raftkv.protocol.operations import Batch, SizeLimits, decode_batch, find_refused
 from raftkv.raft.types import EntryKind
 from raftkv.state.etcd.ranges import read_range
 from raftkv.state.machine import StateMachine
-from raftkv.state.store import keys_with_prefix
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 from raftkv.wire.raft_pb2 import (
     BackupReply,

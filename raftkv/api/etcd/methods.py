@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from raftkv.api.etcd.admission import Admission, finish
+from raftkv.api.etcd.large_answers import LargeAnswers, stream_message
 from raftkv.api.guard import Guard, refusal_of
 from raftkv.protocol.checks import check_request
 from raftkv.protocol.errors import RequestFailed
-from raftkv.rpc.call import AnyCall, Call, Refusal, at_end
+from raftkv.rpc.call import AnyCall, Refusal, at_end
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.callers import Caller, Denied
 from raftkv.server.access.permissions import permissions_of
 from raftkv.server.failures import Failure, failure_of
-from raftkv.server.large_range import LargeRange
 from raftkv.server.methods import Method, Pending, Reply, serve
 from raftkv.server.server import Server
+from raftkv.state.etcd.responses import LargeResponse
+
+RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"
+"""It differs from Range only in that its response may be divided into several messages."""
 
 
 class UnaryMethod:
@@ -29,6 +33,7 @@ class UnaryMethod:
         server: Server,
         guard: Guard,
         admission: Admission,
+        large: LargeAnswers,
         is_open: bool,
         is_long: bool,
     ) -> None:
@@ -37,7 +42,8 @@ class UnaryMethod:
         self._method = method
         self._callers = server.callers
         self._run_queued = server.backend.run
-        self._run_in_background = server.run_in_background
+        self._large = large
+        self._is_streamed = path == RANGE_STREAM
         self._max_txn_ops = server.limits.max_txn_ops
         self._guard = guard
         self._admission = admission
@@ -46,16 +52,15 @@ class UnaryMethod:
 
     def answer(self, request: Any, call: AnyCall) -> None:
         def reply(outcome: Any) -> None:
-            if isinstance(outcome, bytes):
-                call.respond(outcome)
-            elif isinstance(outcome, Failure):
+            if isinstance(outcome, Failure):
                 finish(call, outcome)
-            elif isinstance(outcome, LargeRange):
-                self._respond_large(call, outcome)
             elif isinstance(outcome, Exception):
                 refuse(self._path, call, outcome)
+            elif isinstance(outcome, LargeResponse):
+                (self._large.stream if self._is_streamed else self._large.respond)(call, outcome)
             else:
-                call.respond(outcome.SerializeToString())
+                data = outcome if isinstance(outcome, bytes) else outcome.SerializeToString()
+                call.respond(stream_message(data) if self._is_streamed else data)
 
         if self._is_open or not self._callers.state.auth.enabled:
             if self._is_long:
@@ -63,12 +68,6 @@ class UnaryMethod:
             self._begin(call, request, self._callers.unchecked, reply)
         else:
             self._begin_checked(call, request, reply)
-
-    def _respond_large(self, call: Any, response: LargeRange) -> None:
-        if isinstance(call, Call):
-            call.respond_in_pieces(response.size, response.pieces(), self._run_in_background)
-        else:  # grpcio and the JSON gateway need a whole message; `join` releases the interpreter's lock
-            call.respond(b"".join(response.pieces()))
 
     def _begin_checked(self, call: AnyCall, request: Any, reply: Reply) -> None:
         try:

@@ -11,8 +11,9 @@ from raftkv.api.etcd.admission import Admission, finish, refusal_with
 from raftkv.api.etcd.checked_watch_stream import CheckedWatchStream
 from raftkv.api.etcd.cluster import Cluster
 from raftkv.api.etcd.decoding import PutRequest, TransactionRequest
+from raftkv.api.etcd.large_answers import LargeAnswers
 from raftkv.api.etcd.maintenance import Maintenance
-from raftkv.api.etcd.methods import UnaryMethod
+from raftkv.api.etcd.methods import RANGE_STREAM, UnaryMethod
 from raftkv.api.etcd.watch_stream import WatchStream
 from raftkv.api.guard import Guard
 from raftkv.api.listener import Listener
@@ -51,13 +52,17 @@ class EtcdApi:
         self._cluster = Cluster(host, backend, server.member_changes, server.directory, background, listener.has_tls)
         self._maintenance = Maintenance(host, backend, server.kv, background, lambda: list(host.state.alarms))
         self.admission = Admission(host.status, server.election_timeout, server.timeout)
+        self.large_answers = large = LargeAnswers(
+            server.answers, server.limits.max_unsent_bytes, listener.pool("answers")
+        )
 
         methods, loop, admit = listener.methods, listener.client_loop, self.admission.stream
         for name, (request_type, method) in self._unary_methods().items():
             path = f"/{name}"
-            unary = UnaryMethod(path, method, server, guard, self.admission, path in _OPEN, path in _LONG)
+            unary = UnaryMethod(path, method, server, guard, self.admission, large, path in _OPEN, path in _LONG)
             calls = listener.logins if path == _LOGIN else listener.long_calls if path in _LONG else listener.calls
-            methods.unary(path, request_type, unary.answer, None, calls, loop)
+            kind = "server_stream" if path == RANGE_STREAM else "unary"
+            methods.unary(path, request_type, unary.answer, None, calls, loop, kind)
         methods.bidirectional(_KEEP_ALIVE, admit(self._begin_keep_alive), loop)
         methods.bidirectional(_OBSERVE, admit(lambda call: _Observation(server, guard, call)), loop)
         methods.bidirectional(_WATCH, admit(self._begin_watch), loop)
@@ -70,9 +75,10 @@ class EtcdApi:
         kv, leases = server.kv, server.leases
         return {
             "etcdserverpb.KV/Range": (rpc.RangeRequest, kv.encoded_range),
+            "etcdserverpb.KV/RangeStream": (rpc.RangeRequest, kv.encoded_range),
             "etcdserverpb.KV/Put": (cast(type[Message], PutRequest), kv.put),
             "etcdserverpb.KV/DeleteRange": (rpc.DeleteRangeRequest, kv.delete_range),
-            "etcdserverpb.KV/Txn": (cast(type[Message], TransactionRequest), kv.txn),
+            "etcdserverpb.KV/Txn": (cast(type[Message], TransactionRequest), kv.encoded_txn),
             "etcdserverpb.KV/Compact": (rpc.CompactionRequest, kv.compact),
             "etcdserverpb.Lease/LeaseGrant": (rpc.LeaseGrantRequest, leases.grant),
             "etcdserverpb.Lease/LeaseRevoke": (rpc.LeaseRevokeRequest, leases.revoke),

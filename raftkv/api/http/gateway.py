@@ -6,6 +6,7 @@ Each request calls the gRPC method of its path, and the messages of the answer a
 from __future__ import annotations
 
 import json
+import logging
 import re
 import string
 import threading
@@ -25,7 +26,10 @@ from raftkv.rpc.connection import Method
 from raftkv.rpc.sockets.accounts import Account
 from raftkv.server.failures import INVALID_ARGUMENT, UNKNOWN, Failure
 from raftkv.server.host import RunInBackground
+from raftkv.state.etcd.responses import LargeResponse
 from raftkv.wire.etcd import election_pb2, lock_pb2, rpc_pb2  # noqa: F401 (they register the methods' descriptions)
+
+log = logging.getLogger("raftkv")
 
 _SERVICES: Final = {
     "kv": ("etcdserverpb.KV", "range=Range put=Put deleterange=DeleteRange txn=Txn compaction=Compact"),
@@ -103,6 +107,8 @@ _HTTP_STATUSES: Final = {
 """gRPC status -> HTTP status. All others become 500."""
 
 
+_NO_KEYS: Final = b'"kvs":[{}]'
+"""Marks where keys are left out. A real KeyValue is never empty, and base64 has no such characters."""
 _LARGE_BYTES: Final = 64 << 10
 """A background thread converts requests, and the answers of unary methods, if they have this size or more. Converting
 many small objects may take seconds, during which the thread that reads all clients' connections would be blocked, or
@@ -216,6 +222,36 @@ class _JsonCall(HttpCaller):
         else:
             self._run_in_background(convert)
 
+    def json_pieces(self, response: LargeResponse) -> Iterator[bytes]:
+        """Convert a large response piece by piece, for `send_json`. Ends the call after the last piece."""
+        left_out = response.left_out()
+        for place, _ in left_out:
+            place.kvs.add()
+        first, *others = _dump(_as_dict(response.message)).split(_NO_KEYS)
+        yield first
+        for (_, found), following in zip(left_out, others, strict=True):
+            separator = b'"kvs":['
+            for piece in found.pieces():
+                yield separator + _dump(_as_dict(rpc_pb2.RangeResponse.FromString(piece))["kvs"])[1:-1]
+                separator = b","
+            yield b"]" + following
+        self.finish()
+
+    def send_json(self, piece: bytes, sent: Callable[[], None]) -> None:
+        self._begin()
+        self._response.send(piece, sent)
+
+    def attempt(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except Exception:
+            log.exception("a call has failed for a reason that is a bug")
+            self.cancel()
+
+    def cancel(self) -> None:
+        self._response.abort()
+        self.end()
+
     def finish(self, code: StatusCode = StatusCode.OK, details: str = "") -> None:
         self.code = code
         if code is StatusCode.OK:
@@ -253,7 +289,7 @@ class _JsonCall(HttpCaller):
             self._response.begin()
 
     def _decode(self, data: bytes) -> dict[str, Any]:
-        return json_format.MessageToDict(self._response_type.FromString(data), preserving_proto_field_name=True)
+        return _as_dict(self._response_type.FromString(data))
 
 
 # ---- JSON ------------------------------------------------------------------------------------------------------------
@@ -367,6 +403,10 @@ def _go_type(field: Any) -> str:
         return _FIELD_TYPES[field.type][0]
     package, _, name = field.enum_type.full_name.removeprefix("raftkv.").partition(".")
     return f"{package}.{name.replace('.', '_')}"
+
+
+def _as_dict(message: Message) -> dict[str, Any]:
+    return json_format.MessageToDict(message, preserving_proto_field_name=True)
 
 
 def _dump(value: object) -> bytes:

@@ -66,5 +66,8 @@ class Http2Exchange:
                 is_last = True
         self._call.send_plain(head, data, is_last, sent)
 
+    def abort(self) -> None:
+        self._call.cancel()
+
     def _refuse(self, status: int, text: str) -> None:
         self._response.respond(status, f"{text}\n".encode(), "text/plain", headers=())

@@ -34,6 +34,8 @@ class Connection(Protocol):
     def write(self, data: bytes, sent: Callable[[], None] | None = None) -> None: ...
     def set_answering(self, is_answering: bool) -> None: ...
 
+    def break_off(self) -> None: ...
+
     def leave(self) -> None:
         """Close the connection once everything has been sent."""
 
@@ -80,6 +82,7 @@ class Responder(Protocol):
     @property
     def account(self) -> Account: ...
     def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None: ...
+    def abort(self) -> None: ...
 
 
 class Response:
@@ -134,6 +137,10 @@ class Response:
 
     def end(self) -> None:
         self._session.send(self, h11.EndOfMessage())
+
+    def abort(self) -> None:
+        """End at once, and drop what is unsent. The client notices that the response is incomplete."""
+        self._session.abort()
 
 
 Handle = Callable[[Request, Response], None]
@@ -195,6 +202,9 @@ class Http1Connection:
             self.connection.write(data, sent)
         if is_over:
             self._go_on()
+
+    def abort(self) -> None:
+        self.connection.break_off()
 
     def _go_on(self) -> None:
         """Process the received requests. Each has to wait until the one before it is answered."""

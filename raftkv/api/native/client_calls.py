@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 from raftkv.api.guard import refusal_of
 from raftkv.api.native import text_form
-from raftkv.api.native.budgets import AnswerBudget, size_of_list
 from raftkv.api.native.context import ClientContext
+from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.protocol.errors import ERRORS, RequestError
 from raftkv.protocol.operations import (
     OUTDATED,
@@ -39,12 +39,13 @@ from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.callers import Caller, Denied
 from raftkv.server.access.permissions import Permission, Read, permissions_of_operation, permissions_of_prefix
 from raftkv.server.access.revocations import with_digests
+from raftkv.server.budgets import AnswerBudget, size_of_list
 from raftkv.server.failures import STATUSES, UNAUTHENTICATED, Failure
 from raftkv.server.host import remaining_time
 from raftkv.server.limits import invalid
 from raftkv.server.methods import Reply
 from raftkv.state.machine import StateMachine
-from raftkv.state.store import Found, keys_with_prefix
+from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 
 
@@ -245,7 +246,7 @@ class _WaitingCall:
 
     def answer(self, outcome: Outcome) -> None:
         if self._in_background:
-            self._context.run_in_background(lambda: self._answer(outcome))
+            self._context.run_long(lambda: self._answer(outcome))
         else:
             self._answer(outcome)
 

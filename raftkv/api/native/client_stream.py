@@ -3,7 +3,7 @@
 This module does the flow control; stream_requests.py processes the requests. No thread waits here: the thread that has
 a result sends the answer. A request is processed only while few requests are unanswered and few bytes of answers are
 unsent. Later requests wait, and the flow-control window is not extended. So a client that does not read its answers
-can't fill the node's memory. Budgets limit the memory for all clients together (budgets.py).
+can't fill the node's memory. Budgets limit the memory for all clients together (server/budgets.py).
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from raftkv.api.native.budgets import MAX_UNSENT_OF_STREAM, SMALL_ANSWER_BYTES
 from raftkv.api.native.checked_requests import CheckedRequests
 from raftkv.api.native.context import ClientContext
 from raftkv.api.native.stream_requests import StreamRequests
@@ -23,6 +22,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, at_end
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.access.callers import Caller
+from raftkv.server.budgets import MAX_UNSENT_OF_STREAM, SMALL_ANSWER_BYTES
 from raftkv.wire import raft_pb2 as wire
 
 MAX_UNANSWERED_REQUESTS: Final = 64
@@ -177,7 +177,7 @@ class ClientStream:
             self._context.answers.release(size, self.account)
         self._context.answers.forget(self)
 
-    # ---- as an AnswerHolder (budgets.py) -----------------------------------------------------------------------------
+    # ---- as an AnswerHolder (server/budgets.py) ----------------------------------------------------------------------
 
     def unsent(self) -> tuple[int, float]:
         with self._lock:
@@ -188,9 +188,11 @@ class ClientStream:
 
     # ---- answers -----------------------------------------------------------------------------------------------------
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0) -> None:
-        """Send an answer. `reserved` is the number of bytes that were reserved for it."""
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Sequence[bytes] = ()) -> None:
+        """See `AnswerStream`."""
         data = reply.SerializeToString()
+        if rest:
+            data = b"".join([data, *rest])  # this releases the interpreter's lock
         if not reserved and self._call.takes(len(data)):  # the client reads fast: the answer counts as sent
             self._call.send(data)
             self.sent(0)

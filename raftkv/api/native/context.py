@@ -5,10 +5,11 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter, deque
+from collections.abc import Callable
 from typing import Protocol
 
-from raftkv.api.native.budgets import AnswerBudget, RequestBudget
 from raftkv.rpc import StatusCode
+from raftkv.server.budgets import RequestBudget
 from raftkv.server.host import RunInBackground
 from raftkv.server.server import Server
 
@@ -31,7 +32,7 @@ class ClientContext:
         self.limits = limits = server.limits
         share = max(int(limits.max_waiting_bytes * limits.share_per_address), limits.max_batch_bytes)
         self.requests = RequestBudget(limits.max_waiting_bytes, share)
-        self.answers = AnswerBudget(limits.max_unsent_bytes, limits.share_per_address)
+        self.answers = server.answers
         self.run_in_background = run_in_background
         self.refused: Counter[StatusCode] = Counter()
         """How many requests in streams were refused, by status. If two threads count at once, one count may be lost,
@@ -39,6 +40,9 @@ class ClientContext:
         self._calls: deque[tuple[float, PendingCall]] = deque()
         """The calls to which the client gave no deadline, each as (end of its timeout, call). Sorted, since all of them
         have the same timeout."""
+        self._long: deque[Callable[[], None]] = deque()
+        """The work of `run_long`. The first is in progress."""
+        self._long_lock = threading.Lock()
         self._stopping = threading.Event()
         # This needs a thread of its own, since the one that holds the replica's lock may be blocked by a hanging disk.
         self._thread = threading.Thread(target=self._end_overdue_calls, name="overdue", daemon=True)
@@ -48,6 +52,23 @@ class ClientContext:
 
     def stop(self) -> None:
         self._stopping.set()
+
+    def run_long(self, work: Callable[[], None]) -> None:
+        """Like `run_in_background`, but one at a time: several busy threads would be no faster, and would keep the
+        interpreter's lock from the heartbeats."""
+        with self._long_lock:
+            self._long.append(work)
+            is_first = len(self._long) == 1
+        if is_first:
+            self.run_in_background(self._work_long)
+
+    def _work_long(self) -> None:
+        has_more = True
+        while has_more:
+            self._long[0]()
+            with self._long_lock:
+                self._long.popleft()
+                has_more = bool(self._long)
 
     def expire_later(self, call: PendingCall) -> None:
         """End the call after `limits.call_timeout`, the timeout for calls without a deadline."""

@@ -13,6 +13,7 @@ member does not lead, that an earlier write of the stream has failed, or that ri
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -20,8 +21,8 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.api.guard import refusal_of
-from raftkv.api.native.budgets import size_of_list
 from raftkv.api.native.context import ClientContext
+from raftkv.api.native.key_lists import encode_keys, keys_with_prefix
 from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import (
     ASK_AGAIN,
@@ -36,6 +37,7 @@ from raftkv.protocol.operations import (
     decode_batch,
     encode_operations,
 )
+from raftkv.protocol.protobuf import field_head
 from raftkv.replica.inputs import Applied, NotLeader, Outcome, Served, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
@@ -43,14 +45,16 @@ from raftkv.rpc.sockets.accounts import Account
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.callers import Caller, Denied
 from raftkv.server.access.permissions import permissions_of
+from raftkv.server.budgets import SMALL_ANSWER_BYTES, size_of_list
 from raftkv.server.failures import MALFORMED, UNKNOWN_METHOD, Failure
 from raftkv.server.host import RunInBackground
-from raftkv.server.large_range import LargeRange
 from raftkv.server.limits import ONLY_MEMBERS, invalid
 from raftkv.server.methods import Method
 from raftkv.server.server import Server
+from raftkv.state.etcd.responses import LargeResponse
 from raftkv.state.machine import StateMachine
-from raftkv.state.store import Found, keys_with_prefix
+from raftkv.state.pauses import let_others_run
+from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -61,6 +65,11 @@ _NOT_APPLIED: Final = Result(Status.SESSION_UNKNOWN)
 earlier versions take FAILED for a success, except in answers to requests of etcd's API."""
 
 _INCREMENT: Final = int(Code.INCREMENT)
+_REQUEST: Final = int(Code.REQUEST)
+_RESULTS: Final = wire.ClientReply.RESULTS_FIELD_NUMBER << 3 | 2
+_RESPONSE: Final = wire.OperationResult.RESPONSE_FIELD_NUMBER << 3 | 2
+_MAX_TRANSACTION_RESPONSE: Final = 32 << 20
+"""protobuf copies it twice, and holds the interpreter's lock meanwhile."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
@@ -86,8 +95,9 @@ class AnswerStream(Protocol):
 
     account: Account
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0) -> None:
-        """Send an answer. `reserved` is the number of bytes that were reserved for it."""
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Sequence[bytes] = ()) -> None:
+        """Send an answer. `reserved` is the number of bytes that were reserved for it. `rest` has the pieces of further
+        fields, already encoded: protobuf would hold the interpreter's lock for too long if they are large."""
 
     @property
     def may_be_member(self) -> bool:
@@ -196,19 +206,38 @@ class StreamRequests:
             status, text = outcome if isinstance(outcome, Failure) else (0, "")
             if status == StatusCode.UNAVAILABLE.value[0]:  # the client repeats it
                 raise Refusal(StatusCode.UNAVAILABLE, text)
-            if isinstance(outcome, LargeRange):
-                self._context.answers.reserve(reserved := outcome.size, self.account)
-                response = b"".join(outcome.pieces())
-            else:
-                response = b"" if status else outcome if isinstance(outcome, bytes) else outcome.SerializeToString()
-                self._context.answers.reserve(
-                    reserved := 0 if request.call in _CHANGES else len(response), self.account
-                )
+            if isinstance(outcome, LargeResponse):
+                self._context.answers.reserve(outcome.size, self.account)
+                self._context.run_long(partial(self._answer_large, request.id, outcome))
+                return
+            response = b"" if status else outcome if isinstance(outcome, bytes) else outcome.SerializeToString()
+            self._context.answers.reserve(reserved := 0 if request.call in _CHANGES else len(response), self.account)
         except Refusal as refusal:
             self.refuse(request.id, refusal.code, refusal.details)
         else:
             result = wire.OperationResult(status=status, response=response)
             self._stream.answer(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
+
+    def _answer_large(self, id: int, response: LargeResponse) -> None:
+        pieces = _encode_slowly(response)
+        size = sum(map(len, pieces))
+        inner = field_head(_RESPONSE, size)
+        heads = field_head(_RESULTS, len(inner) + size) + inner
+        self._stream.answer(wire.ClientReply(id=id), response.size, [heads, *pieces])
+
+    def _encoded(self, result: Result) -> Result:
+        """Encode a large response to a transaction. If there is no room for it, leave it out: the client then reads the
+        ranges again, at the transaction's revision."""
+        response, context = result.response, self._context
+        if not isinstance(response, LargeResponse):
+            return result
+        if response.has_copies:
+            response.read_copies()
+        fits = response.size <= SMALL_ANSWER_BYTES or (
+            response.size <= _MAX_TRANSACTION_RESPONSE and not context.answers.is_short
+        )
+        is_sent = fits and not response.has_too_many_keys
+        return replace(result, response=b"".join(_encode_slowly(response)) if is_sent else None)
 
     def _write(self, id: int, batch: bytes, statuses_only: bool, revision: int) -> None:
         """`statuses_only`: another member has checked and forwarded the batch, and needs only the statuses.
@@ -218,12 +247,19 @@ class StreamRequests:
         refused = self._server.check_batch(batch, statuses_only)
         if refused:
             batch = _without(batch, refused)
-        has_increments = bool(batch) and _INCREMENT in codes_of(batch)
+        codes = codes_of(batch)
+        has_increments, has_requests = _INCREMENT in codes, _REQUEST in codes and not statuses_only
 
         def finish(results: Sequence[Result]) -> None:
             if not revision and _UNCHECKED in results:
                 self.is_broken = True  # authentication may be disabled again, and then later writes would be applied
                 results = [_NOT_APPLIED if result == _UNCHECKED else result for result in results]
+            if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
+                self._context.run_long(lambda: answer([*map(self._encoded, results)]))
+            else:
+                answer(results)
+
+        def answer(results: Sequence[Result]) -> None:
             self._stream.answer(_results(id, results, refused, statuses_only, has_increments))
 
         if batch:
@@ -255,11 +291,11 @@ class StreamRequests:
             keys = keys_with_prefix(all_keys, prefix)
             size = size_of_list(keys)
             self._context.answers.reserve(size, self.account)
-            self._stream.answer(wire.ClientReply(id=id, values=keys), size)
+            self._stream.answer(wire.ClientReply(id=id), size, encode_keys(wire.ClientReply, keys))
 
         # Another thread filters and sorts the keys. Otherwise, with many keys and clients, the replica's lock would be
         # held for too long.
-        self._query(id, StateMachine.all_keys, finish, len(prefix), self._context.run_in_background)
+        self._query(id, StateMachine.all_keys, finish, len(prefix), self._context.run_long)
 
     def _query(
         self,
@@ -330,6 +366,16 @@ def _why_not(outcome: Outcome) -> tuple[StatusCode, str]:
 # ---- batches and answers ---------------------------------------------------------------------------------------------
 
 
+def _encode_slowly(response: LargeResponse) -> list[bytes]:
+    for _ in response.measure():
+        let_others_run()
+    pieces = []
+    for piece in response.pieces():
+        pieces.append(piece)
+        let_others_run()
+    return pieces
+
+
 def _without(batch: bytes, refused: Mapping[int, str]) -> bytes:
     """Return the batch without the refused operations; empty if none is left."""
     decoded = decode_batch(batch)
@@ -361,8 +407,8 @@ def _results(
         for each in results:
             outcome = add()
             outcome.value = each.value
-            if each.response is not None:
-                outcome.response = each.response.SerializeToString()
+            if (response := each.response) is not None:
+                outcome.response = response if isinstance(response, bytes) else response.SerializeToString()
         for position in refused:
             reply.results.insert(position, wire.OperationResult())
     return reply

@@ -18,7 +18,7 @@ class Account:
         self.connections: dict[Any, None] = {}
         """In the order in which they were accepted."""
         # Each of these numbers is guarded by the lock of the object that counts the same bytes for all clients
-        # (rpc/counting/limits.py, api/native/budgets.py).
+        # (rpc/counting/limits.py, server/budgets.py).
         self.arriving = 0
         """The bytes of messages that are incomplete or can't be processed yet."""
         self.waiting = 0

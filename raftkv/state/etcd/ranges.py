@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from heapq import nlargest, nsmallest
+from heapq import merge, nlargest, nsmallest
 from itertools import islice
 from typing import Any, Final
 
@@ -16,10 +16,19 @@ from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.protocol.protobuf import only_header
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.creation_order import CreationOrder
-from raftkv.state.etcd.key_values import KVS, encoded_key_value
+from raftkv.state.etcd.key_values import KVS, KeyValues, encoded_key_value
 from raftkv.state.history import History
 from raftkv.state.key_index import SortedKeys
-from raftkv.state.record import LEASED, VALUE_AT, lease_of, mod_revision_of, unpack_head, value_of, version_of
+from raftkv.state.record import (
+    LEASED,
+    VALUE_AT,
+    lease_of,
+    mod_revision_of,
+    unpack_head,
+    value_of,
+    value_size_of,
+    version_of,
+)
 from raftkv.state.store import Store
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
@@ -34,6 +43,7 @@ _MAX_WAITERS_READ: Final = 32
 _MAX_KEYS_AT_ONCE: Final = 1000
 """Another thread reads a range with more keys than this. For fewer, the thread switch would take longer than the
 read."""
+_SORTED_BYTES: Final = 1024
 _COPY_ALL_FROM: Final = 20
 """If the range has more than one in 20 keys of the store, copying all records is faster than finding those of the
 range."""
@@ -67,6 +77,8 @@ class RangeCopy:
     history: History
     index: SortedKeys
     find: Callable[[bytes], bytes | None]
+    key_count: int
+    """The number of records that were copied."""
 
 
 def bounds_of(request: RangeRequest) -> tuple[bytes, bytes | None]:
@@ -79,7 +91,7 @@ def bounds_of(request: RangeRequest) -> tuple[bytes, bytes | None]:
 def read_range(store: Store | RangeCopy, request: RangeRequest) -> RangeResponse:
     """The answer, without a header. Raises RequestFailed."""
     response, items = select_range(store, request)
-    add_items(response, items, not request.keys_only)
+    response.MergeFromString(b"".join(KeyValues(items, not request.keys_only).encode()))
     return response
 
 
@@ -113,22 +125,6 @@ def select_range(store: Store | RangeCopy, request: RangeRequest) -> tuple[Range
     return RangeResponse(more=limit < total, count=count), islice(found, limit)
 
 
-def add_items(response: RangeResponse, items: Iterable[Item], with_value: bool) -> None:
-    add = response.kvs.add  # takes 40% less time than a list of KeyValue messages
-    for key, record in items:
-        created, modified, version = unpack_head(record)
-        item = add()  # setting the fields one by one takes less time than passing them
-        item.key, item.create_revision, item.mod_revision = key, created + 1, modified + 1
-        if version < LEASED:
-            item.version = version
-            if with_value:
-                item.value = record[VALUE_AT:]
-        else:
-            item.version, item.lease = version & ~LEASED, lease_of(record)
-            if with_value:
-                item.value = value_of(record)
-
-
 def require_sort_target(request: RangeRequest) -> None:
     """Raise KeyError if the sort target is invalid: the only error of `read_range` that `require_readable` does not
     find. A transaction calls this in place of `read_range` on a member that needs no response. So the transaction fails
@@ -154,6 +150,10 @@ def takes_long(store: Store, *requests: RangeRequest) -> bool:
     return sum(keys_to_read(store, request) for request in requests if request.range_end) > _MAX_KEYS_AT_ONCE
 
 
+def may_return_many(request: RangeRequest) -> bool:
+    return bool(request.range_end) and not request.count_only and not 0 < request.limit <= _MAX_KEYS_AT_ONCE
+
+
 def bounds_of_all(requests: Iterable[RangeRequest]) -> tuple[bytes, bytes | None]:
     """The bounds of the smallest range that includes those of all requests."""
     starts, ends = zip(*map(bounds_of, requests), strict=True)
@@ -171,7 +171,7 @@ def copy_ranges(store: Store, *requests: RangeRequest) -> RangeCopy:
         records = {key: store.find(key) for key in index.keys(*bounds)}
     is_past = any(request.revision for request in requests)
     history = store.history.copy() if is_past else store.history  # only reads of old revisions use it
-    return RangeCopy(store.revision, history, index, records.get)
+    return RangeCopy(store.revision, history, index, records.get, len(records))
 
 
 def _stops_at_limit(request: RangeRequest) -> bool:
@@ -266,12 +266,32 @@ def _filtered(found: Iterable[Item], request: RangeRequest) -> Iterator[Item]:
             yield key, record
 
 
+class _LongValue:
+    """Compares as the record's value does, without keeping a copy of it."""
+
+    def __init__(self, record: bytes) -> None:
+        self.record = record
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _LongValue) and value_of(self.record) == value_of(other.record)
+
+    def __lt__(self, other: _LongValue) -> bool:
+        return value_of(self.record) < value_of(other.record)
+
+
+def _order_of_value(record: bytes) -> object:
+    """A sort key that has only the beginning of the value: sorting must not copy all values."""
+    if value_size_of(record) <= _SORTED_BYTES:
+        return (value_of(record),)
+    return record[VALUE_AT : VALUE_AT + _SORTED_BYTES], _LongValue(record)
+
+
 _PROPERTIES: Final[dict[int, Callable[[Item], Any]]] = {
     RangeRequest.KEY: lambda found: found[0],
     RangeRequest.VERSION: lambda found: version_of(found[1]),
     RangeRequest.CREATE: lambda found: unpack_head(found[1])[0],
     RangeRequest.MOD: lambda found: mod_revision_of(found[1]),
-    RangeRequest.VALUE: lambda found: value_of(found[1]),
+    RangeRequest.VALUE: lambda found: _order_of_value(found[1]),
 }
 
 
@@ -279,10 +299,14 @@ def _sorts(request: RangeRequest) -> bool:
     return request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND
 
 
-def _sorted(found: Iterable[Item], request: RangeRequest, limit: int) -> list[Item]:
-    """The first `limit` items in the order of the request; all if `limit` is 0."""
+def _sorted(found: Iterable[Item], request: RangeRequest, limit: int) -> Iterable[Item]:
+    """The items in the order of the request; at least the first `limit`, or all if `limit` is 0. One call of sorted()
+    would hold the interpreter's lock for a second with a million items."""
     descends, by = request.sort_order == RangeRequest.DESCEND, _PROPERTIES[request.sort_target]
     if 0 < limit <= _MAX_KEYS_AT_ONCE:
-        # sorted() would hold the interpreter's lock for a third of a second with a million items.
         return nlargest(limit, found, by) if descends else nsmallest(limit, found, by)
-    return sorted(found, key=by, reverse=descends)
+    rest = iter(found)
+    runs: list[list[Item]] = []
+    while run := sorted(islice(rest, _MAX_KEYS_AT_ONCE), key=by, reverse=descends):
+        runs.append(run)
+    return runs[0] if len(runs) == 1 else merge(*runs, key=by, reverse=descends)

@@ -18,6 +18,7 @@ from raftkv.protocol.protobuf import decode_put
 from raftkv.protocol.requests import ENDS_WITH_KEYS, LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.state.etcd.auth_changes import change
 from raftkv.state.etcd.leases import Lease
+from raftkv.state.etcd.responses import LargeResponse
 from raftkv.state.etcd.transactions import transact
 from raftkv.state.etcd.writes import check_lease, check_puts, delete_keys, put_key
 from raftkv.state.store import Alarm, Store
@@ -79,8 +80,9 @@ def execute_request(store: Store, operation: Fields, is_checked: bool = False) -
         response = carry_out(store, request)
         if expected == ENDS_WITH_KEYS and store.has_renewals and isinstance(request, rpc.LeaseGrantRequest):
             store.leases[request.ID].ends_with_keys = True  # no member of an earlier version applies this entry
-        if isinstance(response, rpc.TxnResponse):
-            status = Status.DONE if response.succeeded else Status.NOT_DONE
+        message = response.message if isinstance(response, LargeResponse) else response
+        if isinstance(message, rpc.TxnResponse):
+            status = Status.DONE if message.succeeded else Status.NOT_DONE
             return Result(
                 status,
                 store.revision | (CHANGED if store.revision != before else 0),
@@ -184,7 +186,7 @@ def alarm(store: Store, request: rpc.AlarmRequest) -> rpc.AlarmResponse:
     )
 
 
-_KINDS: Final[dict[RequestKind, tuple[type[Any], Callable[[Store, Any], Message]]]] = {
+_KINDS: Final[dict[RequestKind, tuple[type[Any], Callable[[Store, Any], Message | LargeResponse]]]] = {
     RequestKind.PUT: (rpc.PutRequest, put),
     RequestKind.DELETE_RANGE: (rpc.DeleteRangeRequest, delete_range),
     RequestKind.TXN: (rpc.TxnRequest, lambda store, request: transact(store, request, store.needs_responses)),

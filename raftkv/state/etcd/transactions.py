@@ -6,14 +6,15 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftkv.state.etcd.ranges import RangeCopy, find_range, read_range, require_readable, require_sort_target
+from raftkv.state.etcd.ranges import RangeCopy, find_range, require_readable, require_sort_target
+from raftkv.state.etcd.responses import LargeResponse, RangeReader
 from raftkv.state.etcd.writes import check_puts, delete_keys, put_key
 from raftkv.state.record import decode_record, mod_revision_of, value_of
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
-def transact(store: Store | RangeCopy, request: rpc.TxnRequest, reads: bool = True) -> rpc.TxnResponse:
+def transact(store: Store | RangeCopy, request: rpc.TxnRequest, reads: bool = True) -> rpc.TxnResponse | LargeResponse:
     """Carry out a transaction. All comparisons, even in nested transactions, are evaluated before the first write.
     Without `reads`, the response lacks what the transaction reads, but its effect is the same. Only a
     transaction without writes may be given a RangeCopy."""
@@ -31,7 +32,7 @@ def transact(store: Store | RangeCopy, request: rpc.TxnRequest, reads: bool = Tr
     transaction.run(branch, response)
     if transaction.has_written:
         transaction.writable.revision = transaction.revision
-    return response
+    return response if transaction.reader is None else transaction.reader.complete(response)
 
 
 _Branch = tuple[bool, list[Any]]
@@ -47,6 +48,7 @@ class _Transaction:
         self.puts: list[rpc.PutRequest] = []
         self.old_revisions: list[int] = []
         """The revisions that the chosen reads ask for."""
+        self.reader: RangeReader | None = None
         self._store = store
         self._reads = reads
 
@@ -83,7 +85,8 @@ class _Transaction:
                 written.header.revision = self._header_revision()
             elif isinstance(step, rpc.RangeRequest):
                 if self._reads:
-                    answer.response_range.CopyFrom(read_range(self._store, step))
+                    self.reader = self.reader or RangeReader()
+                    answer.response_range.CopyFrom(self.reader.read(self._store, step))
                     answer.response_range.header.revision = self._header_revision()
                 else:
                     require_sort_target(step)

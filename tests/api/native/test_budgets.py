@@ -17,8 +17,6 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
-from raftkv.api.native import budgets as bounds
-from raftkv.api.native.budgets import SMALL_ANSWER_BYTES, AnswerBudget, RequestBudget
 from raftkv.api.native.client_calls import _Response
 from raftkv.api.native.client_stream import MAX_UNANSWERED_REQUESTS, ClientStream
 from raftkv.api.native.context import ClientContext
@@ -29,6 +27,8 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Refusal
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
+from raftkv.server import budgets as bounds
+from raftkv.server.budgets import SMALL_ANSWER_BYTES, AnswerBudget, RequestBudget
 from raftkv.server.host import RunInBackground
 from raftkv.server.server import Server
 from raftkv.wire import raft_pb2 as wire

@@ -9,8 +9,8 @@ from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import Code, Operation, Status, encode_operations
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import EntryKind
-from raftkv.state.etcd import transactions
-from raftkv.state.etcd.ranges import read_range
+from raftkv.state.etcd import responses
+from raftkv.state.etcd.ranges import select_range
 from raftkv.state.term_settings import TermSettings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.generator import Generator
@@ -99,9 +99,9 @@ def test_reads_are_left_out_if_nobody_waits_for_them_and_change_nothing_else(see
 
     def count_and_read(store, request):
         reads[machines.index(store)] += 1
-        return read_range(store, request)
+        return select_range(store, request)
 
-    monkeypatch.setattr(transactions, "read_range", count_and_read)
+    monkeypatch.setattr(responses, "select_range", count_and_read)
     for machine, needs_responses in zip(machines, (True, False), strict=True):
         machine.needs_responses = needs_responses
     for _ in range(300):

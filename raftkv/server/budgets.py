@@ -167,7 +167,7 @@ class AnswerBudget:
 
 def size_of_list(keys: Sequence[bytes]) -> int:
     """The size of an answer that lists the keys."""
-    return sum(map(len, keys)) + _LISTED_KEY * len(keys)
+    return sum(len(key) for key in keys) + _LISTED_KEY * len(keys)
 
 
 _LISTED_KEY: Final = 3

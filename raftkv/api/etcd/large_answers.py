@@ -1,0 +1,180 @@
+"""Sends large answers, and encodes each piece only when the client has taken the one before.
+
+One thread does this for all calls, a piece at a time: several busy threads would be no faster, and would keep the
+interpreter's lock from the heartbeats. An answer counts in the `AnswerBudget` with what it has in memory at a time.
+While room is short, further answers wait. They take little memory then, since they only refer to their records.
+"""
+
+from __future__ import annotations
+
+import io
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from raftkv.api.etcd.admission import finish
+from raftkv.protocol.protobuf import field_head
+from raftkv.rpc import messages
+from raftkv.rpc.call import Call, at_end
+from raftkv.rpc.methods import Run
+from raftkv.server.budgets import AnswerBudget
+from raftkv.server.failures import TOO_MANY_KEYS, response_too_large, too_large_for_grpcio
+from raftkv.state.etcd.responses import LargeResponse
+from raftkv.state.pauses import let_others_run
+
+AT_ONCE_BYTES: Final = 2 << 20
+"""An answer up to this size, such as the usual page of a list, is encoded in one step, and need not be measured."""
+_AT_ONCE_MEMORY: Final = 32 << 10
+"""The same for `LargeResponse.memory`, which grows with the number of keys."""
+_MAX_MESSAGE_BYTES: Final = (1 << 31) - 1
+"""The largest message that protobuf allows."""
+_COPIES: Final = 2
+"""How often a piece is in memory while it is sent."""
+_RANGE_RESPONSE: Final = 0x0A
+"""The tag of the only field of a RangeStreamResponse."""
+
+Write = Callable[[bytes, Callable[[], None]], None]
+"""Sends a piece, and then calls the function."""
+
+
+def stream_message(range_response: bytes) -> bytes:
+    """Encode a RangeStreamResponse."""
+    return field_head(_RANGE_RESPONSE, len(range_response)) + range_response
+
+
+class LargeAnswers:
+    """Safe from any thread."""
+
+    def __init__(self, budget: AnswerBudget, max_unsent_bytes: int, run: Run) -> None:
+        """`run` passes work to a single thread."""
+        self._budget = budget
+        self._max_whole_bytes = max_unsent_bytes // _COPIES
+        self._run = run
+        self._waiting: dict[_Answer, None] = {}
+        """In order. Single operations on a dict are atomic."""
+
+    def respond(self, call: Any, response: LargeResponse) -> None:
+        """Answer with one message."""
+        size = response.size
+        if response.has_too_many_keys:
+            finish(call, TOO_MANY_KEYS)
+        elif hasattr(call, "json_pieces"):
+            self._add(call, response, 2 * response.largest_piece, call.json_pieces(response), call.send_json)
+        elif size <= AT_ONCE_BYTES and response.memory <= _AT_ONCE_MEMORY:
+            self._add(call, response, size, _at_once(call, response), call.send)
+        elif isinstance(call, Call):
+            self._add(call, response, response.largest_piece, _in_pieces(call, response), call.send_piece)
+        elif size <= self._max_whole_bytes:
+            self._add(call, response, size, _whole(call, response), call.send)
+        else:
+            finish(call, too_large_for_grpcio(size, self._max_whole_bytes))
+
+    def stream(self, call: Any, response: LargeResponse) -> None:
+        """Answer a call of RangeStream."""
+        self._add(call, response, response.largest_piece, _as_stream(call, response), call.send)
+
+    def tick(self) -> None:
+        """Go on if answers of another API have left room."""
+        if self._waiting:
+            self._run(self._admit)
+
+    def _add(self, call: Any, response: LargeResponse, at_a_time: int, pieces: Iterator[bytes], write: Write) -> None:
+        answer = _Answer(call, response.memory + _COPIES * at_a_time, pieces, write, self._run)
+        self._waiting[answer] = None
+        self._run(self._admit)
+        at_end(call, partial(self._waiting.pop, answer, None))
+
+    def _admit(self) -> None:
+        budget = self._budget
+        for answer in [*self._waiting]:
+            if budget.is_short:
+                return
+            if not budget.is_short_for(answer.account):
+                self._waiting.pop(answer, None)
+                budget.charge(answer.size, account=answer.account)
+                budget.watch(answer)
+                at_end(answer.call, partial(self._release, answer))
+                answer.step()
+
+    def _release(self, answer: _Answer) -> None:
+        self._budget.forget(answer)
+        self._budget.release(answer.size, answer.account)
+        self.tick()
+
+
+class _Answer:
+    """An `AnswerHolder`."""
+
+    def __init__(self, call: Any, size: int, pieces: Iterator[bytes], write: Write, run: Run) -> None:
+        """`pieces` ends the call at last. An empty piece stands for a step of work that has nothing to send."""
+        self.call = call
+        self.account = call.account
+        self.size = size
+        self._pieces = pieces
+        self._write = write
+        self._run = run
+        self._stepped_at = time.monotonic()
+
+    def step(self) -> None:
+        if self.call.is_active():
+            self.call.attempt(self._step)
+
+    def _step(self) -> None:
+        self._stepped_at = time.monotonic()
+        piece = next(self._pieces, None)
+        if piece:
+            self._write(piece, self._step_soon)
+        elif piece is not None:
+            let_others_run()
+            self._step_soon()
+
+    def _step_soon(self) -> None:
+        self._run(self.step)
+
+    def unsent(self) -> tuple[int, float]:
+        return self.size, self._stepped_at
+
+    def disconnect(self) -> None:
+        self.call.cancel()
+
+
+def _at_once(call: Any, response: LargeResponse) -> Iterator[bytes]:
+    call.respond(response.encode())
+    yield from ()
+
+
+def _measure(response: LargeResponse) -> Iterator[bytes]:
+    return (b"" for _ in response.measure())
+
+
+def _in_pieces(call: Call, response: LargeResponse) -> Iterator[bytes]:
+    yield from _measure(response)
+    size = response.encoded_size()
+    if size > _MAX_MESSAGE_BYTES:
+        finish(call, response_too_large(size, _MAX_MESSAGE_BYTES))
+        return
+    yield messages.head(size)
+    yield from response.pieces()
+    call.finish()
+
+
+def _whole(call: Any, response: LargeResponse) -> Iterator[bytes]:
+    """grpcio takes only whole messages."""
+    yield from _measure(response)
+    whole = io.BytesIO()  # unlike `join`, it needs the memory only once
+    for piece in response.pieces():
+        whole.write(piece)
+        yield b""
+    call.respond(whole.getvalue())
+
+
+def _as_stream(call: Any, response: LargeResponse) -> Iterator[bytes]:
+    """Only the last message has the other fields besides keys."""
+    ((rest, found),) = response.left_out()
+    pieces = found.pieces()
+    piece = next(pieces)
+    for following in pieces:
+        yield stream_message(piece)
+        piece = following
+    call.respond(stream_message(piece + rest.SerializeToString()))

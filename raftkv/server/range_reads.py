@@ -1,0 +1,177 @@
+"""Reads ranges of keys without holding the replica's lock for long.
+
+A range with few keys is read under the lock. For one with many, the lock is held only while references to its records
+are copied, and another thread reads the copy. Such *long* reads take turns: twenty copies at once would hold the lock
+for too long, and take too much memory, and twenty busy threads would keep the interpreter's lock from the heartbeats.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from enum import Enum
+from functools import partial
+from typing import Any, Final
+
+from raftkv.protocol.errors import RequestFailed
+from raftkv.server.access.callers import Caller
+from raftkv.server.backend import Backend
+from raftkv.server.failures import TOO_MANY_READS, Failure, failure_of
+from raftkv.server.host import RunInBackground
+from raftkv.server.methods import Pending, Reply
+from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, may_return_many, takes_long
+from raftkv.state.machine import StateMachine
+from raftkv.state.sorting import Sorter
+from raftkv.state.store import Store
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+LONGEST_WAIT_S: Final = 60.0
+
+Read = Callable[[Store | RangeCopy], Any]
+"""Returns a response with a field `header`, or raises RequestFailed."""
+
+
+class _Wait(Enum):
+    FOR_SORTER = 1
+    FOR_TURN = 2
+
+
+class RangeReads:
+    """Safe from any thread."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        sorter: Sorter,
+        run_in_background: RunInBackground,
+        lacks_room: Callable[[], bool],
+    ) -> None:
+        """`lacks_room` tells whether unsent answers take so much memory that no further large one should be made."""
+        self.backend = backend
+        self.sorter = sorter
+        self.run_in_background = run_in_background
+        self._lacks_room = lacks_room
+        self._lock = threading.Lock()  # guards the rest
+        self._waiting: dict[RangeRead, float] = {}
+        """The reads that wait for their turn, in order, and since when."""
+        self._is_reading = False
+
+    def begin(
+        self, ranges: list[RangeRequest], read: Read, caller: Caller, reply: Reply, is_serializable: bool
+    ) -> Pending:
+        """Reply with the result of `read`, which may read only these ranges. Call `Backend.run` afterwards."""
+        begun = RangeRead(self, ranges, read, caller, reply)
+        begun.attempt(is_serializable)
+        return begun
+
+    def tick(self) -> None:
+        """Go on if there is room again, and refuse the reads that have waited for too long."""
+        if self._waiting:
+            self.fail_waiting(TOO_MANY_READS, LONGEST_WAIT_S)
+            if self._begin_next():
+                self.backend.run()
+
+    def fail_waiting(self, failure: Failure, after_s: float = 0.0) -> None:
+        with self._lock:
+            latest = time.monotonic() - after_s
+            late = [read for read, since in self._waiting.items() if since <= latest]
+            for read in late:
+                del self._waiting[read]
+        for read in late:
+            read.reply(failure)
+
+    # ---- for RangeRead -----------------------------------------------------------------------------------------------
+
+    def await_turn(self, read: RangeRead) -> None:
+        with self._lock:
+            self._waiting[read] = time.monotonic()
+        self._begin_next()  # the replica is answering a read, so it will find the next one in its queue
+
+    def forget(self, read: RangeRead) -> None:
+        if read in self._waiting:
+            with self._lock:
+                self._waiting.pop(read, None)
+
+    def end_turn(self) -> None:
+        self._is_reading = False
+        if self._begin_next():
+            self.backend.run()
+
+    def _begin_next(self) -> bool:
+        with self._lock:
+            if self._is_reading:
+                return False
+            lacks_room = self._lacks_room()
+            ready = [read for read in self._waiting if not (lacks_room and read.needs_room)]
+            if not ready:
+                return False
+            del self._waiting[ready[0]]
+            self._is_reading = True
+        ready[0].take_turn()
+        return True
+
+
+class RangeRead(Pending):
+    def __init__(self, reads: RangeReads, ranges: list[RangeRequest], read: Read, caller: Caller, reply: Reply) -> None:
+        self.reply = reply
+        self.needs_room = False
+        self._reads = reads
+        self._ranges = ranges
+        self._read = read
+        self._caller = caller
+        self._revision = 0
+
+    def give_up(self) -> None:
+        self._reads.forget(self)
+
+    def attempt(self, is_serializable: bool = True) -> None:
+        """Only the first attempt has to be linearizable: afterwards, this member's state has every write that was
+        acknowledged before the call."""
+        self._reads.backend.read(self._read_if_quick, self._caller, self._go_on, is_serializable)
+
+    def take_turn(self) -> None:
+        self._reads.backend.read(self._copy, self._caller, self._go_on_in_turn, True)
+
+    def _read_if_quick(self, machine: StateMachine) -> object:
+        if self._needs_sorter(machine):
+            return _Wait.FOR_SORTER
+        return _Wait.FOR_TURN if takes_long(machine, *self._ranges) else self._read_from(machine)
+
+    def _copy(self, machine: StateMachine) -> object:
+        return _Wait.FOR_SORTER if self._needs_sorter(machine) else copy_ranges(machine, *self._ranges)
+
+    def _needs_sorter(self, machine: StateMachine) -> bool:
+        of_many = [each for each in self._ranges if each.range_end]
+        return bool(of_many) and self._reads.sorter.is_needed_by(machine, *bounds_of_all(of_many))
+
+    def _read_from(self, store: Store | RangeCopy) -> object:
+        self._revision = store.revision
+        try:
+            return self._read(store)
+        except RequestFailed as failed:
+            return failure_of(failed.error)
+
+    def _go_on(self, outcome: Any) -> None:
+        if isinstance(outcome, Failure):
+            self.reply(outcome)
+        elif outcome is _Wait.FOR_SORTER:
+            self._reads.sorter.run_when_sorted(self.attempt)
+        elif outcome is _Wait.FOR_TURN:
+            self.needs_room = any(may_return_many(each) for each in self._ranges)
+            self._reads.await_turn(self)
+        else:
+            outcome.header.MergeFromString(self._reads.backend.encoded_header(self._revision))
+            self.reply(outcome)
+
+    def _go_on_in_turn(self, outcome: object) -> None:
+        if isinstance(outcome, RangeCopy):
+            self._reads.run_in_background(partial(self._end_turn, outcome))
+        else:
+            self._end_turn(outcome)
+
+    def _end_turn(self, outcome: object) -> None:
+        try:
+            self._go_on(self._read_from(outcome) if isinstance(outcome, RangeCopy) else outcome)
+        finally:
+            self._reads.end_turn()

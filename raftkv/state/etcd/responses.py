@@ -1,0 +1,202 @@
+"""Builds the responses of ranges and transactions. A large one only refers to its records, and is encoded later.
+
+protobuf holds the interpreter's lock while it builds or encodes a message: for 300 MB, longer than an election timeout.
+And twenty such messages would not fit into the memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from raftkv.protocol.protobuf import field_head, only_header
+from raftkv.state.etcd.key_values import KeyValues
+from raftkv.state.etcd.ranges import RangeCopy, copy_ranges, require_sort_target, select_range, takes_long
+from raftkv.state.store import Store
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+SMALL_BYTES: Final = 64 << 10
+"""Up to this size of its keys and values, a response is an ordinary message."""
+MAX_KEYS_OF_TRANSACTION: Final = 2_000_000
+"""Once the ranges of a transaction have this many keys together, no further one is read. Each key takes memory and
+time, and the ranges may overlap."""
+_REFERENCE_BYTES: Final = 16
+_RESPONSES: Final = 0x1A
+"""The tag of the field `responses` of a TxnResponse."""
+_RESPONSE_RANGE: Final = 0x0A
+_RESPONSE_TXN: Final = 0x22
+
+
+class RangeReader:
+    """Reads the ranges of one response, in the order in which the response has them."""
+
+    def __init__(self) -> None:
+        self.left_out: dict[int, KeyValues] = {}
+        """The number of a range -> its keys, if the message lacks them."""
+        self.put_off: dict[int, tuple[RangeCopy, rpc.RangeRequest]] = {}
+        """The number of a range -> what `LargeResponse.read_copies` needs to read it."""
+        self.has_too_many_keys = False
+        self._ranges = self._keys = self._size = 0
+
+    def read(self, store: Store | RangeCopy, request: rpc.RangeRequest) -> rpc.RangeResponse:
+        """The answer, without a header, and perhaps without its keys. Raises RequestFailed."""
+        number = self._ranges
+        self._ranges += 1
+        if self._keys >= MAX_KEYS_OF_TRANSACTION:
+            require_sort_target(request)
+            self.has_too_many_keys = True
+            return rpc.RangeResponse()
+        if request.range_end and isinstance(store, Store) and takes_long(store, request):
+            # Only a transaction with writes gets here. It holds the replica's lock, so it just copies the range.
+            require_sort_target(request)
+            copy = copy_ranges(store, request)
+            self.put_off[number] = copy, request
+            self._keys += copy.key_count
+            return rpc.RangeResponse()
+        response, items = select_range(store, request)
+        found = KeyValues(items, not request.keys_only)
+        self._keys += len(found)
+        self._size += found.size
+        if self._size <= SMALL_BYTES:
+            response.MergeFromString(b"".join(found.encode()))
+        elif len(found):
+            self.left_out[number] = found
+        return response
+
+    def complete(self, message: Any) -> Any:
+        """The RangeResponse or TxnResponse with the results of `read`, or a LargeResponse if it lacks something."""
+        return LargeResponse(message, self) if self.left_out or self.put_off or self.has_too_many_keys else message
+
+
+def range_response(store: Store | RangeCopy, request: rpc.RangeRequest) -> rpc.RangeResponse | LargeResponse:
+    """Like `read_range`, but copies at most SMALL_BYTES."""
+    reader = RangeReader()
+    response: rpc.RangeResponse | LargeResponse = reader.complete(reader.read(store, request))
+    return response
+
+
+class LargeResponse:
+    """A RangeResponse or a TxnResponse. Its methods need no lock, and may take long."""
+
+    def __init__(self, message: Any, reader: RangeReader) -> None:
+        self.message = message
+        """The response without its large lists of keys."""
+        self.header: rpc.ResponseHeader = message.header
+        self.has_too_many_keys = reader.has_too_many_keys
+        """If so, the response is incomplete, and must not be sent."""
+        self._left_out = reader.left_out
+        self._put_off = reader.put_off
+        self._sizes: dict[KeyValues, int] = {}
+
+    @property
+    def has_copies(self) -> bool:
+        """Whether `read_copies` has to be called before all other methods."""
+        return bool(self._put_off) and not self.has_too_many_keys
+
+    def read_copies(self) -> None:
+        ranges = _ranges_in(self.message)
+        while self._put_off:
+            number, (copy, request) = self._put_off.popitem()
+            response, items = select_range(copy, request)
+            ranges[number].MergeFrom(response)
+            found = KeyValues(items, not request.keys_only)
+            if len(found):
+                self._left_out[number] = found
+
+    def left_out(self) -> list[tuple[rpc.RangeResponse, KeyValues]]:
+        """The ranges in `message` that lack their keys, and these keys, in order."""
+        ranges = _ranges_in(self.message)
+        return [(ranges[number], self._left_out[number]) for number in sorted(self._left_out)]
+
+    @property
+    def size(self) -> int:
+        """About the size of the encoding, in bytes."""
+        return sum([found.size for found in self._left_out.values()])
+
+    @property
+    def largest_piece(self) -> int:
+        return max([found.largest_piece for found in self._left_out.values()], default=0)
+
+    @property
+    def memory(self) -> int:
+        """The bytes that the references to the records take."""
+        return _REFERENCE_BYTES * sum([len(found) for found in self._left_out.values()])
+
+    def encode(self) -> bytes:
+        """All of it at once."""
+        parts: list[Any] = self._parts(self.message, iter(self._in_order()), _encoded)
+        return b"".join(parts)
+
+    def measure(self) -> Iterator[None]:
+        """Prepare `encoded_size` and `pieces`: in protobuf and in gRPC, a message's size comes before it. Yields after
+        each piece."""
+        for found in self._left_out.values():
+            total = 0
+            for size in found.sizes():
+                total += size
+                yield None
+            self._sizes[found] = total
+
+    def encoded_size(self) -> int:
+        return self._size_of(self._parts(self.message, iter(self._in_order()), _as_it_is))
+
+    def pieces(self) -> Iterator[bytes]:
+        """Their concatenation is the encoded response."""
+        for part in self._parts(self.message, iter(self._in_order()), _as_it_is):
+            if isinstance(part, KeyValues):
+                yield from part.pieces()
+            elif part:
+                yield part
+
+    def _in_order(self) -> list[KeyValues | None]:
+        return [self._left_out.get(number) for number in range(len(_ranges_in(self.message)))]
+
+    def _parts(
+        self, message: Any, lists: Iterator[KeyValues | None], expand: Callable[[KeyValues], list[Any]]
+    ) -> list[Any]:
+        """The encoding of a message, as bytes and the results of `expand`. `lists` has an item for each range."""
+        if isinstance(message, rpc.RangeResponse) and (found := next(lists)) is not None:
+            rest = rpc.RangeResponse(more=message.more, count=message.count).SerializeToString()
+            return [_header_of(message), *expand(found), rest]
+        if not isinstance(message, rpc.TxnResponse):
+            return [message.SerializeToString()]
+        parts = [_header_of(message) + rpc.TxnResponse(succeeded=message.succeeded).SerializeToString()]
+        for op in message.responses:
+            if op.HasField("response_range"):
+                inner = self._field(_RESPONSE_RANGE, self._parts(op.response_range, lists, expand))
+            elif op.HasField("response_txn"):
+                inner = self._field(_RESPONSE_TXN, self._parts(op.response_txn, lists, expand))
+            else:
+                inner = [op.SerializeToString()]
+            parts += self._field(_RESPONSES, inner)
+        return parts
+
+    def _field(self, tag: int, parts: list[Any]) -> list[Any]:
+        return [field_head(tag, self._size_of(parts)), *parts]
+
+    def _size_of(self, parts: list[Any]) -> int:
+        return sum([self._sizes[part] if isinstance(part, KeyValues) else len(part) for part in parts])
+
+
+def _encoded(found: KeyValues) -> list[Any]:
+    return found.encode()
+
+
+def _as_it_is(found: KeyValues) -> list[Any]:
+    return [found]
+
+
+def _header_of(message: Any) -> bytes:
+    return only_header(message.header.SerializeToString()) if message.HasField("header") else b""
+
+
+def _ranges_in(message: Any) -> list[rpc.RangeResponse]:
+    if isinstance(message, rpc.RangeResponse):
+        return [message]
+    ranges: list[rpc.RangeResponse] = []
+    for op in message.responses:
+        if op.HasField("response_range"):
+            ranges.append(op.response_range)
+        elif op.HasField("response_txn"):
+            ranges += _ranges_in(op.response_txn)
+    return ranges

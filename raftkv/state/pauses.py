@@ -1,0 +1,12 @@
+"""Lets other threads run during long work."""
+
+from __future__ import annotations
+
+import time
+
+
+def let_others_run() -> None:
+    """Call this about every millisecond. Compiled code never releases the interpreter's lock by itself. Plain Python
+    does after 5 ms, but a write or a heartbeat needs the lock again after each system call, and would wait each time.
+    Without any sleep, this thread would often get the lock back before another one has woken up."""
+    time.sleep(0.00005)

@@ -1,0 +1,112 @@
+"""Large answers arrive whole through every API, and wait while unsent ones take the room."""
+
+import base64
+import json
+import socket
+from urllib.request import urlopen
+
+import grpc
+import pytest
+from google.protobuf import json_format
+
+from raftkv.local.ports import Port
+from raftkv.testing import RaftCluster
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.etcd_calls import Calls
+from tests.support.long_tests import long_test
+
+LARGE = {"key": b"large/", "range_end": b"large0"}
+VALUES = {b"large/%02d" % number: bytes([number]) * 150_000 for number in range(20)}
+READ = rpc.RequestOp(request_range=rpc.RangeRequest(**LARGE))
+PUT = rpc.RequestOp(request_put=rpc.PutRequest(key=b"other"))
+
+
+def values_of(kvs):
+    return {kv.key: kv.value for kv in kvs}
+
+
+def fill(cluster):
+    client = cluster.client(timeout=30)
+    for key, value in VALUES.items():
+        client.set(key, value)
+    return client
+
+
+@pytest.fixture(scope="module", params=["builtin", "grpcio"])
+def node(request):
+    port = Port()
+    port.release()
+    http = {"HTTP_LISTEN": port.address} if request.param == "grpcio" else {}
+    with RaftCluster(1, {"TRANSPORT": request.param, **http}) as cluster, Calls(cluster.addresses[0]) as calls:
+        yield fill(cluster), calls, http.get("HTTP_LISTEN", cluster.addresses[0])
+    port.close()
+
+
+@pytest.mark.parametrize("limit", [1, 5, 20])
+def test_range_arrives_whole(node, limit):
+    _, calls, _ = node
+    response = calls.KV.Range(**LARGE, limit=limit)
+    assert values_of(response.kvs) == dict([*VALUES.items()][:limit])
+    assert (response.count, response.more, response.header.revision > 20) == (20, limit < 20, True)
+    assert calls.KV.Range(key=b"large/03").kvs[0].value == VALUES[b"large/03"]
+
+
+@pytest.mark.parametrize(
+    "fields", [LARGE, {**LARGE, "limit": 9}, {**LARGE, "keys_only": True}, {"key": b"large/03"}, {"key": b"none"}]
+)
+def test_messages_of_a_stream_add_up_to_the_range(node, fields):
+    _, calls, _ = node
+    *first, last = parts = [message.range_response for message in calls.KV.RangeStream(**fields)]
+    assert all(part == rpc.RangeResponse(kvs=part.kvs) and part.kvs for part in first)
+    assert all(part.ByteSize() < 1 << 20 for part in parts)
+    merged = rpc.RangeResponse(kvs=[kv for part in first for kv in part.kvs])
+    merged.MergeFrom(last)
+    assert merged == calls.KV.Range(**fields)
+
+
+def test_stream_has_the_errors_of_a_range(node):
+    _, calls, _ = node
+    with pytest.raises(grpc.RpcError, match="required revision is a future revision"):
+        list(calls.KV.RangeStream(**LARGE, revision=1 << 40))
+
+
+@pytest.mark.parametrize("operations", [[READ, READ], [READ, PUT, READ]])
+def test_transaction_arrives_whole_by_grpc_and_as_json(node, operations):
+    _, calls, http = node
+    body = json_format.MessageToJson(rpc.TxnRequest(success=operations)).encode()
+    with urlopen(f"http://{http}/v3/kv/txn", body, timeout=30) as answer:
+        as_json = json_format.Parse(answer.read(), rpc.TxnResponse())
+    for response in (as_json, calls.KV.Txn(success=operations)):
+        first, *_, last = (each.response_range for each in response.responses)
+        assert values_of(first.kvs) == values_of(last.kvs) == VALUES
+        assert (response.succeeded, last.count, last.header.revision) == (True, 20, response.header.revision)
+
+
+def test_library_gets_large_answers(node):
+    client, _, _ = node
+    assert values_of(client.range(prefix="large/")) == VALUES
+
+
+def test_answer_that_grpcio_would_need_too_much_memory_for_is_refused_but_can_be_streamed():
+    settings = {"TRANSPORT": "grpcio", "MAX_UNSENT_BYTES": "4 MiB"}
+    with RaftCluster(1, settings) as cluster, Calls(cluster.addresses[0]) as calls:
+        fill(cluster)
+        with pytest.raises(grpc.RpcError, match=r"MAX_UNSENT_BYTES.*read in pages"):
+            calls.KV.Range(**LARGE)
+        assert values_of(kv for part in calls.KV.RangeStream(**LARGE) for kv in part.range_response.kvs) == VALUES
+
+
+@long_test
+def test_answer_waits_until_a_client_that_does_not_read_is_disconnected():
+    with RaftCluster(1, {"MAX_UNSENT_BYTES": "1 MiB", "CALL_TIMEOUT": 0.5}) as cluster:
+        fill(cluster)
+        read = {"request_range": {name: base64.b64encode(key).decode() for name, key in LARGE.items()}}
+        body = json.dumps({"success": [read] * 20}).encode()
+        with socket.create_connection(("127.0.0.1", cluster.nodes[0].port), timeout=30) as stuck:
+            stuck.sendall(b"POST /v3/kv/txn HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+            assert stuck.recv(12) == b"HTTP/1.1 200"
+            with Calls(cluster.addresses[0]) as calls:
+                assert calls.KV.Range(**LARGE, count_only=True).count == 20
+                assert values_of(calls.KV.Range(**LARGE, timeout=50).kvs) == VALUES
+            received = sum(map(len, iter(lambda: stuck.recv(1 << 20), b"")))
+        assert received < 10 * sum(map(len, VALUES.values()))

@@ -1,0 +1,72 @@
+"""Long reads take turns, and wait for room."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.replica.inputs import Served
+from raftkv.server import range_reads
+from raftkv.server.backend import Backend
+from raftkv.server.failures import TOO_MANY_READS
+from raftkv.server.kv import KV
+from raftkv.state.sorting import Sorter
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.compiled import plain_only
+from tests.support.fake_host import UNCHECKED
+from tests.support.request_machine import Machine
+
+
+class Reader:
+    def __init__(self):
+        machine = Machine()
+        for number in range(1100):
+            machine.put(b"%04d" % number, b"", 0, 1)
+        host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
+        host.enqueue = lambda item: item.caller.answer(Served(item.read(machine)))
+        host.run_queued = lambda: None
+        self.background, self.replies, self.lacks_room = [], [], False
+        backend, sorter = Backend(host, link=None, timeout=10.0), Sorter(machine, None)
+        self.kv = KV(backend, sorter, self.background.append, 128, lacks_room=lambda: self.lacks_room)
+
+    def read(self, name, **options):
+        request = rpc.RangeRequest(key=b"\0", range_end=b"\0", **options)
+        return self.kv.encoded_range(request, UNCHECKED, lambda outcome: self.replies.append((name, outcome)))
+
+    def work(self):
+        """Return the names of the answered reads."""
+        while self.background:
+            assert len(self.background) == 1, "one at a time"
+            self.background.pop()()
+        return [name for name, _ in self.replies]
+
+
+def test_long_reads_take_turns_and_quick_ones_pass_them():
+    reader = Reader()
+    reader.read("first")
+    reader.read("cancelled").give_up()
+    reader.read("failing", revision=1 << 40, sort_target="MOD")
+    reader.read("last")
+    reader.read("quick", limit=10)
+    assert reader.work() == ["quick", "first", "failing", "last"]
+
+
+def test_only_reads_that_may_return_many_keys_wait_for_room():
+    reader = Reader()
+    reader.lacks_room = True
+    reader.read("all")
+    reader.read("newest", limit=1, sort_target="MOD")
+    reader.kv.ranges.tick()
+    assert reader.work() == ["newest"]
+    reader.lacks_room = False
+    reader.kv.ranges.tick()
+    assert reader.work() == ["newest", "all"]
+
+
+@plain_only
+def test_read_that_has_waited_for_too_long_is_refused(monkeypatch: pytest.MonkeyPatch):
+    reader = Reader()
+    reader.lacks_room = True
+    reader.read("all")
+    monkeypatch.setattr(range_reads, "LONGEST_WAIT_S", 0.0)
+    reader.kv.ranges.tick()
+    assert reader.replies == [("all", TOO_MANY_READS)]
