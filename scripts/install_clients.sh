@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs the programs with which tests/clients and tests/etcd call a node as others do: gRPC's clients for Go and Node,
-# nghttp and h2load, etcd with its clients, Prometheus' promtool, the proxy Traefik, and for tests/browser Chromium and
-# the accessibility checker axe. They go to .venv-clients, except for the system's packages.
+# nghttp and h2load, etcd with its clients and its unit, kubeadm, Prometheus' promtool, the proxy Traefik, and for
+# tests/browser Chromium and the accessibility checker axe.
+# They go to .venv-clients, except for the system's packages.
 # Prints one line that names what could not be installed; the tests that need it are skipped. Later runs install only
 # what is missing.
 #
@@ -55,6 +56,23 @@ packaged_program() {
         dpkg-deb --fsys-tarfile "$2"_*.deb | tar -x --strip-components=3 "./usr/bin/$1") >/dev/null 2>&1
     rm -f "$place/$2"_*.deb
     [ -x "$place/$1" ] || missing+=("$1")
+}
+
+# etcd_service: the unit and the environment file of Debian's package.
+etcd_service() {
+    [ -d "$place/etcd-service" ] && return
+    local scratch
+    scratch=$(mktemp -d)
+    (cd "$scratch" && { apt-get download etcd-server || { apt-get update && apt-get download etcd-server; }; } &&
+        dpkg-deb -x etcd-server_*.deb files && rm -r files/usr/{bin,share} && mv files "$place/etcd-service") >/dev/null 2>&1 ||
+        missing+=("etcd's unit (needs Debian's apt)")
+    rm -rf -- "$scratch"
+}
+
+kubeadm_program() {
+    [ -x "$place/kubeadm/bin/kubeadm" ] && return
+    micromamba create -q -y -p "$place/kubeadm" -c conda-forge --no-deps 'kubernetes-node=1.34' >/dev/null 2>&1 ||
+        missing+=("kubeadm (needs micromamba)")
 }
 
 # traefik_proxy: only for the long tests. Debian has no package of it.
@@ -115,6 +133,8 @@ done
 
 packaged_program promtool prometheus
 packaged_program etcd etcd-server
+etcd_service
+kubeadm_program
 traefik_proxy
 python_client etcd3 'etcd3==0.12.0' 'protobuf<3.21' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'

@@ -23,7 +23,7 @@ LAYERS = {
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
     "api": ("http", "standard", "native", "etcd"),
-    "cli": ("shell", "top", "commands", "daemon"),
+    "cli": ("shell", "top", "commands", "etcd", "daemon"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("watches", "leases", "access"),

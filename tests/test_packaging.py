@@ -190,7 +190,7 @@ def test_installing_puts_one_name_into_site_packages(environment: Environment) -
     (metadata,) = environment.site_packages.glob("raftkv-*.dist-info")
     installed = [line.split(",")[0] for line in (metadata / "RECORD").read_text().splitlines()]
     programs = {path for path in installed if path.startswith("../../../bin/")}
-    assert {Path(path).name for path in programs} == {"raftkv", "raftkv-node"}
+    assert {Path(path).name for path in programs} == {"raftkv", "raftkv-node", "raftkv-etcd"}
     assert {path.split("/")[0] for path in installed if path not in programs} == {"raftkv", metadata.name}
 
 

@@ -32,6 +32,7 @@ from raftkv.cli.arguments import (
     path,
 )
 from raftkv.cli.dump import add_dump_arguments, print_directory
+from raftkv.cli.etcd.members import initial_cluster
 from raftkv.cli.replies import TransientLine, shown_keys, write
 from raftkv.cli.restore import (
     Backup,
@@ -61,7 +62,9 @@ def main(argv: Sequence[str] | None = None, program: str = ADMIN) -> int:
     """Run the command. Returns the exit status: 0 done, 1 failed, 2 wrong arguments, 130 ended by Ctrl-C."""
     try:
         leave_ctrl_c()
-        arguments = _parser(program).parse_args(argv, argparse.Namespace(program=program))
+        words = sys.argv[1:] if argv is None else argv
+        is_named = any(word.partition("=")[0] == "--name" for word in words)
+        arguments = _parser(program, is_named).parse_args(words, argparse.Namespace(program=program))
         if arguments.run is None:
             return print_directory(ADMIN, str(arguments.directory), arguments.full)
         lines: list[str] = arguments.run(arguments)
@@ -84,7 +87,8 @@ def _complain(program: str, error: Exception, status: int) -> int:
     return status
 
 
-def _parser(program: str) -> argparse.ArgumentParser:
+def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
+    """Id and addresses are optional only with --name (`is_named`): no option may stand between optional arguments."""
     parser = Parser(prog=program, description="Creates and changes data directories of nodes that are not running.")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
     dump = commands.add_parser("dump", help="print a member's identity, metadata and log")
@@ -94,14 +98,24 @@ def _parser(program: str) -> argparse.ArgumentParser:
     restore.add_argument(
         "backup", type=path, metavar="BACKUP", help="a file of BACKUP or of `etcdctl snapshot save`, or member/snap/db"
     )
-    restore.add_argument("id", type=member_id, help="the id of the member to restore")
-    restore.add_argument("addresses", nargs="+", metavar="address", help="host:port of each member of the new cluster")
+    restore.add_argument("id", nargs="?" if is_named else None, type=member_id, help="the id of the member to restore")
+    restore.add_argument(
+        "addresses",
+        nargs="*" if is_named else "+",
+        metavar="address",
+        help="host:port of each member of the new cluster",
+    )
     source = restore.add_mutually_exclusive_group()
     source.add_argument(
         "--together", action="store_true", help="all members are restored at the same time, and agree on a cluster id"
     )
     source.add_argument("--cluster-id", type=_cluster_id, help="as printed when the first member was restored")
     restore.add_argument("--data-dir", type=path, help="the directory to make (default: data/node-<id>)")
+    etcd = restore.add_argument_group("for raftkv-etcd", "In place of id and addresses, as in etcd's command line.")
+    etcd.add_argument("--name", help="the member to restore; the default directory is then NAME.etcd")
+    etcd.add_argument("--initial-cluster", default="", metavar="NAME=URL,...", help="the members' peer URLs")
+    etcd.add_argument("--initial-advertise-peer-urls", default="", metavar="URL", help="this member's peer URL")
+    etcd.add_argument("--initial-cluster-token", metavar="TEXT", help="has no effect: the cluster gets a random id")
     restore.set_defaults(run=_restore)
     force = commands.add_parser(
         "force-new-cluster",
@@ -150,6 +164,13 @@ def _bump(text: str) -> int:
 
 
 def _restore(arguments: argparse.Namespace) -> list[str]:
+    is_named = arguments.name is not None
+    if is_named and arguments.id is None:
+        cluster = initial_cluster(arguments.name, arguments.initial_cluster, arguments.initial_advertise_peer_urls)
+        arguments.id, arguments.addresses = cluster.own_id, cluster.addresses
+        arguments.data_dir = arguments.data_dir or Path(f"{arguments.name}.etcd")
+    elif is_named or arguments.initial_cluster or arguments.initial_advertise_peer_urls:
+        raise WrongUsage("give either an id and all addresses, or --name and --initial-cluster (--help tells more)")
     members = parse_members(arguments.addresses)
     member = arguments.id
     check_is_member(member, members)
@@ -162,7 +183,11 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
         f"it belongs to member {member} of the new cluster {cluster_id.hex()}",
     ]
     others = [other for other in sorted(members) if other != member]
-    if others and arguments.cluster_id is None and not arguments.together:
+    is_first = others and arguments.cluster_id is None and not arguments.together
+    if is_named:
+        lines += [f"now the same for the other members, with --cluster-id {cluster_id.hex()}"] if is_first else []
+        return [*lines, "when all are restored, start raftkv-etcd with etcd's command line"]
+    if is_first:
         lines += ["now the same for the other members, each on its machine, with a copy of the backup:"]
         for other in others:
             words = [str(arguments.backup), str(other), *arguments.addresses, "--cluster-id", cluster_id.hex()]

@@ -19,20 +19,22 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TextIO
 
 from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, check_is_member, default_directory
 from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.cli.daemon.node_log import JsonLog, TextLog
 from raftkv.cli.daemon.service_manager import ServiceManager
+from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS
 from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_id
 from raftkv.node.joining import CannotJoin
+from raftkv.node.node import RaftNode
 from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
 from raftkv.protocol.addresses import (
@@ -59,6 +61,18 @@ _SPARE_DESCRIPTORS: Final = 8
 Writing a vote takes two."""
 
 
+@dataclass(frozen=True, slots=True)
+class Launcher:
+    """What differs between the programs that run a node."""
+
+    program: str
+    warnings: Sequence[str]
+    log_outputs: Sequence[TextIO]
+    reword: Callable[[str], str] = str
+    """Rewrites a message about settings in the terms of the program's user."""
+    started: Callable[[RaftNode], None] = lambda _: None
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the program, which is also installed as `raftkv-node`. Returns the exit status: 0 stopped by a signal, 1
     cannot run, 2 wrong arguments or settings. With --health or --live: 0 yes, 1 no."""
@@ -66,6 +80,17 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments = parse_arguments(_program(), argv, os.environ)
         config = load_config(arguments.config, os.environ)
         config = replace(config, listen=arguments.listen or config.listen)
+    except (ConfigError, WrongUsage) as error:
+        print(f"{_program()}: {error}", file=sys.stderr)
+        return 2
+    ignored = ", ".join(etcd_variables(os.environ))
+    warnings = [f"ignores {ignored}: only raftkv-etcd takes etcd's variables, also those for TLS"] if ignored else []
+    return run(Launcher(_program(), warnings, [sys.stderr]), arguments, config)
+
+
+def run(launcher: Launcher, arguments: argparse.Namespace, config: NodeConfig) -> int:
+    """Run a node with the arguments that `parse_arguments` returns. Returns the exit status, as `main` does."""
+    try:
         if is_auto := arguments.id == AUTO:
             words = arguments.addresses or arguments.join or []
             arguments.id = find_id(socket.gethostname(), words, parse_members(words))
@@ -84,7 +109,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         if members is None or len(members) > 1:
             check_members_can_connect(config, tls)
     except (AddressError, ConfigError, WrongUsage) as error:
-        print(f"{_program()}: {error}", file=sys.stderr)
+        print(f"{launcher.program}: {launcher.reword(str(error))}", file=sys.stderr)
         return 2
     name = f"node {arguments.id}"
     node_log = JsonLog(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
@@ -99,25 +124,25 @@ def main(argv: Sequence[str] | None = None) -> int:
         place = locate(start)
         node, server, notes = build_node(start, place, fail, _Progress(node_log))
     except ConfigError as error:
-        node_log.refuse(_program(), str(error))
+        node_log.refuse(launcher.program, launcher.reword(str(error)))
         return 2
     except CannotListen as error:
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""
-        node_log.refuse(_program(), f"{error}{advice}")
+        node_log.refuse(launcher.program, f"{error}{advice}")
         return 1
     except (CannotJoin, StorageError) as error:
-        node_log.refuse(_program(), str(error))
+        node_log.refuse(launcher.program, str(error))
         return 1
     except Exception as error:
         fail(error)
     signals.start_is_over()
     _tune_garbage_collection()
-    node_log.start(arguments.log_level)
+    node_log.start(arguments.log_level, launcher.log_outputs)
     warnings = [*_address_warnings(place.address, server.hosts, members or {})]
     if warning := missing_tls(tls, server.open_ports):
         warnings.append(warning)
-    for note in (*unusual(config), *warnings, *notes):
+    for note in (*launcher.warnings, *map(launcher.reword, (*unusual(config), *warnings)), *notes):
         log.warning(note)
     node.start()
     node.await_vote()
@@ -127,6 +152,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     with suppress(OSError):  # stdout may be a closed pipe
         # Written in one piece, since other threads may already write their log to the same file.
         print(f"{name} ready on {place.address}\n", end="", flush=True)
+    launcher.started(node)
     signals.wait()
     manager.tell("STOPPING=1")
     if node.hand_over():

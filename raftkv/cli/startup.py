@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Any, Final
 
-PACKAGES: Final = frozenset({"bcrypt", "grpc", "google", "google_crc32c", "h11", "prompt_toolkit", "rich"})
+PACKAGES: Final = frozenset({"bcrypt", "grpc", "google", "google_crc32c", "h11", "prompt_toolkit", "rich", "yaml"})
 """The import names of the packages that `pip install .` installs."""
 ROOT: Final = os.path.realpath(f"{__file__}/../../..")
 SCRIPTS: Final = [f"{ROOT}/{name}" for name in ("client.py", "raft_node.py", "storage.py")]
 ADMIN: Final = f"{ROOT}/raftkv/admin.py"
 MAIN: Final = f"{ROOT}/raftkv/__main__.py"
-INSTALLED_COMMANDS: Final = ("raftkv", "raftkv-node")
+INSTALLED_COMMANDS: Final = ("raftkv", "raftkv-node", "raftkv-etcd")
 
 
 def signals(*names: str) -> tuple[int, ...]:
@@ -113,7 +113,7 @@ def prepare(program: str) -> None:
     elif name.removesuffix(".exe") not in INSTALLED_COMMANDS:
         return
     _open_closed_streams()
-    (_end_on_signals if name in ("raft_node.py", "raftkv-node") else _end_on_ctrl_c)()
+    (_end_on_signals if name in ("raft_node.py", "raftkv-node", "raftkv-etcd") else _end_on_ctrl_c)()
 
 
 if file := getattr(sys.modules["__main__"], "__file__", None):

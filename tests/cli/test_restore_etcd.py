@@ -126,6 +126,12 @@ def test_database_of_a_running_etcd_is_refused(restore):
         )
 
 
+def test_entries_of_etcd_3_6_are_no_obstacle(restore):
+    meta = [(b"confState", b'{"voters":[1]}'), (b"storageVersion", b"3.6.0"), (b"term", bytes(8))]
+    status, out, _ = restore(database(key=[put(2, b"a")], meta=meta, cluster=[(b"clusterVersion", b"3.6.0")]))
+    assert (status, out.startswith("restored 1 key at revision 2")) == (0, True)
+
+
 def test_unfinished_compaction_and_bumped_revision_count(restore):
     """So `etcdutl snapshot restore --bump-revision --mark-compacted` leaves a database."""
     meta = [(b"finishedCompactRev", encode_revision(2)), (b"scheduledCompactRev", encode_revision(1003))]

@@ -10,7 +10,9 @@ from __future__ import annotations
 import json
 import logging
 import sys
+from collections.abc import Sequence
 from datetime import datetime, timezone
+from typing import TextIO
 
 log = logging.getLogger("raftkv")
 
@@ -19,11 +21,12 @@ class TextLog:
     def __init__(self, node: int) -> None:
         self._node = node
 
-    def start(self, level: str) -> None:
-        """Write the records of `logging` from now on."""
-        handler = logging.StreamHandler(sys.stderr)
-        handler.setFormatter(self._formatter())
-        logging.basicConfig(handlers=[handler], level=level.upper())
+    def start(self, level: str, outputs: Sequence[TextIO]) -> None:
+        """Write the records of `logging` to these files from now on."""
+        handlers = [logging.StreamHandler(output) for output in outputs]
+        for handler in handlers:
+            handler.setFormatter(self._formatter())
+        logging.basicConfig(handlers=handlers, level=level.upper())
 
     def _formatter(self) -> logging.Formatter:
         return logging.Formatter(f"%(asctime)s node {self._node} %(levelname)s %(message)s")

@@ -1,0 +1,218 @@
+"""The table of the flags of etcd 3.4, 3.5 and 3.6, and what `raftkv-etcd` does with each.
+
+`--help` is made from it, and so are the tables in docs/coming-from-etcd.md (scripts/etcd_flags.py). A flag about
+security or durability is honoured or refused; only `--unsafe-no-fsync` has no effect.
+"""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from raftkv.node.units import parse_seconds
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """Flags that are treated alike."""
+
+    flags: str
+    """Separated by spaces: `name=VALUE`, or only the name of a switch."""
+    words: str
+    setting: str = ""
+    """The setting that gets the flag's value."""
+    convert: Callable[[str], str] = str
+    """Returns the setting's text; empty: its default. Raises ValueError."""
+    allowed: str = "false"
+    """For a refused flag: the value that asks for nothing else than what a node does anyway."""
+    is_security: bool = False
+
+
+def duration(text: str) -> str:
+    """Convert a time such as 1h30m to seconds; empty for 0. A configuration file has times in nanoseconds."""
+    parts = re.findall(r"[0-9.]+[a-zµ]+", text)
+    if not text.isdecimal() and "".join(parts) != text:
+        raise ValueError(text)
+    seconds = sum(map(parse_seconds, parts)) if parts else int(text) / 1e9
+    return f"{seconds:.15g}" if seconds else ""
+
+
+def _milliseconds(text: str) -> str:
+    return f"{int(text)} ms"
+
+
+def _quota(text: str) -> str:
+    return str(max(int(text), 0)) if int(text) else ""
+
+
+def _log_format(text: str) -> str:
+    return "text" if text == "console" else text
+
+
+def _security(flags: str, words: str, setting: str = "", allowed: str = "false") -> Row:
+    return Row(flags, words, setting, allowed=allowed, is_security=True)
+
+
+HONOURED: Final = (
+    Row("config-file=FILE", "a YAML file with these flags as keys. As in etcd, it replaces all flags and variables"),
+    Row("name=NAME", "the member's name (default: `default`)", "NAME"),
+    Row("data-dir=DIRECTORY", "the data directory, in raftkv's format (default: `NAME.etcd`)"),
+    Row("listen-client-urls=URLS", "where clients connect (default: `http://localhost:2379`)", "CLIENT_LISTEN"),
+    Row("listen-client-http-urls=URLS", "further such URLs. Each URL serves both gRPC and HTTP"),
+    Row("advertise-client-urls=URLS", "the URLs that clients are told", "CLIENT_ADVERTISE"),
+    Row("listen-peer-urls=URLS", "where members connect (default: `http://localhost:2380`)", "LISTEN"),
+    Row("listen-metrics-urls=URLS", "where only `/metrics` and the probes are served", "MONITORING_LISTEN"),
+    Row("initial-advertise-peer-urls=URL", "this member's URL for other members. A member has only one"),
+    Row("initial-cluster=NAME=URL,...", "all members. Once the data directory exists, its own list counts"),
+    Row("initial-cluster-state=STATE", "`new`, or `existing` after `etcdctl member add`"),
+    Row("heartbeat-interval=MS", "how often the leader contacts a follower", "HEARTBEAT_INTERVAL", _milliseconds),
+    Row("election-timeout=MS", "how long a follower waits for a leader", "ELECTION_TIMEOUT", _milliseconds),
+    Row("quota-backend-bytes=N", "the limit of all keys and values, which are in memory", "MAX_STATE_BYTES", _quota),
+    Row("max-request-bytes=N", "the largest write. `MAX_BATCH_BYTES` grows with it", "MAX_REQUEST_BYTES"),
+    Row("max-txn-ops=N", "the most operations in a transaction", "MAX_TXN_OPS"),
+    Row(
+        "auto-compaction-mode=MODE auto-compaction-retention=N",
+        "`periodic` sets `HISTORY_RETENTION`, and `revision` sets `MAX_HISTORY_REVISIONS`. `MAX_HISTORY_BYTES` always "
+        "limits the history",
+    ),
+    Row(
+        "watch-progress-notify-interval=TIME",
+        "how often a quiet watch is told the revision",
+        "WATCH_PROGRESS_INTERVAL",
+        duration,
+    ),
+    Row("corrupt-check-time=TIME", "how often the members compare their states", "STATE_CHECK_INTERVAL", duration),
+    Row("initial-corrupt-check compact-hash-check-enabled", "the members always compare their states, also at a start"),
+    _security("cert-file=FILE", "the certificate for `https` URLs of clients and of metrics", "TLS_CERT"),
+    _security("key-file=FILE", "its key", "TLS_KEY"),
+    _security("trusted-ca-file=FILE", "clients need a certificate of these authorities", "TLS_CA"),
+    _security("client-cert-auth", "needs `--trusted-ca-file`. With or without it, a certificate's common name logs in"),
+    _security("peer-cert-file=FILE", "the certificate for `https` URLs of members", "PEER_TLS_CERT"),
+    _security("peer-key-file=FILE", "its key", "PEER_TLS_KEY"),
+    _security("peer-trusted-ca-file=FILE", "the authority of the members' certificates", "PEER_TLS_CA"),
+    _security("peer-client-cert-auth", "members with TLS always check each other's certificates"),
+    _security(
+        "peer-cert-allowed-cn=NAME peer-cert-allowed-hostname=NAME",
+        "one name that each member's certificate must have, as its common name or an alternative one",
+        "PEER_TLS_NAME",
+    ),
+    _security("cors=ORIGINS", "the web pages that may use the JSON gateway (default: none, not `*`)", "CORS"),
+    _security("bcrypt-cost=N", "how hard it is to guess a password from its hash", "BCRYPT_COST"),
+    Row("log-level=LEVEL debug", "the least level that is logged"),
+    Row("log-format=FORMAT", "`json`, or `console` (the default)", "LOG_FORMAT", _log_format),
+    Row("log-outputs=TARGETS log-output=TARGETS", "`stderr` (the default), `stdout` or files"),
+)
+
+WITHOUT_EFFECT: Final = (
+    Row("unsafe-no-fsync", "a node always syncs its log"),
+    Row("initial-cluster-token=TEXT", "each cluster has a random id"),
+    Row(
+        "snapshot-count=N snapshot-catchup-entries=N snapshot-catch-up-entries=N max-snapshots=N max-wals=N "
+        "backend-batch-interval=TIME backend-batch-limit=N backend-bbolt-freelist-type=TYPE memory-mlock "
+        "bootstrap-defrag-threshold-megabytes=N stop-grpc-service-on-defrag txn-mode-write-with-shared-buffer "
+        "compaction-batch-limit=N compaction-sleep-interval=TIME compact-hash-check-time=TIME",
+        "these tune etcd's storage",
+    ),
+    Row(
+        "pre-vote initial-election-tick-advance strict-reconfig-check max-learners=N enable-lease-checkpoint "
+        "enable-lease-checkpoint-persist downgrade-check-time=TIME wait-cluster-ready-timeout=TIME feature-gates=GATES",
+        "these tune etcd's algorithms",
+    ),
+    Row(
+        "max-concurrent-streams=N grpc-keepalive-min-time=TIME grpc-keepalive-interval=TIME "
+        "grpc-keepalive-timeout=TIME raft-read-timeout=TIME raft-write-timeout=TIME socket-reuse-port "
+        "socket-reuse-address set-member-localaddr",
+        "these tune etcd's connections",
+    ),
+    Row(
+        "logger=NAME log-package-levels=LEVELS warning-apply-duration=TIME warning-unary-request-duration=TIME "
+        "metrics=LEVEL enable-pprof enable-distributed-tracing distributed-tracing-address=ADDRESS "
+        "distributed-tracing-service-name=NAME distributed-tracing-instance-id=ID distributed-tracing-sampling-rate=N",
+        "these show etcd's insides",
+    ),
+    Row(
+        "discovery-fallback=MODE discovery-proxy=URL discovery-srv-name=NAME discovery-dial-timeout=TIME "
+        "discovery-request-timeout=TIME discovery-keepalive-time=TIME discovery-keepalive-timeout=TIME "
+        "discovery-insecure-transport discovery-insecure-skip-tls-verify proxy-failure-wait=MS "
+        "proxy-refresh-interval=MS proxy-dial-timeout=MS proxy-write-timeout=MS proxy-read-timeout=MS "
+        "v2-deprecation=PHASE self-signed-cert-validity=YEARS log-rotation-config-json=JSON",
+        "these are options of features that are refused",
+    ),
+)
+
+REFUSED: Final = (
+    Row("wal-dir=DIRECTORY", "the log is in the data directory: put `--data-dir` on that disk"),
+    Row("force-new-cluster", "run `python -m raftkv.admin force-new-cluster` instead"),
+    Row(
+        "discovery=URL discovery-srv=DOMAIN discovery-endpoints=ADDRESSES discovery-token=TEXT discovery-cert=FILE "
+        "discovery-key=FILE discovery-cacert=FILE discovery-user=NAME discovery-password=TEXT",
+        "there is no discovery: list the members in `--initial-cluster`",
+    ),
+    Row("enable-v2 enable-v2v3=PREFIX", "the v2 API is not served"),
+    Row("proxy=MODE", "a node is no proxy: let clients connect to the members", allowed="off"),
+    Row("enable-log-rotation", "let logrotate (with copytruncate) or journald rotate the log"),
+    _security("auto-tls peer-auto-tls", "make certificates with `raftkv cert`, and name their files"),
+    _security(
+        "client-cert-file=FILE client-key-file=FILE peer-client-cert-file=FILE peer-client-key-file=FILE",
+        "a member has one certificate, for serverAuth and clientAuth: name it with `--peer-cert-file`",
+    ),
+    _security("client-crl-file=FILE peer-crl-file=FILE", "certificates can't be revoked: replace their authority"),
+    _security("client-cert-allowed-hostname=NAMES", "give the allowed clients an authority of their own"),
+    _security("peer-skip-client-san-verification", "use `--peer-cert-allowed-hostname` with a name that all share"),
+    _security("cipher-suites=NAMES", "a node offers the suites that Python's `ssl` does by default"),
+    _security("tls-min-version=VERSION", "a node accepts TLS 1.2 and 1.3", allowed="TLS1.2"),
+    _security("tls-max-version=VERSION", "a node accepts TLS 1.2 and 1.3", allowed="TLS1.3"),
+    _security("host-whitelist=HOSTS", "the JSON gateway checks the origin of web pages instead: `--cors`", allowed="*"),
+    _security("enable-grpc-gateway", "the JSON gateway is always served", allowed="true"),
+    _security("auth-token=TYPE", "tokens are always signed, with a key that the cluster makes", allowed="simple"),
+    _security("auth-token-ttl=SECONDS", "a token expires after 300 s without use", allowed="300"),
+)
+
+SECTIONS: Final = {"Honoured": HONOURED, "Accepted without effect": WITHOUT_EFFECT, "Refused": REFUSED}
+_FLAGS: Final = [(flag, row) for rows in SECTIONS.values() for row in rows for flag in row.flags.split()]
+ROWS: Final = {flag.partition("=")[0]: row for flag, row in _FLAGS}
+"""Name of a flag -> its row."""
+SWITCHES: Final = frozenset(flag for flag, _ in _FLAGS if "=" not in flag)
+
+_USAGE: Final = """\
+usage: raftkv-etcd [flags] | --version | --help
+
+Runs one node of raftkv with the flags of etcd 3.4, 3.5 or 3.6. A flag has one or two dashes, and may begin with
+experimental-. Each is also a variable: ETCD_DATA_DIR for --data-dir. The node's other settings (raftkv-node --help)
+come from RAFTKV_* variables, and from the file that RAFTKV_CONFIG names."""
+
+
+def plain_name(name: str) -> str:
+    """etcd 3.6 has dropped the prefix of the experimental flags of earlier versions."""
+    return name.removeprefix("experimental-")
+
+
+def flag_of(variable: str) -> str:
+    """The name of the flag that a variable would stand for; empty if it does not begin with ETCD_."""
+    return plain_name(variable[5:].lower().replace("_", "-")) if variable.startswith("ETCD_") else ""
+
+
+def etcd_variables(variables: Iterable[str]) -> list[str]:
+    """Those of the variables that etcd would read."""
+    return sorted(variable for variable in variables if flag_of(variable) in ROWS)
+
+
+def describe(row: Row) -> str:
+    """What becomes of the row's flags, in Markdown."""
+    if row.setting:
+        return f"{row.words}. Sets `{row.setting}`"
+    return row.words if row.allowed == "false" else f"unless it is `{row.allowed}`: {row.words}"
+
+
+def help_text() -> str:
+    """Each flag begins a line, as in etcd: launchers look there for `--unsafe-no-fsync`."""
+    lines = [_USAGE]
+    for title, rows in SECTIONS.items():
+        lines.append(f"\n{title}:")
+        for row in rows:
+            lines += [f"  --{flag.replace('=', ' ', 1)}" for flag in row.flags.split()]
+            lines += [f"      {line}" for line in textwrap.wrap(describe(row).replace("`", ""), 110)]
+    return "\n".join(lines)

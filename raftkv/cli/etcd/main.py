@@ -1,0 +1,153 @@
+"""The program `raftkv-etcd`, which runs one node with etcd's command line. It can be linked as `etcd`."""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+import shlex
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final, TextIO
+
+from raftkv.api.etcd_names import VERSION
+from raftkv.cli import node as node_program
+from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, version
+from raftkv.cli.etcd import members, settings
+from raftkv.cli.etcd.flags import help_text
+from raftkv.cli.etcd.members import DEFAULT_NAME, Peer, Role
+from raftkv.cli.etcd.sources import Flags, read_flags
+from raftkv.cli.startup import give_up_output
+from raftkv.node.config import ConfigError, NodeConfig
+from raftkv.node.joining import CannotJoin, JoinOptions
+from raftkv.node.node import RaftNode
+from raftkv.node.tls import server_tls
+from raftkv.protocol.addresses import AddressError, canonical
+from raftkv.storage.data_directory import read_identity
+from raftkv.storage.interface import Identity, StorageError
+
+log = logging.getLogger("raftkv")
+
+PROGRAM: Final = "raftkv-etcd"
+_ADVERTISED: Final = "initial-advertise-peer-urls"
+_LEVELS: Final = {
+    **{"debug": "debug", "info": "info", "warn": "warning"},
+    **dict.fromkeys(("error", "dpanic", "panic", "fatal"), "error"),
+}
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the program. Returns the exit status: 0 stopped by a signal, 1 cannot run, 2 wrong flags."""
+    flags = Flags()
+    try:
+        flags = read_flags(sys.argv[1:] if argv is None else argv, os.environ)
+        if flags.is_set("help"):
+            return _show(help_text())
+        if flags.is_set("version"):  # launchers read the first line
+            return _show(f"etcd Version: {VERSION}\nraftkv Version: {version()}")
+        arguments, config = _translate(flags)
+        outputs = _open_log(flags)
+    except (AddressError, ConfigError, WrongUsage, CannotJoin, StorageError) as error:
+        text = settings.in_etcds_terms(flags, str(error)) if isinstance(error, ConfigError) else error
+        print(f"{PROGRAM}: {text}", file=sys.stderr)
+        return 1 if isinstance(error, CannotJoin | StorageError) else 2
+    warnings = [*flags.warnings, *settings.without_effect(flags)]
+    launcher = node_program.Launcher(PROGRAM, warnings, outputs, partial(settings.in_etcds_terms, flags), _announce)
+    return node_program.run(launcher, arguments, config)
+
+
+def _show(text: str) -> int:
+    try:
+        print(text, flush=True)
+    except OSError as error:
+        return int(give_up_output(f"{PROGRAM}: cannot write", error))
+    return 0
+
+
+def _translate(flags: Flags) -> tuple[argparse.Namespace, NodeConfig]:
+    """Return the arguments and the settings of `raftkv-node`."""
+    settings.refuse_unsupported(flags)
+    name, level = flags.get("name", DEFAULT_NAME), "debug" if flags.is_set("debug") else flags.get("log-level", "info")
+    if level.lower() not in _LEVELS:
+        raise WrongUsage(f"{flags.spelling('log-level')} must be one of {', '.join(_LEVELS)}, not {level!r}")
+    if len(flags.items(_ADVERTISED)) > 1:
+        raise WrongUsage(f"{flags.spelling(_ADVERTISED)} has several URLs, but a member has only one: keep one")
+    peers = members.parse_peers(flags.get("initial-cluster"), flags.spelling("initial-cluster"))
+    config = settings.node_config(flags, peers, os.environ)
+    directory = Path(flags.get("data-dir", f"{name}.etcd"))
+    _refuse_etcds_directory(directory, flags)
+    if known := read_identity(directory):
+        _check_address(known, flags, peers, directory)
+        role = members.role_at_restart(known, peers)
+    else:
+        role = _first_role(flags, config)
+    arguments = {"data_dir": directory, "log_level": _LEVELS[level.lower()], "health": False, "live": False}
+    return argparse.Namespace(**role._asdict(), **arguments), config
+
+
+def _first_role(flags: Flags, config: NodeConfig) -> Role:
+    state = flags.get("initial-cluster-state", "new")
+    if state not in ("new", "existing"):
+        raise WrongUsage(f"{flags.spelling('initial-cluster-state')} must be new or existing, not {state!r}")
+    cluster = members.initial_cluster(config.name, flags.get("initial-cluster"), flags.get(_ADVERTISED))
+    tls = server_tls(config)
+    options = JoinOptions(tls.members if tls else None, config.transport)
+    return members.role_of_founder(cluster, options) if state == "new" else members.role_of_added(cluster, options)
+
+
+def _refuse_etcds_directory(directory: Path, flags: Flags) -> None:
+    if os.path.isdir(directory / "member"):
+        words = ["--name", flags.get("name", DEFAULT_NAME), "--data-dir", str(directory)]
+        if listed := flags.get("initial-cluster"):
+            words += ["--initial-cluster", listed, "--together"]
+        elif advertised := flags.get(_ADVERTISED):
+            words += [f"--{_ADVERTISED}", advertised]
+        raise StorageError(
+            f"{directory}: holds etcd's data, which are left untouched; to bring them in, save a snapshot with "
+            f"`etcdctl snapshot save etcd.db` (or copy member/snap/db), move the directory aside, and run "
+            f"`raftkv restore etcd.db {shlex.join(words)}`"
+        )
+
+
+def _check_address(known: Identity, flags: Flags, peers: Sequence[Peer], directory: Path) -> None:
+    """The other members use the address in the directory, whatever the flags say."""
+    address = known.address or known.members[known.member_id]
+    clients = {canonical(url.partition("://")[2].rstrip("/")) for url in flags.items("advertise-client-urls")}
+    if len(known.members) > 1 and canonical(address) in clients:
+        raise StorageError(
+            f"{directory}: the other members would connect to {address}, which is for clients; stop all members, "
+            f"and give each directory the addresses of the peer URLs with {SET_ADDRESSES}"
+        )
+    own = [peer.url for peer in peers if peer.name == flags.get("name", DEFAULT_NAME)] or flags.items(_ADVERTISED)
+    if own and canonical(members.address_in(own[0], flags.spelling(_ADVERTISED))) != canonical(address):
+        flags.warnings.append(
+            f"its data directory has the peer address {address}, not {own[0]}; if `etcdctl member list` has it too, "
+            "change it with `etcdctl member update`"
+        )
+
+
+def _open_log(flags: Flags) -> list[TextIO]:
+    streams = {"stdout": sys.stdout, **dict.fromkeys(("stderr", "default", "systemd/journal"), sys.stderr)}
+    name = "log-outputs" if flags.is_set("log-outputs") else "log-output"
+    try:
+        return [
+            streams.get(target) or open(target, "a", encoding="utf-8", errors="backslashreplace")
+            for target in flags.get(name, "stderr").split(",")
+        ]
+    except OSError as error:
+        raise WrongUsage(f"{flags.spelling(name)}: {error.filename} cannot be written: {error.strerror}") from None
+
+
+def _announce(node: RaftNode) -> None:
+    """Log the line for which launchers wait. As in etcd, it means that the cluster has a leader."""
+
+    def wait() -> None:
+        while not (node.status().leader_id and node.serves_requests):
+            time.sleep(0.02)
+        log.info("ready to serve client requests")
+
+    threading.Thread(target=wait, name="ready", daemon=True).start()

@@ -1,0 +1,149 @@
+"""Finds out which member a node is, from etcd's names and peer URLs.
+
+The founding members get the ids 1, 2, ... in the order of their names, since etcd allows `--initial-cluster` to have
+another order on each machine. A member that was added later, or restored with another id, learns its id from its data
+directory, or from the running cluster by its address.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Final, NamedTuple
+
+from raftkv.cli.arguments import WrongUsage
+from raftkv.client.errors import NotApplied
+from raftkv.node.joining import AGAIN_S, FIRST_TIME_S, CannotJoin, JoinOptions
+from raftkv.protocol.addresses import AddressError, canonical, check_address, is_numeric, is_wildcard
+from raftkv.storage.interface import Identity
+from raftkv.wire import raft_pb2 as wire
+
+DEFAULT_NAME: Final = "default"
+DEFAULT_PEER_URL: Final = "http://localhost:2380"
+
+
+class Peer(NamedTuple):
+    name: str
+    """Empty for a member that has been added and not started."""
+    url: str
+    address: str
+
+
+class InitialCluster(NamedTuple):
+    own: Peer
+    peers: list[Peer]
+    """All members, sorted by name."""
+
+    @property
+    def own_id(self) -> int:
+        return self.peers.index(self.own) + 1
+
+    @property
+    def addresses(self) -> list[str]:
+        return [peer.address for peer in self.peers]
+
+    @property
+    def others(self) -> list[str]:
+        return [peer.address for peer in self.peers if peer != self.own]
+
+
+class Role(NamedTuple):
+    """The arguments of `raftkv-node` that say which member it is."""
+
+    id: int
+    addresses: Sequence[str] = ()
+    join: Sequence[str] = ()
+
+
+def address_in(url: str, flag: str) -> str:
+    """The `host:port` of a member's URL. The port may be 0. Raises WrongUsage."""
+    scheme, _, address = url.removesuffix("/").partition("://")
+    try:
+        check_address(address[:-1] + "1" if address.endswith(":0") else address, needs_host=False)
+    except AddressError:
+        scheme = ""
+    if scheme not in ("http", "https"):
+        raise WrongUsage(f"{flag}: {url!r} is not a URL such as http://10.0.0.1:2380 or https://kv1.example.com:2380")
+    return address
+
+
+def parse_peers(text: str, flag: str = "--initial-cluster") -> list[Peer]:
+    """Parse `name=URL,...`, and sort it by name. Raises WrongUsage."""
+    peers: list[Peer] = []
+    for item in text.replace(",", " ").split():
+        name, is_named, url = item.partition("=")
+        if not is_named:
+            raise WrongUsage(f"{flag}: {item!r} is not of the form name=URL")
+        if name and any(name == peer.name for peer in peers):
+            raise WrongUsage(f"{flag} has the name {name} twice, but a member has only one peer URL: keep one")
+        peers.append(Peer(name, url, address_in(url, flag)))
+    return sorted(peers)
+
+
+def initial_cluster(name: str, listed: str, advertised: str) -> InitialCluster:
+    """The arguments are the values of --name, --initial-cluster and --initial-advertise-peer-urls; the last two may be
+    empty. Raises WrongUsage."""
+    own = address_in(advertised or DEFAULT_PEER_URL, "--initial-advertise-peer-urls")
+    if not listed:
+        listed = f"{name}={advertised or DEFAULT_PEER_URL}"
+    peers = parse_peers(listed)
+    found = next((peer for peer in peers if peer.name == name), None)
+    if found is None:
+        names = ", ".join(peer.name for peer in peers if peer.name)
+        raise WrongUsage(f"--initial-cluster has no member {name}: set --name to this member's name ({names})")
+    if advertised and _differ(own, found.address):
+        raise WrongUsage(
+            f"--initial-cluster has {name}={found.url}, but --initial-advertise-peer-urls is {advertised}: "
+            "give both the same URL"
+        )
+    if len(peers) > 1 and (wildcard := next((peer for peer in peers if is_wildcard(peer.address)), None)):
+        raise WrongUsage(f"--initial-cluster: others can't connect to {wildcard.url}: give that machine's address")
+    return InitialCluster(found, peers)
+
+
+def _differ(one: str, other: str) -> bool:
+    """etcd accepts a host name in one flag, and its IP address in the other."""
+    if is_numeric(one) and is_numeric(other):
+        return canonical(one) != canonical(other)
+    return one.rpartition(":")[2] != other.rpartition(":")[2]
+
+
+def role_at_restart(known: Identity, listed: Sequence[Peer]) -> Role:
+    """As in etcd, the data directory counts, whatever the flags say. They only name members to ask."""
+    if known.members:
+        return Role(known.member_id, [f"{id}={address}" for id, address in known.members.items()])
+    return Role(known.member_id, join=[peer.address for peer in listed] or [known.address])
+
+
+def role_of_founder(cluster: InitialCluster, options: JoinOptions) -> Role:
+    """The role with an empty data directory and the state `new`. The directory may have been lost, so the cluster may
+    run already, and know this member by another id."""
+    if cluster.others:
+        with closing(options.connect(cluster.others, AGAIN_S)) as others:
+            answers = [status for _, status in others.statuses(time.monotonic() + AGAIN_S) if status]
+        newest = max(answers, key=lambda status: status.commit_index, default=wire.StatusReply())
+        if newest.commit_index and (id := _id_at(cluster.own.address, newest)) not in (0, cluster.own_id):
+            return Role(id, join=cluster.others)
+    return Role(cluster.own_id, cluster.addresses)
+
+
+def role_of_added(cluster: InitialCluster, options: JoinOptions) -> Role:
+    """The role with an empty data directory and the state `existing`. Raises CannotJoin or WrongUsage."""
+    if not cluster.others:
+        raise WrongUsage("--initial-cluster-state is existing, but --initial-cluster names no other member")
+    with closing(options.connect(cluster.others, FIRST_TIME_S)) as others:
+        try:
+            status = others.leader(time.monotonic() + FIRST_TIME_S).status
+        except NotApplied as error:
+            raise CannotJoin(f"cannot join the cluster: {error}; start a majority of its members") from None
+    if status is None or not (id := _id_at(cluster.own.address, status)):
+        raise CannotJoin(
+            f"cannot join the cluster: it has no member at {cluster.own.address}; first run "
+            f"`etcdctl member add {cluster.own.name} --peer-urls={cluster.own.url}`"
+        )
+    return Role(id, join=cluster.others)
+
+
+def _id_at(address: str, status: wire.StatusReply) -> int:
+    return next((member.id for member in status.members if canonical(member.address) == canonical(address)), 0)

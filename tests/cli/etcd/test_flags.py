@@ -1,0 +1,276 @@
+"""What `raftkv-etcd` makes of flags, variables and files, up to the start of the node."""
+
+import os
+import re
+import runpy
+import subprocess
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.__main__ import main as raftkv_main
+from raftkv.cli.etcd import main as program
+from raftkv.cli.etcd.flags import REFUSED, ROWS, SECTIONS, WITHOUT_EFFECT, plain_name
+from raftkv.node.config import NodeConfig
+from tests.etcd.comparison import ETCD
+from tests.etcd.snapshots import SAMPLES, unpacked
+from tests.support.certificates import Authority
+from tests.support.processes import ROOT, free_addresses
+from tests.support.programs import run_main
+
+HTTPS = "--listen-client-urls=https://localhost:2379"
+PEER_HTTPS = "--listen-peer-urls=https://localhost:2380"
+
+
+@pytest.fixture
+def etcd(tmp_path, monkeypatch):
+    """Runs the program, and returns what it would start the node with, or the line with which it ends."""
+    monkeypatch.chdir(tmp_path)
+    for variable in [name for name in os.environ if name.startswith("ETCD_")]:
+        monkeypatch.delenv(variable)
+    started = []
+    monkeypatch.setattr(program.node_program, "run", lambda *arguments: started.append(arguments))
+
+    def run(*words, status=2, **variables):
+        with monkeypatch.context() as patch:
+            for name, value in variables.items():
+                patch.setenv(name, value)
+            done = run_main(program.main, *words)
+        if done.status is not None:
+            assert (done.status, done.errors.count(b"\n")) == (status, int(bool(status))), done.errors
+            return (done.out + done.errors).decode()
+        launcher, arguments, config = started.pop()
+        return SimpleNamespace(**vars(arguments), config=config, warnings=launcher.warnings)
+
+    return run
+
+
+@pytest.fixture
+def files(tmp_path):
+    authority = Authority(tmp_path)
+    return SimpleNamespace(**authority.issue("node")._asdict(), ca=authority.ca)
+
+
+def test_defaults_are_etcds(etcd):
+    Path("config.ini").write_text("this is another program's file")
+    node = etcd()
+    assert (node.id, node.addresses, node.data_dir, node.warnings) == (1, ["localhost:2380"], Path("default.etcd"), [])
+    expected = {"listen": "localhost:2380", "client_listen": "http://localhost:2379", "peer_tls": False}
+    assert node.config == NodeConfig(name="default", **expected)
+
+
+def test_flag_has_one_or_two_dashes_and_precedes_its_variable(etcd):
+    node = etcd("-name", "a", "-log-level=warn", ETCD_NAME="b", ETCD_DATA_DIR="there", ETCD_CERT_FILE="")
+    assert (node.config.name, node.log_level, node.data_dir) == ("a", "warning", Path("there"))
+
+
+@pytest.mark.parametrize(
+    ("flags", "settings"),
+    [
+        ("--heartbeat-interval=250 --election-timeout=2500", {"heartbeat_interval": 0.25, "election_timeout": 2.5}),
+        ("--quota-backend-bytes=8589934592", {"max_state_bytes": 8 << 30}),
+        ("--quota-backend-bytes=0", {"max_state_bytes": 2 << 30}),
+        ("--quota-backend-bytes -1", {"max_state_bytes": 0}),
+        ("--max-request-bytes=104857600 --max-txn-ops=1024", {"max_request_bytes": 100 << 20, "max_txn_ops": 1024}),
+        ("--auto-compaction-retention=2", {"history_retention": 7200}),
+        ("--auto-compaction-retention=1h30m", {"history_retention": 5400}),
+        ("--auto-compaction-retention=0", {"history_retention": 0}),
+        ("--auto-compaction-mode=revision --auto-compaction-retention=1000", {"max_history_revisions": 1000}),
+        ("--experimental-watch-progress-notify-interval=500ms", {"watch_progress_interval": 0.5}),
+        ("--corrupt-check-time=0s", {"state_check_interval": 300}),
+        ("--cors=* --bcrypt-cost=4 --log-format=json", {"cors": "*", "bcrypt_cost": 4, "log_format": "json"}),
+        ("--listen-peer-urls=http://0.0.0.0:1/,http://[::1]:2", {"listen": "0.0.0.0:1,[::1]:2"}),
+        ("--listen-client-http-urls=http://h:1", {"client_listen": "http://localhost:2379,http://h:1"}),
+    ],
+)
+def test_flags_become_settings(etcd, flags, settings):
+    config = etcd(*flags.split()).config
+    assert {name: getattr(config, name) for name in settings} == settings
+
+
+def test_settings_without_a_flag_come_from_the_nodes_own_sources(etcd):
+    Path("own.ini").write_text("MAX_SESSIONS = 7")
+    config = etcd("--bcrypt-cost=5", RAFTKV_CONFIG="own.ini", RAFTKV_LEASES="off", RAFTKV_BCRYPT_COST="6").config
+    assert (config.max_sessions, config.leases, config.bcrypt_cost) == (7, False, 5)
+
+
+def test_one_line_names_the_flags_without_effect(etcd):
+    node = etcd("--unsafe-no-fsync", "--max-wals", "5", ETCD_PRE_VOTE="true", ETCD_NAEM="a", ETCD_SERVICE_HOST="h")
+    assert node.warnings == [
+        "ignores variables that are no flags of etcd: ETCD_NAEM",
+        "these flags of etcd have no effect here: --max-wals, --pre-vote, --unsafe-no-fsync",
+    ]
+
+
+@pytest.mark.parametrize("flag", [flag for row in REFUSED for flag in row.flags.split()])
+def test_refused_flag_passes_only_if_it_asks_for_nothing(etcd, flag):
+    name = flag.partition("=")[0]
+    value = "secret" if "=" in flag else "true" if ROWS[name].allowed == "false" else "false"
+    line = etcd(f"--{name}={value}")
+    assert line.startswith(f"raftkv-etcd: --{name} is refused")
+    assert "secret" not in line
+    assert etcd(f"--{name}={ROWS[name].allowed}").id == etcd(f"--{name}=").id == 1
+
+
+def test_no_flag_about_security_is_without_effect():
+    names = [name for name, row in ROWS.items() if row in WITHOUT_EFFECT and not name.startswith("discovery-")]
+    about = [name for name in names if re.search("cert|tls|auth|key|crl|cipher|sync|wal-", name)]
+    assert about == ["unsafe-no-fsync", "self-signed-cert-validity"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "line"),
+    [
+        ("--data-dri=x", "unknown flag --data-dri: do you mean --data-dir?"),
+        ("--name", "--name needs a value"),
+        ("--debug true", "'true' is no flag"),
+        ("--debug=perhaps", "--debug must be true or false"),
+        ("grpc-proxy start", "there is no command grpc-proxy"),
+        ("--election-timeout=1s", "--election-timeout: '1s' is not a valid value"),
+        ("--heartbeat-interval=400", "--heartbeat-interval 0.4 s is more than half of --election-timeout 0.5 s"),
+        ("--bcrypt-cost=31", "--bcrypt-cost must be from 4 to 20"),
+        ("--corrupt-check-time=soon", "--corrupt-check-time: 'soon' is not a valid value"),
+        ("--auto-compaction-retention=x", "--auto-compaction-retention: 'x' is not a valid value"),
+        ("--auto-compaction-mode=x", "--auto-compaction-mode: 'x' is not a valid value"),
+        ("--log-level=loud", "--log-level must be one of"),
+        ("--log-outputs=no/such", "no/such cannot be written"),
+        ("--listen-client-urls=localhost:2379", "must begin with http://"),
+        ("--listen-peer-urls=unix://peer:1", "is not a URL such as"),
+        ("--initial-cluster-state=old", "must be new or existing"),
+        ("--initial-cluster-state=existing", "names no other member"),
+        ("--initial-cluster=a=http://h:1", "has no member default: set --name to this member's name (a)"),
+        ("--initial-cluster=http://h:1", "is not of the form name=URL"),
+        ("--initial-cluster=a=http://h:1,a=http://h:2", "only one peer URL"),
+        ("--initial-cluster=default=http://0.0.0.0:1,b=http://h:1", "others can't connect to http://0.0.0.0:1"),
+        ("--initial-cluster=default=https://h:1", "both http and https"),
+        ("--initial-advertise-peer-urls=https://h:1", "both http and https"),
+        ("--initial-cluster=default=http://h:1 --initial-advertise-peer-urls=http://h:2", "give both the same URL"),
+        ("--initial-advertise-peer-urls=http://h:1,http://h:2", "a member has only one"),
+        ("--client-cert-auth", "--client-cert-auth would have no effect, since --listen-client-urls has no https"),
+        ("--peer-cert-file=x", "--peer-cert-file would have no effect"),
+        (HTTPS, "needs --cert-file"),
+        (f"{HTTPS} --cert-file=none", "--cert-file: none cannot be read"),
+        (f"{HTTPS} --client-cert-auth", "--client-cert-auth needs --trusted-ca-file"),
+        ("--listen-metrics-urls=https://h:1 --trusted-ca-file=x", "never asks for a client's certificate"),
+        (PEER_HTTPS, "needs --peer-cert-file"),
+        ("--config-file=none", "none: cannot be read"),
+    ],
+)
+def test_wrong_flags_are_refused_in_one_line(etcd, flags, line):
+    assert line in etcd(*flags.split())
+    assert os.listdir() == []
+
+
+def test_message_names_the_variable_that_the_user_has_set(etcd):
+    assert etcd(ETCD_BCRYPT_COST="2").startswith("raftkv-etcd: ETCD_BCRYPT_COST must be from 4 to 20")
+
+
+def test_authority_alone_makes_certificates_of_clients_necessary(etcd, files):
+    words = [HTTPS, f"--cert-file={files.cert}", f"--key-file={files.key}"]
+    assert etcd(*words).config.tls_ca is None
+    config = etcd(*words, f"--trusted-ca-file={files.ca}", "--client-cert-auth=false").config
+    assert (config.client_certs, config.peer_tls) == ("required", False)
+
+
+def test_file_replaces_flags_and_variables(etcd, files):
+    Path("etcd.yml").write_text(f"""
+name: 010
+data-dir:
+proxy: off
+future-flag: 1
+log-outputs: [stderr]
+experimental-corrupt-check-time: 60000000000
+listen-client-urls: https://localhost:2379
+listen-peer-urls: https://localhost:2380
+initial-advertise-peer-urls: https://localhost:2380
+client-transport-security: {{cert-file: {files.cert}, key-file: {files.key}, auto-tls: false}}
+peer-transport-security:
+  cert-file: {files.cert}
+  key-file: {files.key}
+  trusted-ca-file: {files.ca}
+  client-cert-auth: true
+  allowed-hostname: [localhost]
+""")
+    node = etcd("--config-file=etcd.yml", ETCD_DATA_DIR="elsewhere")
+    config = node.config
+    assert (node.data_dir, config.state_check_interval) == (Path("010.etcd"), 60)
+    assert (config.tls_cert, config.peer_tls_ca, config.peer_tls_name) == (files.cert, files.ca, "localhost")
+    assert node.warnings == [
+        "ignores keys in etcd.yml that are no flags of etcd: future-flag",
+        "only etcd.yml counts, as in etcd, and not: ETCD_DATA_DIR",
+    ]
+    assert "--client-cert-auth would be ignored" in etcd("--client-cert-auth", ETCD_CONFIG_FILE="etcd.yml")
+
+
+@pytest.mark.parametrize(
+    ("content", "line"),
+    [
+        (b"name: [", "is not valid YAML"),
+        (b"name: \xff", "is not valid YAML"),
+        (b"- name", "must have lines such as"),
+        (b"name: {a: b}", "name must be a text"),
+        (b"client-transport-security: {client-cert-atuh: true}", "unknown key client-transport-security.client-cert-a"),
+        (b"peer-transport-security: {auto-tls: true}", "peer-transport-security.auto-tls in etcd.yml is refused"),
+    ],
+)
+def test_wrong_file_is_refused_in_one_line(etcd, content, line):
+    Path("etcd.yml").write_bytes(content)
+    assert line in etcd("--config-file", "etcd.yml")
+
+
+def test_founders_get_the_same_ids_in_any_order(etcd):
+    a, b = free_addresses(2)
+    for listed in f"a=http://{a},b=http://{b}", f"b=http://{b},a=http://{a}":
+        node = etcd("--name=b", f"--initial-cluster={listed}")
+        assert (node.id, node.addresses) == (2, [a, b])
+
+
+def test_etcds_directory_is_untouched_and_the_message_leads_in(etcd):
+    Path("data/member/snap").mkdir(parents=True)
+    Path("etcd.db").write_bytes(unpacked(SAMPLES[-1])["snapshot"])
+    words = ["--name=kv", "--data-dir=data", "--initial-advertise-peer-urls=http://127.0.0.1:1"]
+    line = etcd(*words, status=1)
+    assert sorted(map(str, Path("data").rglob("*"))) == ["data/member", "data/member/snap"]
+    Path("data").rename("old")
+    assert run_main(raftkv_main, *re.findall("`raftkv (.*)`", line)[0].split()).status == 0
+    node = etcd(*words, "--initial-cluster-state=existing")
+    assert (node.id, node.addresses, node.warnings) == (1, ["1=127.0.0.1:1"], [])
+    [warning] = etcd(*words, "--initial-advertise-peer-urls=http://127.0.0.1:2").warnings
+    assert "has the peer address 127.0.0.1:1, not http://127.0.0.1:2" in warning
+
+
+def test_directory_that_was_restored_with_addresses_for_clients_is_refused(etcd):
+    Path("etcd.db").write_bytes(unpacked(SAMPLES[-1])["snapshot"])
+    assert run_main(raftkv_main, "restore", "etcd.db", "--data-dir=data", "1", "a:2379", "b:2379").status == 0
+    assert "a:2379, which is for clients" in etcd("--data-dir=data", "--advertise-client-urls=http://a:2379", status=1)
+
+
+@pytest.mark.parametrize("words", ["1 h:1 --name a", "1 h:1 --initial-cluster a=http://h:1"])
+def test_restore_takes_either_ids_or_names(words):
+    done = run_main(raftkv_main, "restore", "file", *words.split())
+    assert (done.status, b"give either an id" in done.errors) == (2, True)
+
+
+def test_version_begins_as_etcds(etcd):
+    assert re.match(r"etcd Version: 3\.5\.\d+\nraftkv Version: ", etcd("--version", status=0, ETCD_DEBUG="wrong"))
+
+
+def test_help_lists_each_flag_once(etcd):
+    listed = re.findall(r"^  --(\S+)", etcd("-h", status=0), re.MULTILINE)
+    assert listed == [*ROWS]
+
+
+@pytest.mark.skipif(ETCD is None, reason="etcd is not installed")
+def test_all_flags_of_the_installed_etcd_are_known():
+    done = subprocess.run([ETCD, "--help"], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    names = re.findall(r"^  --([\w-]+)", done.stdout, re.MULTILINE)
+    assert len(names) > 60
+    assert [name for name in names if plain_name(name) not in ROWS] == []
+
+
+def test_manual_has_the_current_tables():
+    script = runpy.run_path(str(ROOT / "scripts/etcd_flags.py"))
+    page = script["PAGE"].read_text(encoding="utf-8")
+    assert all(f"### {title}\n" in page for title in SECTIONS)
+    assert page == script["with_current_tables"](page), "run scripts/etcd_flags.py"
