@@ -15,7 +15,6 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true
-  tmpfs: [/tmp] # for "etcdctl snapshot save"
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 

@@ -113,9 +113,6 @@ spec:
             timeoutSeconds: 10
           volumeMounts:
             - { name: data, mountPath: /data }
-            - { name: tmp, mountPath: /tmp } # for "etcdctl snapshot save"
-      volumes:
-        - { name: tmp, emptyDir: {} }
   volumeClaimTemplates:
     - metadata:
         name: data

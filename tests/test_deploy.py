@@ -60,7 +60,7 @@ def test_compose_file_starts_three_members():
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
     assert len(services) == 3
     for service in services.values():
-        assert service["tmpfs"] == ["/tmp"], "a snapshot of etcd's API needs a temporary file"
+        assert service["read_only"]
         ports = check_nodes(IMAGE | service["environment"], [each["hostname"] for each in services.values()])
         for address in [*service.get("ports", []), *service["environment"]["RAFTKV_ADDRESSES"].split()]:
             assert address.endswith(f":{ports['clients']}")
@@ -79,8 +79,7 @@ def test_stateful_set_starts_three_members():
     [for_anyone] = [rule for rule in parts["NetworkPolicy"]["spec"]["ingress"] if "from" not in rule]
     assert {port["port"] for port in for_anyone["ports"]} == {"grpc", "monitoring"}
     assert f".{pods['serviceName']}." in environment["RAFTKV_MEMBERS"]
-    [temporary] = [mount["name"] for mount in container["volumeMounts"] if mount["mountPath"] == "/tmp"]
-    assert {"name": temporary, "emptyDir": {}} in pods["template"]["spec"]["volumes"]
+    assert [mount["mountPath"] for mount in container["volumeMounts"]] == ["/data"]
 
 
 def test_systemd_unit_starts_a_node():

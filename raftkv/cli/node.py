@@ -8,6 +8,7 @@ connection caused it: without one of its threads, or after a failed write, the n
 from __future__ import annotations
 
 import argparse
+import ctypes
 import errno
 import gc
 import logging
@@ -56,6 +57,7 @@ log = logging.getLogger("raftkv")
 REDIRECT_S: Final = 0.5
 """After it has transferred its leadership, a node redirects its clients to the new leader for this many seconds. Then
 it stops."""
+_M_ARENA_MAX: Final = -8
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
 Writing a vote takes two."""
@@ -118,6 +120,7 @@ def run(launcher: Launcher, arguments: argparse.Namespace, config: NodeConfig) -
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
         _raise_file_limit()
+        _share_freed_memory()
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         members = members and _as_known(members, known, directory)
         start = Start(arguments.id, directory, known, members, given.values(), config, tls)
@@ -243,6 +246,14 @@ def _raise_file_limit() -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def _share_freed_memory() -> None:
+    """Let all threads allocate from one arena of glibc. By default each has its own, which reuses only what was
+    allocated there: values that one thread has loaded from a snapshot and another overwrites would take their memory
+    twice. Python's threads take turns anyway."""
+    with suppress(AttributeError, OSError):  # another C library
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def _tune_garbage_collection() -> None:

@@ -94,7 +94,7 @@ class AsyncClient(Methods):
         if "_used_store" in vars(self):
             await self._store.wait_for_calls()
 
-    async def _backup(self, path: str | os.PathLike[str], progress: Progress) -> BackupInfo:
+    async def _backup(self, path: str | os.PathLike[str], progress: Progress, saving: Progress) -> BackupInfo:
         from raftkv.client.backup_file import make_backup  # here, because most programs do not need it
 
         loop = asyncio.get_running_loop()
@@ -105,8 +105,11 @@ class AsyncClient(Methods):
                 raise NotApplied("the task was cancelled; no backup was made", "CANCELLED")
             loop.call_soon_threadsafe(progress, done, size)
 
+        def report_saving(done: int, size: int) -> None:
+            loop.call_soon_threadsafe(saving, done, size)
+
         try:
-            return await in_thread(make_backup, self._cluster, path, report_progress)
+            return await in_thread(make_backup, self._cluster, path, report_progress, report_saving)
         finally:
             is_wanted = False
 

@@ -52,7 +52,7 @@ class BackupInfo:
     cluster_id: bytes
 
 
-def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progress) -> BackupInfo:
+def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progress, saving: Progress) -> BackupInfo:
     """Ask the leader for a backup, and write it to `path`, which must not exist yet. Raises NotApplied, or
     OutcomeUnknown if the file is complete, but its name may not be durable."""
     if not isinstance(path, str | os.PathLike):
@@ -65,7 +65,7 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
             f"{directory} is no directory: make it, or name a file in another one; nothing was done", "INVALID_ARGUMENT"
         )
     try:
-        return _write(cluster, path, progress)
+        return _write(cluster, path, progress, saving)
     except StorageError as error:
         # An OSError as the cause means a problem with the local disk, such as a lack of space. Without one, the error
         # says that the received data can't be restored.
@@ -73,13 +73,14 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
         raise NotApplied(f"{str(error).partition('; ')[0]}; {_NO_BACKUP}", code) from None
 
 
-def _write(cluster: Cluster, path: str, progress: Progress) -> BackupInfo:
+def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress) -> BackupInfo:
     is_posix = hasattr(os, "pwrite")
     with _locked(path + PART_SUFFIX) if is_posix else nullcontext():
-        file = SnapshotFile.create(OS_DISK if is_posix else cast(Disk, WindowsDisk()), path + PART_SUFFIX)
+        disk = OS_DISK if is_posix else cast(Disk, WindowsDisk())
+        file = SnapshotFile.create(disk, path + PART_SUFFIX, at_disks_pace=False)
         try:
             _refuse_existing(path)
-            _receive(cluster, file, progress)
+            _receive(cluster, file, progress, saving)
             file.finish()
             contents = check(file)
             _move(file, path)
@@ -125,14 +126,14 @@ def _locked(path: str) -> BinaryIO:
     return file
 
 
-def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress) -> None:
+def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress, saving: Progress) -> None:
     """Receive a backup from the leader. After a failure, this tries again only if no data has arrived yet."""
     deadline, backoff = time.monotonic() + cluster.timeout, Backoff()
     silence_s = max(cluster.timeout, _MIN_SILENCE_S)
     while True:
         leader = cluster.leader(deadline, _NO_BACKUP)
         try:
-            _take(cluster.listen(leader, "Backup", BackupRequest(), silence_s), file, progress)
+            _take(cluster.listen(leader, "Backup", BackupRequest(), silence_s), file, progress, saving)
             return
         except CallFailed as error:
             cluster.check(_NO_BACKUP)
@@ -144,7 +145,7 @@ def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress) -> None:
                 raise NotApplied(f"{leader.address}: {error.details}; {_NO_BACKUP}", error.code.name) from None
 
 
-def _take(messages: Iterable[bytes], file: SnapshotFile, progress: Progress) -> None:
+def _take(messages: Iterable[bytes], file: SnapshotFile, progress: Progress, saving: Progress) -> None:
     size = 0
     for message in messages:
         reply = BackupReply.FromString(message)
@@ -154,6 +155,8 @@ def _take(messages: Iterable[bytes], file: SnapshotFile, progress: Progress) -> 
                 raise NotApplied(f"what came at byte {file.size} is damaged; {_NO_BACKUP}", "DATA_LOSS")
             file.write(reply.data)
         progress(file.size, size)
+        if reply.expected_bytes:
+            saving(reply.saved_bytes, reply.expected_bytes)
     if not size:
         raise NotApplied(f"the leader has not sent the size of the backup; {_NO_BACKUP}", "DATA_LOSS")
     if file.size != size:

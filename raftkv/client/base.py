@@ -109,7 +109,7 @@ class BaseClient(Inheritable):
         """Send an operation through the pipeline, and return its result."""
         raise NotImplementedError
 
-    async def _backup(self, path: str | os.PathLike[str], progress: Progress) -> BackupInfo:
+    async def _backup(self, path: str | os.PathLike[str], progress: Progress, saving: Progress) -> BackupInfo:
         raise NotImplementedError
 
     async def _in_thread(self, function: Callable[..., T], *arguments: Any) -> T:

@@ -267,10 +267,10 @@ class Client(BaseClient):
             for resume in [*portal.resumers.values()]:
                 start(resume)
 
-    async def _backup(self, path: str | os.PathLike[str], progress: Progress) -> BackupInfo:
+    async def _backup(self, path: str | os.PathLike[str], progress: Progress, saving: Progress) -> BackupInfo:
         from raftkv.client.backup_file import make_backup  # here, because most programs do not need it
 
-        return make_backup(self._cluster, path, progress)
+        return make_backup(self._cluster, path, progress, saving)
 
     async def _in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)

@@ -349,17 +349,23 @@ class Methods(BaseClient):
         id of the new leader. Raises `NotApplied` with the reason if the old leader still leads."""
         return await self._in_thread(self._administration.transfer_leadership, target)
 
-    async def backup(self, path: str | os.PathLike[str], progress: Progress = lambda done, size: None) -> BackupInfo:
+    async def backup(
+        self,
+        path: str | os.PathLike[str],
+        progress: Progress = lambda done, size: None,
+        saving: Progress = lambda done, size: None,
+    ) -> BackupInfo:
         """Write the state of the cluster to a new file at `path`. `python -m raftkv.admin restore` creates a new
         cluster from it. The file has every write that was acknowledged before the call.
 
         The cluster serves requests meanwhile. The timeout does not limit the whole backup, only the search for the
         leader and each wait for its next message. Such a wait may take 3 s even if the timeout is shorter. `progress`
         is called now and then with the number of bytes received and the size of the backup; both are 0 while the leader
-        saves its state. If the task of an `AsyncClient` is cancelled before all data has arrived, no backup is made.
+        saves its state. Meanwhile `saving` is called once a second, with the bytes saved and an estimate of their
+        total. If the task of an `AsyncClient` is cancelled before all data has arrived, no backup is made.
         """
         self._renew()
-        return await self._backup(path, progress)
+        return await self._backup(path, progress, saving)
 
 
 def _feed(

@@ -27,6 +27,9 @@ class WindowsFile:
         self._file.flush()
         os.fsync(self._file.fileno())
 
+    def begin_sync(self) -> None:
+        self._file.flush()
+
 
 class WindowsDisk:
     """The methods of `Disk` that a `SnapshotFile` uses."""

@@ -132,10 +132,11 @@ def check_history(view: View) -> Iterator[Finding]:
 
 def check_disk_space(view: View) -> Iterator[Finding]:
     """The disk must have room for the growing log, for a new snapshot, and for one that the leader sends. Each of them
-    may be as large as the state."""
+    may be as large as the state with its history."""
     for member in view.answering:
         assert member.reply is not None
-        free, needed = member.metrics.get("raftkv_disk_free_bytes"), _GIB + 3 * member.reply.state_bytes
+        size = member.reply.state_bytes + member.metric("raftkv_history_bytes")
+        free, needed = member.metrics.get("raftkv_disk_free_bytes"), _GIB + 3 * size
         if free is not None and free < needed:
             yield Finding(
                 WARNING,

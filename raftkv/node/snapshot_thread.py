@@ -2,8 +2,8 @@
 
 The thread shares Python's interpreter lock with those that answer clients. So it works in steps of about a millisecond,
 plus disk time. After each step it sleeps for eight times as long, but for at most a tenth of a second. It takes about a
-ninth of the interpreter's time. (A process made by fork() could not write the state instead: a lock that another
-thread held at the fork would stay locked there.)
+ninth of the interpreter's time. While a save is urgent (replica/snapshots.py), it does not sleep. (A process made by
+fork() could not write the state instead: a lock that another thread held at the fork would stay locked there.)
 """
 
 from __future__ import annotations
@@ -47,6 +47,8 @@ class SnapshotThread:
         self._fail = fail
         self._stopped = threading.Event()
         self._sleep = sleep or self._stopped.wait
+        self._unfinished: Save | None = None
+        """The latest save until it has ended. If it is urgent, so are the jobs before it."""
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="snapshot", daemon=True)
 
@@ -60,6 +62,7 @@ class SnapshotThread:
             self._thread.join()
 
     def save(self, save: Save) -> None:
+        self._unfinished = save
         self._jobs.put(lambda: self._write(save))
 
     def clean(self) -> None:
@@ -69,6 +72,7 @@ class SnapshotThread:
         try:
             while (job := self._jobs.get()) is not None and not self._stopped.is_set():
                 job()
+                del job  # it holds a frozen state, which would stay in memory until the next job
         except BaseException as error:
             self._fail(error)
 
@@ -76,7 +80,10 @@ class SnapshotThread:
         def give_up() -> None:
             save.is_needed = False
 
-        self._submit(self._carry_out(write_snapshot(save, self._storage), give_up))
+        result = self._carry_out(write_snapshot(save, self._storage), give_up)
+        if self._unfinished is save:
+            self._unfinished = None
+        self._submit(result)
 
     def _remove_leftovers(self) -> None:
         steps = self._storage.remove_leftovers()
@@ -90,7 +97,7 @@ class SnapshotThread:
                 next(steps)
                 if self._stopped.is_set():
                     give_up()
-                else:
+                elif (save := self._unfinished) is None or not save.is_urgent:
                     self._sleep(pause_after(time.perf_counter() - began))
         except StopIteration as end:
             result: _T = end.value

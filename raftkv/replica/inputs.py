@@ -10,7 +10,7 @@ from raftkv.protocol.operations import Result
 from raftkv.raft.configuration import Change
 from raftkv.raft.messages import InstallSnapshot, Message
 from raftkv.raft.types import Proposal
-from raftkv.replica.saving import SnapshotFailed, SnapshotSaved
+from raftkv.replica.saving import Save, SnapshotFailed, SnapshotSaved
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.storage.interface import SnapshotReader, SnapshotWriter
 
@@ -158,6 +158,8 @@ class SnapshotRequest:
     answer: Callable[[SnapshotReader | str], None]
     """Gets the snapshot, and has to close it, or gets the reason why there is none. Called exactly once, with the
     replica's lock held, so it must not block."""
+    waits_for: Callable[[Save], None] = lambda save: None
+    """Gets each save for which the request has to wait. Called with the replica's lock held."""
 
 
 Input = (

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from dataclasses import dataclass
-from typing import Protocol
+from dataclasses import dataclass, field
+from typing import Final, Protocol
 
 from raftkv.raft.types import SnapshotMeta
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.storage.interface import Damaged, LogStorage, SnapshotWriter, StorageError
+
+_KEY_SAVING: Final = 128
+_CHANGE_SAVING: Final = 96
+"""About how many bytes less a key and a change take in the file than `state_bytes` and `History.size` count."""
 
 
 @dataclass(eq=False, slots=True)
@@ -18,6 +22,16 @@ class Save:
     meta: SnapshotMeta
     is_needed: bool = True
     """Set to False to end the save early. Any thread may do so."""
+    is_urgent: bool = False
+    """Whether the `Saver` should work without pauses."""
+    written_bytes: int = 0
+    expected_bytes: int = field(init=False)
+    """An estimate of the file's size."""
+
+    def __post_init__(self) -> None:
+        state = self.state
+        overhead = _KEY_SAVING * len(state.records) + _CHANGE_SAVING * len(state.history)
+        self.expected_bytes = max(state.state_bytes + state.history.size - overhead, 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +70,7 @@ def write_snapshot(save: Save, storage: LogStorage) -> Generator[None, None, Sna
             if not save.is_needed:
                 break
             writer.write(piece)
+            save.written_bytes = writer.size
             yield
         else:
             writer.finish()

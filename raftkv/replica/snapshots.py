@@ -10,6 +10,9 @@ would have to wait. But a quorum is enough to commit an entry, so the members ta
 is due at its own fraction of these limits, and the later ones keep the distance.
 
 A save also begins when the snapshot or a segment of the log is found damaged: the new snapshot replaces that file.
+
+A save is slow, so that clients hardly notice it. It is *urgent* while a backup waits for it, and while it falls behind
+the writes: until it ends, the frozen state keeps every value in memory that they replace.
 """
 
 from __future__ import annotations
@@ -45,6 +48,8 @@ writes it may grow by three times during this member's own last save, and again 
 _MERGED_EACH_SECOND: Final = 100_000
 """While there are few writes, the rounds merge up to about this many keys per second, which takes 1% or 2% of the
 time. A read of a large range copies all keys, which takes several times as long while some are not merged."""
+_LEAST_ALLOWANCE: Final = 128 << 20
+"""A save should end before the log has grown by a quarter of the state, or by this many bytes if that is more."""
 _APPLY_TIMEOUT: Final = 5.0
 """Seconds for which a member waits until the entries of a damaged segment are applied. The newest ones never are while
 clients write."""
@@ -129,6 +134,12 @@ class Snapshots:
         growth = payload_bytes(applied) + _ENTRY_BYTES * len(applied)
         self._growth += growth
         self._merge_or_save(growth, now)
+        if self._save is not None and self._save.state.state_bytes > _LEAST_ALLOWANCE and not self.requests:
+            self._save.is_urgent = self._is_behind(self._save)
+
+    def _is_behind(self, save: Save) -> bool:
+        allowance = max(save.state.state_bytes // 4, _LEAST_ALLOWANCE)
+        return (self._growth - self._growth_in_save) / allowance > 0.1 + 0.9 * save.written_bytes / save.expected_bytes
 
     def work_for_requests(self, now: float) -> bool:
         """If a request waits for a save, merge some keys, or begin this save. Returns whether to call this again at
@@ -152,6 +163,7 @@ class Snapshots:
             configuration = self._raft.log.configurations.at(self._machine.applied_index)
             self._save = Save(state, meta_of(state, encode_configuration(configuration)))
             self._growth_in_save = self._growth
+            self._hurry_for_requests()
             self._saver.save(self._save)
             return True
         else:
@@ -213,6 +225,13 @@ class Snapshots:
     def request(self, request: SnapshotRequest) -> None:
         self.requests.append(request)
         self._answer_requests()
+        self._hurry_for_requests()
+
+    def _hurry_for_requests(self) -> None:
+        if self._save is not None:
+            for request in self.requests:
+                self._save.is_urgent = True
+                request.waits_for(self._save)
 
     def _answer_requests(self) -> None:
         satisfied = [request for request in self.requests if request.index <= self._saved_index]

@@ -22,6 +22,8 @@ from raftkv.storage.interface import Damaged, SnapshotContent
 
 _SYNC_BYTES: Final = 512 << 10
 """Each time this many bytes are written, they are sent to the disk. More pending data would delay syncs of the log."""
+_MOST_UNSYNCED_BYTES: Final = 8 << 20
+"""A writer that is faster than the disk waits for it each time this many bytes are written."""
 _RESERVED_BYTES: Final = 8 << 20
 """A snapshot must leave about this much space free on the disk, or its own size if that is less. If it filled the disk,
 a write of the log could fail at the same time, and that stops the node."""
@@ -76,8 +78,10 @@ class SnapshotFile:
         assert not self.is_finished
         with disk_errors(self.name):
             self._file.write(self.size, data)
-            if self.size // _SYNC_BYTES != (self.size + len(data)) // _SYNC_BYTES:
-                self._file.sync() if self._at_disks_pace else self._file.begin_sync()
+            end = self.size + len(data)
+            if self.size // _SYNC_BYTES != end // _SYNC_BYTES:
+                waits = self._at_disks_pace or self.size // _MOST_UNSYNCED_BYTES != end // _MOST_UNSYNCED_BYTES
+                self._file.sync() if waits else self._file.begin_sync()
                 self._leave_room()
         self.size += len(data)
         self.checksum = google_crc32c.extend(self.checksum, data)

@@ -500,13 +500,17 @@ class BackupRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class BackupReply(_message.Message):
-    __slots__ = ("size", "offset", "data", "data_checksum")
+    __slots__ = ("size", "offset", "data", "data_checksum", "saved_bytes", "expected_bytes")
     SIZE_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     DATA_CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    SAVED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_BYTES_FIELD_NUMBER: _ClassVar[int]
     size: int
     offset: int
     data: bytes
     data_checksum: int
-    def __init__(self, size: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., data_checksum: _Optional[int] = ...) -> None: ...
+    saved_bytes: int
+    expected_bytes: int
+    def __init__(self, size: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., data_checksum: _Optional[int] = ..., saved_bytes: _Optional[int] = ..., expected_bytes: _Optional[int] = ...) -> None: ...

@@ -1,14 +1,13 @@
 """`restore` with etcd's databases: what it prints, and what it refuses. tests/etcd/test_restore.py checks the data."""
 
 import fcntl
-import io
 import struct
 from pathlib import Path
 
 import pytest
 
 from raftkv.__main__ import main
-from raftkv.api.etcd.database.bolt_file import write_database
+from raftkv.api.etcd.database.bolt_file import encode_database
 from raftkv.api.etcd.database.contents import encode_revision
 from raftkv.cli.restore import read_backup
 from raftkv.state.record import decode_record
@@ -32,10 +31,9 @@ def restore(tmp_path, monkeypatch, capsys):
 
 
 def database(**buckets):
-    file = io.BytesIO()
     buckets = dict.fromkeys(("key", "meta", "auth", "authUsers", "authRoles"), ()) | buckets
-    write_database(file, {name.encode(): items for name, items in buckets.items()})
-    return file.getvalue()
+    named = {name.encode(): list(items) for name, items in buckets.items()}
+    return b"".join(encode_database(lambda: named)[1])
 
 
 def put(revision, key, version=1, **fields):

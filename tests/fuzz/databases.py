@@ -3,7 +3,6 @@
 The reader has to refuse its input with its own error, or return a state that a node can load and use.
 """
 
-import io
 import struct
 from contextlib import suppress
 from unittest.mock import patch
@@ -36,15 +35,13 @@ def examples() -> list[bytes]:
             machine.put(b"k%d" % (number % 3), b"v" * (600 if number == 7 else 1), number % 2 * 5, machine.revision)
     auth = Auth(True, 3, b"", {"u": User(b"hash", frozenset("r"))}, {"r": Role({(b"a", b"b"): 2})})
     buckets = {
-        b"key": changes_in(copy_at(machine, machine.revision)),
+        b"key": [*changes_in(copy_at(machine, machine.revision))],
         b"meta": [(b"finishedCompactRev", encode_revision(6))],
         b"lease": [(struct.pack(">q", 5), rpc.LeaseGrantRequest(TTL=5, ID=60).SerializeToString())],
         **auth_buckets(auth),
     }
-    file = io.BytesIO()
     with patch.object(bolt_file, "PAGE_BYTES", _PAGE_BYTES):
-        bolt_file.write_database(file, buckets)
-    return [file.getvalue()]
+        return [b"".join(bolt_file.encode_database(lambda: buckets)[1])]
 
 
 def check(data: bytes) -> None:

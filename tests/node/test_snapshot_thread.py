@@ -70,6 +70,17 @@ def test_thread_pauses_after_each_step(bench: Bench) -> None:
     assert all(rest > 0 for rest in bench.rests)
 
 
+def test_urgent_save_and_the_jobs_before_it_have_no_pauses(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bench.storage, "remove_leftovers", lambda: (None for _ in range(3)))
+    save = save_of(10_000)
+    save.is_urgent = True
+    bench.thread.clean()
+    bench.thread.save(save)
+    bench.thread.start()
+    assert isinstance(bench.result(), SnapshotSaved)
+    assert not bench.rests
+
+
 def test_jobs_are_done_in_order(bench: Bench) -> None:
     saves = [save_of(10), save_of(20)]
     for save in saves:

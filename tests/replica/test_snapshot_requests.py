@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from raftkv.replica.inputs import SnapshotRequest
-from raftkv.replica.saving import SnapshotFailed
+from raftkv.replica.saving import Save, SnapshotFailed
 from raftkv.state.snapshot_format import check
 from raftkv.storage.interface import SnapshotReader
 from tests.support.lone_replica import POLICY, SavingReplica
@@ -79,3 +81,29 @@ def test_stopped_member_answers_snapshot_requests() -> None:
     wanting = Requested(lone)
     lone.replica.abandon("the node is stopping")
     assert wanting.answers == ["the node is stopping"]
+
+
+def test_save_is_urgent_once_a_request_waits_for_it_and_tells_how_far_it_is() -> None:
+    lone = SavingReplica()
+    while not lone.saver.saves:
+        lone.fill(1)
+    (save,), followed = lone.saver.saves, list[Save]()
+    assert not save.is_urgent
+    lone.run_round(SnapshotRequest(save.meta.last.index, lambda answer: None, followed.append))
+    assert (save.is_urgent, followed, save.written_bytes) == (True, [save], 0)
+    lone.saver.write()
+    assert save.expected_bytes / 2 < save.written_bytes < 2 * save.expected_bytes
+
+
+def test_save_of_a_large_state_is_urgent_while_it_lags_behind_the_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.replica.snapshots._LEAST_ALLOWANCE", 2000)
+    lone = SavingReplica(policy=replace(POLICY, log_bytes=30_000))
+    while not lone.saver.saves:
+        lone.set(f"key-{lone.machine.revision}")
+    (save,) = lone.saver.saves
+    assert not save.is_urgent
+    lone.fill(5)
+    assert save.is_urgent
+    save.written_bytes = save.expected_bytes * 9 // 10
+    lone.fill(1)
+    assert not save.is_urgent

@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import hashlib
 import struct
-import tempfile
 from collections.abc import Callable, Iterator
-from typing import Any, BinaryIO, Final, cast
+from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
 from raftkv.api.etcd.admission import refusal_with
 from raftkv.api.etcd.database.auth_buckets import auth_buckets
-from raftkv.api.etcd.database.bolt_file import write_database
+from raftkv.api.etcd.database.bolt_file import Buckets, encode_database
 from raftkv.api.etcd.database.contents import Contents, changes_in, copy_at, encode_revision, hash_of
 from raftkv.api.etcd_names import VERSION, alarm_name
 from raftkv.protocol.errors import RequestFailed
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import NotTransferred, TransferOutcome, Transferred, TransferRequest, Unknown
-from raftkv.rpc import StatusCode
-from raftkv.rpc.call import Refusal
 from raftkv.server import failures
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
@@ -160,25 +157,30 @@ class Maintenance:
         if contents is None:
             raise refusal_with(failures.TIMED_OUT)
         header = self._backend.header(contents.revision)
-        try:
-            with tempfile.TemporaryFile() as file:
-                _write_snapshot(file, contents)
-                remaining = file.tell()
-                file.seek(0)
-                digest = hashlib.sha256()
-                while blob := file.read(_BLOB_BYTES):
-                    digest.update(blob)
-                    remaining -= len(blob)
-                    yield rpc.SnapshotResponse(header=header, remaining_bytes=remaining, blob=blob, version=VERSION)
-        except OSError as error:
-            raise Refusal(StatusCode.UNKNOWN, f"the server needs a temporary file: {error.strerror}") from None
+        remaining, pages = encode_database(lambda: _buckets_of(contents))
+        digest = hashlib.sha256()
+        for blob in _blobs_of(pages):
+            digest.update(blob)
+            remaining -= len(blob)
+            yield rpc.SnapshotResponse(header=header, remaining_bytes=remaining, blob=blob, version=VERSION)
         yield rpc.SnapshotResponse(header=header, blob=digest.digest(), version=VERSION)
 
 
-def _write_snapshot(file: BinaryIO, contents: Contents) -> None:
+def _blobs_of(pages: Iterator[bytes]) -> Iterator[bytes]:
+    rest = bytearray()
+    for page in pages:
+        rest += page
+        while len(rest) >= _BLOB_BYTES:
+            yield bytes(rest[:_BLOB_BYTES])
+            del rest[:_BLOB_BYTES]
+    if rest:
+        yield bytes(rest)
+
+
+def _buckets_of(contents: Contents) -> Buckets:
     compacted = encode_revision(max(contents.history.compacted + 1, 0))
     leases = ((struct.pack(">q", id), _encode_lease(id, lease.ttl)) for id, lease in _by_unsigned_id(contents))
-    buckets = {
+    return {
         b"key": changes_in(contents, has_overwritten=True),
         b"meta": [
             (b"consistent_index", struct.pack(">Q", 1)),
@@ -189,7 +191,6 @@ def _write_snapshot(file: BinaryIO, contents: Contents) -> None:
         **auth_buckets(contents.auth),
         **dict.fromkeys(_EMPTY_BUCKETS, ()),
     }
-    write_database(file, buckets)
 
 
 def _by_unsigned_id(contents: Contents) -> list[tuple[int, Lease]]:

@@ -20,7 +20,7 @@ from typing import Any, Final
 import google_crc32c
 
 from raftkv.replica.inputs import NotLeader, Query, Served, SnapshotRequest
-from raftkv.replica.saving import short_reason
+from raftkv.replica.saving import Save, short_reason
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.rpc.effect import no_effect
@@ -32,7 +32,7 @@ MAX_BACKUPS: Final = 2
 """The most concurrent backups from one node."""
 PIECE_BYTES: Final = 256 << 10
 _KEEPALIVE: Final = 1.0
-"""Seconds between two empty replies while the snapshot is being saved."""
+"""Seconds between two replies without data while the snapshot is being saved."""
 
 
 class Backups:
@@ -66,13 +66,14 @@ class Backups:
 
     def _send_snapshot(self, index: int) -> Generator[wire.BackupReply, None, None]:
         snapshot = _RequestedSnapshot()
-        self._host.submit(SnapshotRequest(index, snapshot.take))
+        self._host.submit(SnapshotRequest(index, snapshot.take, snapshot.follow))
         try:
             while (answer := snapshot.wait(_KEEPALIVE)) is None:
-                yield wire.BackupReply()
+                yield snapshot.progress()
             if isinstance(answer, str):
                 raise Refusal(StatusCode.UNAVAILABLE, answer)
-            yield from _check(answer)
+            if not snapshot.is_new:
+                yield from _check(answer)
             yield from _pieces(answer)
         finally:
             snapshot.close()
@@ -96,7 +97,8 @@ class _Unreadable(Exception):
 
 
 def _check(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
-    """Read the whole file, which checks it: once a piece has been sent, it is too late to choose another snapshot."""
+    """Read the whole file, which checks it: once a piece has been sent, it is too late to choose another snapshot. A
+    snapshot that has just been saved is checked only while it is sent."""
     replied_at = time.perf_counter()
     for offset in range(0, reader.size, PIECE_BYTES):
         began = time.perf_counter()
@@ -104,27 +106,19 @@ def _check(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
             reader.read(offset, PIECE_BYTES)
         except StorageError as error:
             raise _Unreadable(short_reason(error)) from None
-        _pause(began)
         if began - replied_at >= _KEEPALIVE:
             replied_at = began
             yield wire.BackupReply()
 
 
-def _pause(began: float) -> None:
-    """Sleep for as long as a piece has taken, so that the threads that answer clients can run."""
-    time.sleep(min(time.perf_counter() - began, 0.05))
-
-
 def _pieces(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
     yield wire.BackupReply(size=reader.size)
     for offset in range(0, reader.size, PIECE_BYTES):
-        began = time.perf_counter()
         try:
             data = reader.read(offset, PIECE_BYTES)
         except StorageError as error:
             raise Refusal(StatusCode.UNAVAILABLE, short_reason(error)) from None
         yield wire.BackupReply(offset=offset, data=data, data_checksum=google_crc32c.value(data))
-        _pause(began)
 
 
 class _RequestedSnapshot:
@@ -135,10 +129,23 @@ class _RequestedSnapshot:
         self._changed = threading.Condition()  # guards the rest
         self._answer: Any = None
         self._is_closed = False
+        self._save: Save | None = None
+        self.is_new = False
+        """Whether the snapshot has been saved since the request."""
+
+    def follow(self, save: Save) -> None:
+        self._save, self.is_new = save, True
+
+    def progress(self) -> wire.BackupReply:
+        save = self._save
+        if save is None:
+            return wire.BackupReply()
+        saved = save.written_bytes
+        return wire.BackupReply(saved_bytes=saved, expected_bytes=max(save.expected_bytes, saved))
 
     def take(self, answer: SnapshotReader | str) -> None:
         with self._changed:
-            self._answer = answer
+            self._answer, self._save = answer, None
             self._changed.notify_all()
             is_late = self._is_closed
         if is_late:

@@ -122,11 +122,18 @@ def _member_id(text: str) -> int:
 
 def _backup(client: Client, path: bytes) -> str:
     with closing(TransientLine(sys.stderr)) as line:
+        saved = ""
 
         def show(done: int, size: int) -> None:
-            line.show(f"{100 * done // size}% of {size / (1 << 20):.1f} MiB" if size else "the leader saves its state")
+            received = f"{100 * done // size}% of {size / (1 << 20):.1f} MiB" if size else ""
+            line.show(received or f"the leader saves its state{saved}")
 
-        made = client.backup(os.path.expanduser(os.fsdecode(path)), show)
+        def show_saving(done: int, size: int) -> None:
+            nonlocal saved
+            saved = f": {100 * done // size}%"
+            show(0, 0)
+
+        made = client.backup(os.path.expanduser(os.fsdecode(path)), show, show_saving)
     return f"OK: {shown_keys(made.keys)}, as entry {made.last_index} of the log left them, in {made.size} bytes"
 
 

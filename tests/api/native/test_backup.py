@@ -79,6 +79,26 @@ def test_two_backups_without_a_write_between_them_are_equal(members: Members, tm
     assert (tmp_path / "one").read_bytes() == (tmp_path / "two").read_bytes()
 
 
+def test_client_is_told_how_far_the_leader_has_saved(
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    told, reports, finish = threading.Event(), list[tuple[int, int]](), SnapshotFile.finish
+    monkeypatch.setattr("raftkv.api.native.backup._KEEPALIVE", 0.01)
+    monkeypatch.setattr(SnapshotFile, "finish", lambda file: told.wait(30) and finish(file))
+
+    def saving(done: int, size: int) -> None:
+        reports.append((done, size))
+        if done > 500_000:
+            told.set()
+
+    members.start()
+    members.elect(1)
+    with Client(members.addresses.values()) as client:
+        client.set("key", bytes(500_000))
+        made = client.backup(tmp_path / "backup", saving=saving)
+    assert 500_000 < reports[-1][0] <= reports[-1][1] <= made.size
+
+
 def test_follower_refuses_a_backup(members: Members) -> None:
     members.start()
     members.elect(1)

@@ -6,9 +6,10 @@ import threading
 import pytest
 
 from raftkv.api.etcd.watch_stream import WatchStream
+from raftkv.protocol.operations import Code, Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.server.watches.deletion import await_change
-from raftkv.server.watches.hub import WatchHub
+from raftkv.server.watches.hub import WatchHub, read_changes
 from raftkv.server.watches.responses import Encoder
 from raftkv.state.term_settings import TermSettings
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -383,3 +384,14 @@ def test_watch_gets_each_change_once_whenever_the_hub_runs(seed):
     client.read_all()
     client.work()
     assert client.events() == ([] if first is None else written[first:]), f"seed {seed}"
+
+
+def test_read_of_the_history_counts_the_values_that_deletions_have_removed():
+    machine = Client().machine
+    for number in range(12):
+        machine.write(b"%d" % number, bytes(400_000))
+    first = machine.revision + 1
+    for number in range(12):
+        machine.run(Operation(Code.DELETE, b"%d" % number))
+    found = read_changes(machine, first)
+    assert (len(found.changes), found.revision) == (2, first + 1)

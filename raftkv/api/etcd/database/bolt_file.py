@@ -1,7 +1,8 @@
 """Writes and reads a bbolt database, the file format of etcd's snapshots.
 
-It can only write new databases: each page is written once, in order, from the leaves up to the root. The two meta pages
-at the start of the file contain the root's id, so they are written last.
+It can only write new databases: the pages follow each other from the leaves up to the root. The two meta pages at the
+start of the file contain the root's id. So the pages are encoded twice, first only to count them: a temporary file
+could be in memory, as in many containers.
 
 Only the meta pages have a checksum. So the reader trusts no offset and no page id, and never reads more pages for a
 bucket than the file has.
@@ -10,8 +11,9 @@ bucket than the file has.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping
-from typing import BinaryIO, Final
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Final
 
 from raftkv.storage.interface import SnapshotContent
 
@@ -35,20 +37,23 @@ _VERSION: Final = 2
 _META_PAGES: Final = 2
 
 
-def write_database(file: BinaryIO, buckets: Mapping[bytes, Iterable[tuple[bytes, bytes]]]) -> None:
-    """Write the buckets (name -> pairs of key and value) to an empty, seekable file. The pairs of a bucket must be
-    sorted by key, and have different keys."""
-    pages = _Pages(file)
-    free_list = pages.write(_FREE_LIST, 0, b"")
-    roots = [(name, _BUCKET.pack(pages.write_tree(items, 0), 0)) for name, items in sorted(buckets.items())]
-    root = pages.write_tree(roots, _IS_BUCKET)
+Buckets = Mapping[bytes, Iterable[tuple[bytes, bytes]]]
+"""Name -> pairs of key and value. The pairs of a bucket must be sorted by key, and have different keys."""
+
+
+def encode_database(buckets: Callable[[], Buckets]) -> tuple[int, Iterator[bytes]]:
+    """Return the size of the file, and its pages. `buckets` is called twice, and must return the same."""
+    counted = _Pages()
+    for _ in counted.encode(buckets()):
+        pass
+    free_list, root = _META_PAGES, counted.count - 1
+    metas = []
     for number in range(_META_PAGES):
         transaction = number  # readers use the meta page with the higher transaction id
-        fields = (_MAGIC, _VERSION, PAGE_BYTES, 0, root, 0, free_list, pages.count, transaction)
-        meta = _META_FIELDS.pack(*fields)
-        file.seek(number * PAGE_BYTES)
-        file.write(_PAGE.pack(number, _META, 0, 0) + meta + struct.pack("<Q", _fnv_1a(meta)))
-    file.seek(0, 2)
+        meta = _META_FIELDS.pack(_MAGIC, _VERSION, PAGE_BYTES, 0, root, 0, free_list, counted.count, transaction)
+        page = _PAGE.pack(number, _META, 0, 0) + meta + struct.pack("<Q", _fnv_1a(meta))
+        metas.append(page.ljust(PAGE_BYTES, b"\0"))
+    return counted.count * PAGE_BYTES, chain(metas, _Pages().encode(buckets()))
 
 
 def is_database(start: bytes) -> bool:
@@ -143,26 +148,36 @@ def _fnv_1a(data: bytes) -> int:
 class _Pages:
     """The pages after the meta pages."""
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self) -> None:
         self.count = _META_PAGES
-        self._file = file
-        file.write(bytes(_META_PAGES * PAGE_BYTES))
 
-    def write(self, flags: int, elements: int, body: bytes) -> int:
-        """Write a page. A large body continues in the next pages. Returns the page's id."""
-        id = self.count
+    def encode(self, buckets: Buckets) -> Iterator[bytes]:
+        """The first page is the free list, and the last one the root."""
+        yield self._page(_FREE_LIST, 0, b"")
+        roots = []
+        for name in sorted(buckets):
+            root = yield from self._tree(buckets[name], 0)
+            roots.append((name, _BUCKET.pack(root, 0)))
+        yield from self._tree(roots, _IS_BUCKET)
+
+    def _page(self, flags: int, elements: int, body: bytes) -> bytes:
+        """A large body continues in the next pages."""
         overflow = (_PAGE.size + len(body) - 1) // PAGE_BYTES
-        self._file.write(_PAGE.pack(id, flags, elements, overflow) + body)
-        self._file.write(bytes(-(_PAGE.size + len(body)) % PAGE_BYTES))
+        head = _PAGE.pack(self.count, flags, elements, overflow)
         self.count += 1 + overflow
-        return id
+        return b"".join([head, body, bytes(-(_PAGE.size + len(body)) % PAGE_BYTES)])
 
-    def write_tree(self, items: Iterable[tuple[bytes, bytes]], flags: int) -> int:
-        """Write leaves with these elements, and levels of branches above them. Returns the id of the root."""
-        children = [(_first_key(some), self.write(_LEAF, len(some), _leaf(some, flags))) for some in _split(items)]
+    def _tree(self, items: Iterable[tuple[bytes, bytes]], flags: int) -> Generator[bytes, None, int]:
+        """Yield leaves with these elements, and levels of branches above them. Returns the id of the root."""
+        children = []
+        for some in _split(items):
+            children.append((_first_key(some), self.count))
+            yield self._page(_LEAF, len(some), _leaf(some, flags))
         while len(children) > 1:
-            above = _split((key, page.to_bytes(8, "little")) for key, page in children)
-            children = [(_first_key(some), self.write(_BRANCH, len(some), _branch(some))) for some in above]
+            below, children = children, []
+            for some in _split((key, page.to_bytes(8, "little")) for key, page in below):
+                children.append((_first_key(some), self.count))
+                yield self._page(_BRANCH, len(some), _branch(some))
         return children[0][1]
 
 
@@ -186,12 +201,14 @@ def _split(items: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, b
 
 
 def _leaf(items: list[tuple[bytes, bytes]], flags: int) -> bytes:
-    heads, data = bytearray(), bytearray()
-    for number, (key, value) in enumerate(items):
-        begin = (len(items) - number) * _ELEMENT_BYTES + len(data)
-        heads += _LEAF_ELEMENT.pack(flags, begin, len(key), len(value))
-        data += key + value
-    return bytes(heads + data)
+    heads: list[bytes] = []
+    data: list[bytes] = []
+    begin = len(items) * _ELEMENT_BYTES
+    for key, value in items:
+        heads.append(_LEAF_ELEMENT.pack(flags, begin, len(key), len(value)))
+        data += (key, value)
+        begin += len(key) + len(value) - _ELEMENT_BYTES
+    return b"".join(heads + data)
 
 
 def _branch(items: list[tuple[bytes, bytes]]) -> bytes:

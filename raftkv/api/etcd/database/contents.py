@@ -8,10 +8,11 @@ compacted transaction wrote several keys, their positions are lost, so these key
 from __future__ import annotations
 
 import struct
+import time
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, groupby
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import google_crc32c
 
@@ -26,6 +27,10 @@ from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 _REVISION: Final = struct.Struct(">Q1sQ")
 _DELETION: Final = b"t"
+_STEP_S: Final = 0.001
+_PAUSE_S: Final = 0.0001
+
+T = TypeVar("T")
 
 
 class Contents(NamedTuple):
@@ -56,12 +61,25 @@ def changes_in(contents: Contents, has_overwritten: bool = False) -> Iterator[tu
     # A record of a compacted revision is either still current, or exactly one change has replaced it.
     later = history.changes(history.position_of((compacted if has_overwritten else contents.revision) + 1))
     records = chain(contents.records.items(), ((change.key, change.previous) for change in later))
-    old = _sorted((key, record) for key, record in records if record and mod_revision_of(record) <= compacted)
+    old = _sorted(
+        (key, record) for key, record in _with_pauses(records) if record and mod_revision_of(record) <= compacted
+    )
     recent = history.changes(history.position_of(compacted + 1), history.position_of(contents.revision + 1))
     for changes in (old, recent):
-        for revision, group in groupby(changes, lambda change: mod_revision_of(change.record)):
+        for revision, group in groupby(_with_pauses(changes), lambda change: mod_revision_of(change.record)):
             for place, change in enumerate(group):
                 yield _encode(revision + 1, place, change)
+
+
+def _with_pauses(items: Iterable[T]) -> Iterator[T]:
+    """Let other threads run every millisecond. A write needs the interpreter's lock several times, and would wait for
+    5 ms each time."""
+    until = time.perf_counter() + _STEP_S
+    for item in items:
+        yield item
+        if time.perf_counter() >= until:
+            time.sleep(_PAUSE_S)
+            until = time.perf_counter() + _STEP_S
 
 
 def _sorted(items: Iterable[tuple[bytes, bytes]]) -> Iterator[Change]:
@@ -74,7 +92,7 @@ def _sorted(items: Iterable[tuple[bytes, bytes]]) -> Iterator[Change]:
         records.append(record)
     bounds = sorted(map(mod_revision_of, records[::100]))[10::10]
     parts: list[list[int]] = [[] for _ in range(len(bounds) + 1)]
-    for place, record in enumerate(records):
+    for place, record in enumerate(_with_pauses(records)):
         parts[bisect_right(bounds, mod_revision_of(record))].append(place)
     for part in parts:
         changes = [Change(keys[place], records[place], None) for place in part]

@@ -1,11 +1,13 @@
 """The changes that a snapshot in etcd's database format contains, and their order."""
 
+import hashlib
 import random
 import tempfile
 from types import SimpleNamespace
 
 import pytest
 
+from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.api.etcd.database.contents import changes_in, copy_at
 from raftkv.api.etcd.maintenance import Maintenance
 from raftkv.protocol.operations import Code, Operation
@@ -14,6 +16,7 @@ from raftkv.rpc.call import Refusal
 from raftkv.wire.etcd import kv_pb2 as kv
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine
+from tests.support.snapshots import BytesSource
 
 
 def test_compacted_changes_come_in_the_order_of_their_revisions():
@@ -35,8 +38,13 @@ def test_snapshot_of_a_replica_that_does_not_answer_fails_instead_of_being_empty
         next(Maintenance(None, None, None, None, None).snapshot(lambda read: None))
 
 
-def test_snapshot_without_a_temporary_directory_fails_with_the_reason(monkeypatch, tmp_path):
+def test_snapshot_needs_no_temporary_file_and_announces_its_size(monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
     machine, backend = Machine(), SimpleNamespace(header=lambda revision: None)
-    with pytest.raises(Refusal, match="temporary file: No such file or directory"):
-        next(Maintenance(None, backend, None, None, None).snapshot(lambda read: read(machine)))
+    for number in range(90):
+        machine.write(b"%d" % number, bytes(9000))
+    *pieces, last = Maintenance(None, backend, None, None, None).snapshot(lambda read: read(machine))
+    data = b"".join(piece.blob for piece in pieces)
+    assert (len(pieces[0].blob) + pieces[0].remaining_bytes, pieces[-1].remaining_bytes) == (len(data), 0)
+    assert last.blob == hashlib.sha256(data).digest()
+    assert len([*Database(BytesSource(data)).items(b"key")]) == 90
