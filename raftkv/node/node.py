@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
@@ -64,6 +64,7 @@ from raftkv.server.host import BlockingCaller, Counts, Measurements, Slot
 from raftkv.server.server import TICK_S, Server
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.machine import StateMachine
+from raftkv.state.pauses import let_others_run
 from raftkv.state.sorting import replay
 from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.storage.interface import LogStorage, SnapshotReader
@@ -84,6 +85,9 @@ _REPAIR_WAIT: Final = 1.5
 _CHUNK_TIMEOUTS: Final = 5
 """The timeout of a snapshot's chunk, relative to other requests. It is longer, since the follower may have to sync the
 chunk."""
+_LONG_ROUND: Final = 0.02
+_BETWEEN_PAUSES: Final = 0.005
+"""Seconds after which a round of the replica pauses for heartbeats, and between two such pauses."""
 _MISDIRECTED_INTERVAL: Final = 60.0
 """Seconds before the same refusal of the same peer is logged again."""
 
@@ -168,6 +172,9 @@ class RaftNode:
         self._checks = ChecksThread(self, self._replica, storage, config, fail)
         self.compare_state, self.raise_corrupt_alarm = self._checks.answer, self.server.raise_corrupt_alarm
         machine.auth_changed = self.apis.follow_auth
+        self._pause_at = 0.0
+        """From when on the current round of the replica pauses for heartbeats."""
+        machine.pause = self._stay_in_touch
         self._has_started = False
         self._peers = PeerRegistry(
             storage,
@@ -365,6 +372,7 @@ class RaftNode:
     # ---- with the replica's lock held (replica_lock.Worker) ----------------------------------------------------------
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
+        self._pause_at = first_pause = now + _LONG_ROUND
         peers = self._peers
         if peers.new_addresses:
             peers.record_new_addresses(now)
@@ -381,7 +389,18 @@ class RaftNode:
         cluster_id = self._replica.machine.cluster_id
         if cluster_id and not peers.membership.cluster_id:
             peers.learn_cluster(cluster_id)
-        return more
+        return more or self._pause_at != first_pause  # a heartbeat during a pause may have committed entries
+
+    def _stay_in_touch(self) -> None:
+        """Keep the heartbeats going during a long round (`Store.pause`), so that it causes no election."""
+        if self.now() < self._pause_at:
+            return
+        let_others_run()  # other threads read the heartbeats
+        raft = self._replica.raft
+        heartbeats: list[Any] = [*filter(self._peers.accepts, self._replica_lock.take(raft.is_heartbeat))]
+        for message in raft.stay_in_touch(heartbeats, self.now()):
+            self._replica.send(message)
+        self._pause_at = self.now() + _BETWEEN_PAUSES
 
     def step(self, inputs: list[Input], now: float) -> None:
         self._replica.step(filter(self._peers.accepts, inputs), now)

@@ -136,6 +136,15 @@ class ReplicaLock(Generic[Input]):
 
     # ---- holding the lock --------------------------------------------------------------------------------------------
 
+    def take(self, is_wanted: Callable[[Input], bool]) -> list[Input]:
+        """Remove these inputs from the queue. Only for the worker, during a round."""
+        taken: list[Input] = []
+        others: list[Input] = []
+        for item in _take_all(self._queue):
+            (taken if is_wanted(item) else others).append(item)
+        self._queue.extendleft(reversed(others))
+        return taken
+
     def _try_run(self) -> None:
         """Process the queue if no other thread does. Safe from any thread; never waits for the lock."""
         while self._queue and not self._failed and self._lock.acquire(blocking=False):

@@ -3,7 +3,7 @@
 `Raft` does no I/O and has no clock, threads or randomness of its own. The driver (`raftkv.replica`, or a test) calls
 one or more of its inputs: `step` (a message has arrived), `tick` (time has passed), `propose`, `read`,
 `change_configuration`, `transfer`, `unreachable` or `seems_stopped`. Then it carries out what `ready` returns, until
-that is None.
+that is None. During long work of its own, it calls `stay_in_touch`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
 configuration_change.py and disks.py. Numbers in comments are sections of the Raft paper, unless they say
@@ -12,7 +12,7 @@ configuration_change.py and disks.py. Numbers in comments are sections of the Ra
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -235,9 +235,9 @@ class Raft(Member):
             lost_reads=self.lost_reads,
             notes=self.notes,
         )
-        # This is the only place that decides which messages wait for the disk: all but a leader's AppendEntries and
-        # snapshots (dissertation, 10.2.1). Their term has been durable since before the election was won, and the
-        # leader's own copy of the entries counts only after `advance`.
+        # All messages wait for the disk but a leader's AppendEntries and snapshots (dissertation, 10.2.1). Their term
+        # has been durable since before the election was won, and the leader's own copy of the entries counts only
+        # after `advance`.
         for message in self.outbox:
             if not isinstance(message, (AppendEntries, InstallSnapshot)):
                 ready.messages.append(message)
@@ -271,6 +271,32 @@ class Raft(Member):
         check_state(self)
         before, self.observed = self.observed, self.observe()
         check_transition(before, self.observed)
+
+    # ---- while the driver is busy ------------------------------------------------------------------------------------
+
+    def is_heartbeat(self, message: object) -> bool:
+        """Whether `stay_in_touch` takes this input."""
+        return isinstance(message, AppendEntries) and not message.entries and message.term == self.current_term
+
+    def stay_in_touch(self, heartbeats: Iterable[AppendEntries], now: float) -> list[Message]:
+        """Send and answer heartbeats while the driver can't carry out a Ready, because it applies a long entry, for
+        example. Returns the messages to send. All else waits for the next Ready, timeouts included."""
+        self._begin_input(now)
+        for heartbeat in heartbeats:
+            self.step(heartbeat, now)
+        role = self.role
+        if isinstance(role, Leader) and self.now >= role.heartbeat_due:
+            replication.begin_round(self, role)
+            role.has_quorum_until = self.now + self.config.election_timeout  # the driver reads no replies meanwhile
+        is_durable = self.log.is_durable and self.hard_state is self.durable_hard_state
+        durable_term = self.durable_hard_state.term
+        sent: list[Message] = []
+        kept: list[Message] = []
+        for message in self.outbox:
+            is_urgent = isinstance(message, AppendEntries) and message.term <= durable_term  # as in `ready`
+            (sent if is_durable or is_urgent else kept).append(message)
+        self.outbox = kept
+        return sent
 
     # ---- how inputs are processed ------------------------------------------------------------------------------------
 

@@ -117,6 +117,16 @@ class CopyOnWriteDict:
         if on_top is self.half_merged:
             below.pop(key, None)
 
+    def pop_all(self, keys: list[bytes]) -> list[bytes]:
+        """Remove and return the records of keys that have one."""
+        if self.is_merged:
+            slots = self.below.slots
+            return [slots[hash(key) >> SLOT_SHIFT].pop(key) for key in keys]
+        records = [record for key in keys if (record := self.get(key))]
+        for key in keys:
+            self.delete(key)
+        return records
+
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         for below, start in zip(self.below.parts, _STARTS, strict=False):
             on_top = self.on_top[start]

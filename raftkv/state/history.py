@@ -111,6 +111,14 @@ class History:
         if len(self.new_keys) >= _CHUNK_CHANGES or self.size - self._chunks_size >= _CHUNK_BYTES:
             self._seal()
 
+    def add_all(self, keys: list[bytes], records: list[bytes], previous: list[bytes]) -> None:
+        self.new_keys += keys
+        self.new_records += records
+        self.new_previous += previous
+        self.size += _size_of(previous)
+        if len(self.new_keys) >= _CHUNK_CHANGES or self.size - self._chunks_size >= _CHUNK_BYTES:
+            self._seal()
+
     def _seal(self) -> None:
         """Make a chunk of the new changes."""
         size = self.size - self._chunks_size

@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Final
 
 from raftkv.state.etcd.creation_order import CreationOrder
-from raftkv.state.pauses import let_others_run
+from raftkv.state.pauses import in_pieces, let_others_run
 
 _CHUNK_KEYS: Final = 1000
 """An insertion moves half of a chunk's keys on average, and `KeyIndex.frozen` copies the list of chunks. With this
@@ -47,6 +47,26 @@ def sort_keys(keys: list[bytes], find: Callable[[bytes], bytes | None]) -> Gener
         chunks[number] = sorted({key for key in chunk if find(key)})
         yield
     return [chunk for chunk in chunks if chunk]
+
+
+def sorted_in_pieces(keys: Iterable[bytes], pause: Callable[[], None]) -> list[bytes]:
+    """Like `sorted`, for distinct keys. That would stop all threads for more than a second with a million."""
+    found = list(keys)
+    if len(found) <= _CHUNK_KEYS:
+        return sorted(found)
+    steps = sort_keys(found, lambda _: b"exists")
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return [*chain.from_iterable(end.value)]
+        pause()
+
+
+def _within(keys: list[bytes], start: bytes, end: bytes | None) -> list[bytes]:
+    if end is None:
+        return [key for key in keys if key >= start]
+    return [key for key in keys if start <= key < end]
 
 
 class SortedKeys:
@@ -112,12 +132,15 @@ def _with_pauses(chunks: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
 class KeyIndex(SortedKeys):
     """Only the thread that holds the replica's lock may use it."""
 
-    __slots__ = ("_find", "_orders", "_shared", "changed", "was_searched")
+    __slots__ = ("_find", "_orders", "_pause", "_shared", "changed", "was_searched")
 
-    def __init__(self, keys: Iterable[bytes], find: Callable[[bytes], bytes | None]) -> None:
-        """`find` returns the current record of a key, or None."""
+    def __init__(
+        self, keys: Iterable[bytes], find: Callable[[bytes], bytes | None], pause: Callable[[], None] = let_others_run
+    ) -> None:
+        """`find` returns the current record of a key, or None. `pause` is as in `Store`."""
         super().__init__([[]], [b""])
         self._find = find
+        self._pause = pause
         self._shared: set[int] = set()
         """The ids of the chunks that belong to a frozen copy, too. They are copied before they change."""
         self._orders: dict[tuple[bytes, bytes], CreationOrder] = {}
@@ -158,9 +181,7 @@ class KeyIndex(SortedKeys):
 
     def changed_within(self, start: bytes, end: bytes | None) -> list[bytes]:
         """The changed keys in a range. A read of the range has to insert them first."""
-        if end is None:
-            return [key for key in self.changed if key >= start]
-        return [key for key in self.changed if start <= key < end]
+        return _within(self.changed, start, end)
 
     def _update(self, keys: list[bytes]) -> None:
         chunks, first, find, shared = self._chunks, self._first, self._find, self._shared
@@ -200,7 +221,8 @@ class KeyIndex(SortedKeys):
             self.merge(_FEW)
         else:
             self.was_searched = True
-            self._update(self.changed_within(start, end))  # they stay in `changed`: a second update changes nothing
+            for some in in_pieces(self.changed, self._pause):  # they stay there: a second update changes nothing
+                self._update(_within(some, start, end))
 
     def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         self._prepare(start, end)

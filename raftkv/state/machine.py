@@ -26,6 +26,7 @@ from raftkv.state.auth.checked_batch import UNCHECKED, split_checked
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.leases import Lease, Leases, decode_renewals
 from raftkv.state.history import History
+from raftkv.state.pauses import in_pieces
 from raftkv.state.profiles import Profiles, with_profile, without_removed
 from raftkv.state.sessions import Session, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
@@ -308,8 +309,10 @@ class StateMachine(Store):
 
     def _renew_leases(self, payload: bytes) -> None:
         # The first such entry renews all leases, since the log lacks their earlier renewals.
-        for id in decode_renewals(payload) if self.has_renewals else [*self.leases]:
-            self.leases.renew(id, self.time_ms)
+        ids = decode_renewals(payload) if self.has_renewals else [*self.leases]
+        for some in in_pieces(list(ids), self.pause):
+            for id in some:
+                self.leases.renew(id, self.time_ms)
         self.has_renewals = True
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:

@@ -3,6 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Iterator
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+_PIECE: Final = 1000
 
 
 def let_others_run() -> None:
@@ -10,3 +16,10 @@ def let_others_run() -> None:
     does after 5 ms, but a write or a heartbeat needs the lock again after each system call, and would wait each time.
     Without any sleep, this thread would often get the lock back before another one has woken up."""
     time.sleep(0.00005)
+
+
+def in_pieces(items: list[T], pause: Callable[[], None]) -> Iterator[list[T]]:
+    """Yield the items, a thousand at a time, and call `pause` after each piece."""
+    for begin in range(0, len(items), _PIECE):
+        yield items[begin : begin + _PIECE]
+        pause()

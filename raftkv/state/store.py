@@ -21,6 +21,7 @@ from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import CHANGE_BYTES, History
 from raftkv.state.increments import increment
 from raftkv.state.key_index import KeyIndex
+from raftkv.state.pauses import in_pieces
 from raftkv.state.record import (
     FLAGS_AT,
     LEASED,
@@ -91,6 +92,9 @@ class Store:
         self.history = History()
         self.before_compaction: Callable[[], None] = lambda: None
         """Called just before the history drops changes. Not part of the replicated state."""
+        self.pause: Callable[[], None] = lambda: None
+        """Long work under the replica's lock calls this about every millisecond. A node then sends and answers
+        heartbeats. It neither reads nor changes the state, so the work stays atomic."""
         self.time_ms = 0
         """The log time (`Entry.time_ms`) of the latest entry."""
         self.leases = Leases()
@@ -109,7 +113,7 @@ class Store:
         out, since a member may apply thousands of entries for which nobody waits. No other result depends on this."""
         self._records = CopyOnWriteDict(ShardedDict())
         self._key_count = 0
-        self.index = KeyIndex((), self.find)
+        self.index = KeyIndex((), self.find, lambda: self.pause())
         """The sorted keys. Not part of the replicated state."""
         self._all_keys: list[bytes] = []
         self._all_keys_at = 0
@@ -175,7 +179,7 @@ class Store:
         """Replace all keys. The store keeps the arguments, so the caller must not change them afterwards."""
         self._records = CopyOnWriteDict(records)
         self.history, self.leases = history, leases
-        self.index = KeyIndex(records, self.find)
+        self.index = KeyIndex(records, self.find, lambda: self.pause())
         self._key_count, self.state_bytes, self.revision = len(records), state_bytes, revision
         self._all_keys, self._all_keys_at = [], -1
 
@@ -283,17 +287,20 @@ class Store:
         self._records.put(key, record)
         self.history.add(key, record, old)
 
-    def delete(self, key: bytes, revision: int) -> None:
-        """Delete a key that exists."""
-        old = self.find(key)
-        assert old is not None, "a key to delete exists"
-        self.state_bytes -= _size(key, old)
-        self._key_count -= 1
-        self._records.delete(key)
-        if lease := lease_of(old):
-            self.leases.detach(lease, key)
-        self.index.changed.append(key)
-        self.history.add(key, deletion_at(revision), old)
+    def delete_all(self, keys: list[bytes], revision: int) -> list[bytes]:
+        """Delete keys that exist, and return their records."""
+        deleted: list[bytes] = []
+        for some in in_pieces(keys, self.pause):
+            records = self._records.pop_all(some)
+            self.state_bytes -= count_state_bytes(len(some), sum(map(len, some)) + sum(map(len, records)))
+            self._key_count -= len(some)
+            for key, record in zip(some, records, strict=True):
+                if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
+                    self.leases.detach(lease, key)
+            self.index.changed += some
+            self.history.add_all(some, [deletion_at(revision) for _ in some], records)
+            deleted += records
+        return deleted
 
     def require_room(self, puts: Iterable[tuple[bytes, int]]) -> None:
         """Raise RequestFailed if these writes would exceed the limit. `puts` has each key and the size of its new

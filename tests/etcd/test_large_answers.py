@@ -110,3 +110,20 @@ def test_answer_waits_until_a_client_that_does_not_read_is_disconnected():
                 assert values_of(calls.KV.Range(**LARGE, timeout=50).kvs) == VALUES
             received = sum(map(len, iter(lambda: stuck.recv(1 << 20), b"")))
         assert received < 10 * sum(map(len, VALUES.values()))
+
+
+def test_previous_values_of_a_deletion_arrive_whole_by_grpc_and_as_json(node):
+    client, calls, http = node
+    request = {"key": b"gone/", "range_end": b"gone0", "prev_kv": True}
+    expected = {b"gone/%d" % number: bytes([number]) * 300_000 for number in range(4)}
+
+    def by_json():
+        body = json_format.MessageToJson(rpc.DeleteRangeRequest(**request)).encode()
+        with urlopen(f"http://{http}/v3/kv/deleterange", body, timeout=60) as answer:
+            return json_format.Parse(answer.read(), rpc.DeleteRangeResponse())
+
+    for delete in by_json, lambda: calls.KV.DeleteRange(**request):
+        for key, value in expected.items():
+            client.set(key, value)
+        response = delete()
+        assert (values_of(response.prev_kvs), response.deleted, response.header.revision > 0) == (expected, 4, True)

@@ -30,7 +30,7 @@ def examples() -> list[bytes]:
     for number in range(24):
         machine.revision += 1
         if number % 5 == 4:
-            machine.delete(b"k%d" % ((number - 1) % 3), machine.revision)
+            machine.delete_all([b"k%d" % ((number - 1) % 3)], machine.revision)
         else:
             machine.put(b"k%d" % (number % 3), b"v" * (600 if number == 7 else 1), number % 2 * 5, machine.revision)
     auth = Auth(True, 3, b"", {"u": User(b"hash", frozenset("r"))}, {"r": Role({(b"a", b"b"): 2})})
@@ -62,6 +62,6 @@ def _use(state) -> None:
     names = [name for name, _ in changes_in(copy_at(machine, machine.revision), has_overwritten=True)]
     assert names == sorted(names)
     for key in machine.all_keys():
-        machine.delete(key, machine.revision + 1)
+        machine.delete_all([key], machine.revision + 1)
     assert machine.state_bytes == 0
     assert not any(lease.keys for lease in machine.leases.values())

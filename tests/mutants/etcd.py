@@ -40,7 +40,7 @@ _STATE = [
     ),
     _mutant(
         "a transaction compares only the first key of a range",
-        *(_TRANSACTIONS, "_compare", "for record in records or [None])", "for record in (records or [None])[:1])"),
+        *(_TRANSACTIONS, "_compare", "in_pieces(keys, pause)", "in_pieces(keys[:1], pause)"),
         _TEST_TRANSACTIONS,
         (32,),
     ),
@@ -67,7 +67,7 @@ _STATE = [
     ),
     _mutant(
         "the end of a lease does not delete all of its keys",
-        *(_REQUESTS, "lease_revoke", "for key in keys:", "for key in keys[1:]:"),
+        *(_REQUESTS, "lease_revoke", "lease.keys, store.pause)", "lease.keys, store.pause)[1:]"),
         "tests/state/etcd/test_requests.py",
         (16,),
     ),

@@ -107,7 +107,7 @@ _HTTP_STATUSES: Final = {
 """gRPC status -> HTTP status. All others become 500."""
 
 
-_NO_KEYS: Final = b'"kvs":[{}]'
+_NO_KEYS: Final = b'kvs":[{}]'
 """Marks where keys are left out. A real KeyValue is never empty, and base64 has no such characters."""
 _LARGE_BYTES: Final = 64 << 10
 """A background thread converts requests, and the answers of unary methods, if they have this size or more. Converting
@@ -225,14 +225,15 @@ class _JsonCall(HttpCaller):
     def json_pieces(self, response: LargeResponse) -> Iterator[bytes]:
         """Convert a large response piece by piece, for `send_json`. Ends the call after the last piece."""
         left_out = response.left_out()
-        for place, _ in left_out:
-            place.kvs.add()
+        names = ["kvs" if isinstance(place, rpc_pb2.RangeResponse) else "prev_kvs" for place, _ in left_out]
+        for (place, _), name in zip(left_out, names, strict=True):
+            getattr(place, name).add()
         first, *others = _dump(_as_dict(response.message)).split(_NO_KEYS)
         yield first
-        for (_, found), following in zip(left_out, others, strict=True):
-            separator = b'"kvs":['
+        for (place, found), name, following in zip(left_out, names, others, strict=True):
+            separator = b'kvs":['
             for piece in found.pieces():
-                yield separator + _dump(_as_dict(rpc_pb2.RangeResponse.FromString(piece))["kvs"])[1:-1]
+                yield separator + _dump(_as_dict(type(place).FromString(piece))[name])[1:-1]
                 separator = b","
             yield b"]" + following
         self.finish()

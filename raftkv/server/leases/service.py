@@ -23,7 +23,9 @@ from raftkv.server.leases.lessor import Lessor
 from raftkv.server.leases.renewals import RenewalLog
 from raftkv.server.methods import Reply
 from raftkv.state.etcd.leases import Lease
+from raftkv.state.key_index import sorted_in_pieces
 from raftkv.state.machine import StateMachine
+from raftkv.state.pauses import in_pieces
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _MAX_REVOKED: Final = 500
@@ -95,7 +97,10 @@ class Leases:
 
     def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller, reply: Reply) -> None:
         def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:
-            return rpc.LeaseLeasesResponse(leases=[rpc.LeaseStatus(ID=id) for id in machine.leases])
+            response = rpc.LeaseLeasesResponse()
+            for some in in_pieces(list(machine.leases), machine.pause):
+                response.leases.extend([rpc.LeaseStatus(ID=id) for id in some])
+            return response
 
         self._kv.read(read, caller, reply)
 
@@ -104,8 +109,10 @@ class Leases:
             lease = machine.leases.get(request.ID)
             if lease is None:
                 return rpc.LeaseTimeToLiveResponse(ID=request.ID, TTL=_EXPIRED)
-            keys = sorted(lease.keys) if request.keys else ()
-            return rpc.LeaseTimeToLiveResponse(ID=request.ID, grantedTTL=lease.ttl, keys=keys)
+            response = rpc.LeaseTimeToLiveResponse(ID=request.ID, grantedTTL=lease.ttl)
+            for some in in_pieces(sorted_in_pieces(lease.keys if request.keys else (), machine.pause), machine.pause):
+                response.keys.extend(some)
+            return response
 
         def answer(response: object) -> None:
             if isinstance(response, Failure):

@@ -71,7 +71,9 @@ def read_changes(machine: StateMachine, first: int, limit: int = _MAX_CHANGES) -
     end, reached = begin + len(changes), machine.revision
     if end < len(history):
         reached = mod_revision_of(changes[-1].record)
-        changes += history.changes(end, history.position_of(reached + 1))  # a revision is sent as a whole
+        for keys, records, previous in history.columns(end, history.position_of(reached + 1)):
+            changes += map(Change, keys, records, previous)  # a revision is sent as a whole
+            machine.pause()
     return Changes(changes, reached, history.compacted, machine.revision, machine.serves_requests)
 
 

@@ -14,6 +14,7 @@ from raftkv.protocol.protobuf import field_head, only_header
 from raftkv.server.watches.watchers import Watcher
 from raftkv.state.etcd.ranges import key_value
 from raftkv.state.history import Change
+from raftkv.state.pauses import let_others_run
 from raftkv.state.record import mod_revision_of, version_of
 from raftkv.wire.etcd.kv_pb2 import Event, KeyValue
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
@@ -21,6 +22,8 @@ from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 _MAX_RESPONSE_BYTES: Final = 3 << 20
 """Most gRPC clients accept at most 4 MiB by default. Only a response with a single revision may exceed these 3 MiB."""
 _FRAGMENT_BYTES: Final = 2 << 20
+_EVENTS_AT_ONCE: Final = 1000
+"""A revision may have a million events. Other threads run after so many."""
 _EVENTS_FIELD: Final = 0x5A
 _IS_FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 
@@ -72,6 +75,8 @@ class Encoder:
         if encoded is None:
             event = _event(change, with_previous).SerializeToString()
             encoded = self._events[key] = field_head(_EVENTS_FIELD, len(event)) + event
+            if not len(self._events) % _EVENTS_AT_ONCE:
+                let_others_run()
         return encoded
 
 

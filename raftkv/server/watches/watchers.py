@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftkv.state.etcd.ranges import NO_END
 from raftkv.state.history import Change
+from raftkv.state.pauses import let_others_run
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
+
+_CHANGES_AT_ONCE: Final = 4000
+"""A revision may have a million changes. Other threads run after so many."""
 
 
 class Sink(Protocol):
@@ -116,7 +120,9 @@ class WatcherIndex:
     def divide(self, changes: list[Change]) -> list[tuple[list[Watcher], list[Change]]]:
         """For each watched range that has changed: its watchers and its changes."""
         divided: dict[_Range, list[Change]] = {}
-        for change in changes:
+        for number, change in enumerate(changes, 1):
+            if not number % _CHANGES_AT_ONCE:
+                let_others_run()
             for keys in self._ranges_of(change.key):
                 divided.setdefault(keys, []).append(change)
         return [(list(self._groups[keys]), own) for keys, own in divided.items()]

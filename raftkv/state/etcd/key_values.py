@@ -11,6 +11,8 @@ from raftkv.state.record import FLAGS_AT, LEASED, VALUE_AT, lease_of, unpack_hea
 
 KVS: Final = 0x12
 """The tag of the field `kvs` of a RangeResponse."""
+PREV_KVS: Final = 0x1A
+"""The tag of the field `prev_kvs` of a DeleteRangeResponse."""
 PIECE_BYTES: Final = 1 << 19
 """A piece ends once its keys and records have this size, or with `_PIECE_KEYS` keys. So it takes about a
 millisecond."""
@@ -31,10 +33,11 @@ def encoded_key_value(tag: int, key: bytes, record: bytes, with_value: bool = Tr
 
 
 class KeyValues:
-    """The field `kvs` of a RangeResponse. It only refers to its records, which never change, so any thread can encode
-    it later, in pieces."""
+    """The field `kvs` of a RangeResponse, or another one with this `tag`. It only refers to its records, which never
+    change, so any thread can encode it later, in pieces."""
 
-    def __init__(self, items: Iterable[tuple[bytes, bytes]], with_value: bool) -> None:
+    def __init__(self, items: Iterable[tuple[bytes, bytes]], with_value: bool, tag: int = KVS) -> None:
+        self._tag = tag
         self._with_value = with_value
         keys: list[bytes] = []  # with a list of a million pairs, the garbage collector would stop all threads for 0.1 s
         records: list[bytes] = []
@@ -85,7 +88,7 @@ class KeyValues:
             for position in range(begin, end):
                 record = self._records[position]
                 total += size_with_value(
-                    encoded_key_value(KVS, self._keys[position], record, False),
+                    encoded_key_value(self._tag, self._keys[position], record, False),
                     value_size_of(record) if self._with_value else 0,
                 )
             yield total
@@ -93,4 +96,4 @@ class KeyValues:
 
     def _encode(self, begin: int, end: int, with_value: bool) -> list[bytes]:
         keys, records = self._keys, self._records
-        return [encoded_key_value(KVS, keys[at], records[at], with_value) for at in range(begin, end)]
+        return [encoded_key_value(self._tag, keys[at], records[at], with_value) for at in range(begin, end)]

@@ -204,11 +204,11 @@ def require_readable(store: Store | RangeCopy, revision: int) -> None:
         raise RequestFailed(RequestError.COMPACTED)
 
 
-def find_range(store: Store | RangeCopy, start: bytes, end: bytes) -> list[Item]:
+def keys_in(store: Store | RangeCopy, start: bytes, end: bytes) -> list[bytes]:
     """The keys of a range as they are now, in order."""
     if not end:
-        return _find_one(store, start, None)
-    return [*_found_now(store, start, None if end == NO_END else end)]
+        return [] if store.find(start) is None else [start]
+    return list(store.index.keys(start, None if end == NO_END else end))
 
 
 def _find_one(store: Store | RangeCopy, key: bytes, past: int | None) -> list[Item]:

@@ -18,9 +18,11 @@ from raftkv.protocol.protobuf import decode_put
 from raftkv.protocol.requests import ENDS_WITH_KEYS, LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.state.etcd.auth_changes import change
 from raftkv.state.etcd.leases import Lease
-from raftkv.state.etcd.responses import LargeResponse
+from raftkv.state.etcd.responses import LargeResponse, RangeReader
 from raftkv.state.etcd.transactions import transact
 from raftkv.state.etcd.writes import check_lease, check_puts, delete_keys, put_key
+from raftkv.state.key_index import sorted_in_pieces
+from raftkv.state.pauses import in_pieces, let_others_run
 from raftkv.state.store import Alarm, Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -37,18 +39,19 @@ def checked_revocation(request: rpc.LeaseRevokeRequest, leases: Mapping[int, Lea
     """Encode the revocation of a lease by a user who may delete the lease's present keys. The revocation fails if the
     lease has other keys by the time the entry is applied. Use this only in entries of the kind CHECKED: in others, the
     keys are not compared."""
-    return request_operation(RequestKind.LEASE_REVOKE, request, _digest_of_keys(leases.get(request.ID)))
+    digest = _digest_of_keys(leases.get(request.ID), let_others_run)
+    return request_operation(RequestKind.LEASE_REVOKE, request, digest)
 
 
-def _check_keys(lease: Lease | None, digest: bytes) -> None:
-    if lease is not None and _digest_of_keys(lease) != digest:
+def _check_keys(store: Store, id: int, digest: bytes) -> None:
+    if id in store.leases and _digest_of_keys(store.leases[id], store.pause) != digest:
         raise RequestFailed(RequestError.OLD_AUTH_REVISION)
 
 
-def _digest_of_keys(lease: Lease | None) -> bytes:
+def _digest_of_keys(lease: Lease | None, pause: Callable[[], None]) -> bytes:
     digest = hashlib.sha256()
-    for key in sorted(lease.keys) if lease else ():
-        digest.update(b"%d:%s" % (len(key), key))
+    for some in in_pieces(sorted_in_pieces(lease.keys if lease else (), pause), pause):
+        digest.update(b"".join([b"%d:%s" % (len(key), key) for key in some]))
     return digest.digest()
 
 
@@ -76,7 +79,7 @@ def execute_request(store: Store, operation: Fields, is_checked: bool = False) -
         before = store.revision
         request = request_type.FromString(value)
         if is_checked and expected and isinstance(request, rpc.LeaseRevokeRequest):
-            _check_keys(store.leases.get(request.ID), expected)
+            _check_keys(store, request.ID, expected)
         response = carry_out(store, request)
         if expected == ENDS_WITH_KEYS and store.has_renewals and isinstance(request, rpc.LeaseGrantRequest):
             store.leases[request.ID].ends_with_keys = True  # no member of an earlier version applies this entry
@@ -133,11 +136,13 @@ def put(store: Store, request: rpc.PutRequest) -> rpc.PutResponse:
     return response
 
 
-def delete_range(store: Store, request: rpc.DeleteRangeRequest) -> rpc.DeleteRangeResponse:
-    response = delete_keys(store, request, store.revision + 1)
+def delete_range(store: Store, request: rpc.DeleteRangeRequest) -> rpc.DeleteRangeResponse | LargeResponse:
+    response, reader = rpc.DeleteRangeResponse(), RangeReader()
+    delete_keys(store, request, store.revision + 1, response, reader)
     if response.deleted:
         store.revision += 1
-    return response
+    complete: rpc.DeleteRangeResponse | LargeResponse = reader.complete(response)
+    return complete
 
 
 def compact(store: Store, request: rpc.CompactionRequest) -> rpc.CompactionResponse:
@@ -159,15 +164,11 @@ def lease_grant(store: Store, request: rpc.LeaseGrantRequest) -> rpc.LeaseGrantR
 
 
 def lease_revoke(store: Store, request: rpc.LeaseRevokeRequest) -> rpc.LeaseRevokeResponse:
-    lease = store.leases.get(request.ID)
+    lease = store.leases.pop(request.ID, None)  # first, so that its keys need not be detached one by one
     if lease is None:
         raise RequestFailed(RequestError.LEASE_NOT_FOUND)
-    keys = sorted(lease.keys)
-    for key in keys:
-        store.delete(key, store.revision + 1)
-    if keys:
+    if store.delete_all(sorted_in_pieces(lease.keys, store.pause), store.revision + 1):
         store.revision += 1
-    del store.leases[request.ID]
     return rpc.LeaseRevokeResponse()
 
 

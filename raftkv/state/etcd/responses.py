@@ -1,4 +1,5 @@
-"""Builds the responses of ranges and transactions. A large one only refers to its records, and is encoded later.
+"""Builds the responses of ranges, deletions and transactions. A large one only refers to its records, and is encoded
+later.
 
 protobuf holds the interpreter's lock while it builds or encodes a message: for 300 MB, longer than an election timeout.
 And twenty such messages would not fit into the memory.
@@ -6,11 +7,11 @@ And twenty such messages would not fit into the memory.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from raftkv.protocol.protobuf import field_head, only_header
-from raftkv.state.etcd.key_values import KeyValues
+from raftkv.state.etcd.key_values import PREV_KVS, KeyValues
 from raftkv.state.etcd.ranges import RangeCopy, copy_ranges, require_sort_target, select_range, takes_long
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -24,11 +25,13 @@ _REFERENCE_BYTES: Final = 16
 _RESPONSES: Final = 0x1A
 """The tag of the field `responses` of a TxnResponse."""
 _RESPONSE_RANGE: Final = 0x0A
+_RESPONSE_DELETE_RANGE: Final = 0x1A
 _RESPONSE_TXN: Final = 0x22
 
 
 class RangeReader:
-    """Reads the ranges of one response, in the order in which the response has them."""
+    """Reads the ranges of one response, in the order in which the response has them. A deleted range counts as
+    one, too."""
 
     def __init__(self) -> None:
         self.left_out: dict[int, KeyValues] = {}
@@ -56,15 +59,24 @@ class RangeReader:
         response, items = select_range(store, request)
         found = KeyValues(items, not request.keys_only)
         self._keys += len(found)
+        self._add(number, found, response)
+        return response
+
+    def add_deleted(self, previous: Iterable[tuple[bytes, bytes]] | None, response: rpc.DeleteRangeResponse) -> None:
+        """Call this for each deletion. `previous`: the keys and records for its response, if it is to have them."""
+        if previous is not None:
+            self._add(self._ranges, KeyValues(previous, True, PREV_KVS), response)
+        self._ranges += 1
+
+    def _add(self, number: int, found: KeyValues, response: Any) -> None:
         self._size += found.size
         if self._size <= SMALL_BYTES:
             response.MergeFromString(b"".join(found.encode()))
         elif len(found):
             self.left_out[number] = found
-        return response
 
     def complete(self, message: Any) -> Any:
-        """The RangeResponse or TxnResponse with the results of `read`, or a LargeResponse if it lacks something."""
+        """The message, which has the results of `read` and `add_deleted`, or a LargeResponse if it lacks something."""
         return LargeResponse(message, self) if self.left_out or self.put_off or self.has_too_many_keys else message
 
 
@@ -76,7 +88,7 @@ def range_response(store: Store | RangeCopy, request: rpc.RangeRequest) -> rpc.R
 
 
 class LargeResponse:
-    """A RangeResponse or a TxnResponse. Its methods need no lock, and may take long."""
+    """A RangeResponse, DeleteRangeResponse or TxnResponse. Its methods need no lock, and may take long."""
 
     def __init__(self, message: Any, reader: RangeReader) -> None:
         self.message = message
@@ -103,7 +115,7 @@ class LargeResponse:
             if len(found):
                 self._left_out[number] = found
 
-    def left_out(self) -> list[tuple[rpc.RangeResponse, KeyValues]]:
+    def left_out(self) -> list[tuple[Any, KeyValues]]:
         """The ranges in `message` that lack their keys, and these keys, in order."""
         ranges = _ranges_in(self.message)
         return [(ranges[number], self._left_out[number]) for number in sorted(self._left_out)]
@@ -158,12 +170,16 @@ class LargeResponse:
         if isinstance(message, rpc.RangeResponse) and (found := next(lists)) is not None:
             rest = rpc.RangeResponse(more=message.more, count=message.count).SerializeToString()
             return [_header_of(message), *expand(found), rest]
+        if isinstance(message, rpc.DeleteRangeResponse) and (found := next(lists)) is not None:
+            return [message.SerializeToString(), *expand(found)]
         if not isinstance(message, rpc.TxnResponse):
             return [message.SerializeToString()]
         parts = [_header_of(message) + rpc.TxnResponse(succeeded=message.succeeded).SerializeToString()]
         for op in message.responses:
             if op.HasField("response_range"):
                 inner = self._field(_RESPONSE_RANGE, self._parts(op.response_range, lists, expand))
+            elif op.HasField("response_delete_range"):
+                inner = self._field(_RESPONSE_DELETE_RANGE, self._parts(op.response_delete_range, lists, expand))
             elif op.HasField("response_txn"):
                 inner = self._field(_RESPONSE_TXN, self._parts(op.response_txn, lists, expand))
             else:
@@ -190,13 +206,15 @@ def _header_of(message: Any) -> bytes:
     return only_header(message.header.SerializeToString()) if message.HasField("header") else b""
 
 
-def _ranges_in(message: Any) -> list[rpc.RangeResponse]:
-    if isinstance(message, rpc.RangeResponse):
+def _ranges_in(message: Any) -> list[Any]:
+    if not isinstance(message, rpc.TxnResponse):
         return [message]
-    ranges: list[rpc.RangeResponse] = []
+    ranges: list[Any] = []
     for op in message.responses:
         if op.HasField("response_range"):
             ranges.append(op.response_range)
+        elif op.HasField("response_delete_range"):
+            ranges.append(op.response_delete_range)
         elif op.HasField("response_txn"):
             ranges += _ranges_in(op.response_txn)
     return ranges

@@ -6,9 +6,10 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftkv.state.etcd.ranges import RangeCopy, find_range, require_readable, require_sort_target
+from raftkv.state.etcd.ranges import RangeCopy, keys_in, require_readable, require_sort_target
 from raftkv.state.etcd.responses import LargeResponse, RangeReader
 from raftkv.state.etcd.writes import check_puts, delete_keys, put_key
+from raftkv.state.pauses import in_pieces, let_others_run
 from raftkv.state.record import decode_record, mod_revision_of, value_of
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -91,10 +92,10 @@ class _Transaction:
                 else:
                     require_sort_target(step)
             elif isinstance(step, rpc.DeleteRangeRequest):
-                deleted = delete_keys(self.writable, step, self.revision)
+                deleted, self.reader = answer.response_delete_range, self.reader or RangeReader()
+                delete_keys(self.writable, step, self.revision, deleted, self.reader)
                 self.has_written = self.has_written or deleted.deleted > 0
                 deleted.header.revision = self._header_revision()
-                answer.response_delete_range.CopyFrom(deleted)
             else:
                 self.run(step, answer.response_txn)
                 answer.response_txn.header.SetInParent()
@@ -124,8 +125,12 @@ _COMPARISONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
 def _compare(store: Store | RangeCopy, compare: rpc.Compare) -> bool:
     if not compare.range_end:
         return _holds(store.find(compare.key), compare)
-    records: list[bytes | None] = [record for _, record in find_range(store, compare.key, compare.range_end)]
-    return all(_holds(record, compare) for record in records or [None])
+    keys = keys_in(store, compare.key, compare.range_end)
+    pause = store.pause if isinstance(store, Store) else let_others_run
+    for some in in_pieces(keys, pause):
+        if not all(_holds(store.find(key), compare) for key in some):
+            return False
+    return bool(keys) or _holds(None, compare)
 
 
 def _holds(record: bytes | None, compare: rpc.Compare) -> bool:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from raftkv.protocol.errors import RequestError, RequestFailed
-from raftkv.state.etcd.ranges import find_range, key_value
+from raftkv.state.etcd.ranges import key_value, keys_in
+from raftkv.state.etcd.responses import RangeReader
+from raftkv.state.pauses import in_pieces
 from raftkv.state.record import lease_of, value_of
 from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -49,11 +52,15 @@ def put_key(store: Store, request: rpc.PutRequest, revision: int, response: rpc.
     store.put(request.key, value, lease, revision)
 
 
-def delete_keys(store: Store, request: rpc.DeleteRangeRequest, revision: int) -> rpc.DeleteRangeResponse:
-    found = find_range(store, request.key, request.range_end)
-    response = rpc.DeleteRangeResponse(deleted=len(found))
-    if request.prev_kv:
-        response.prev_kvs.extend(key_value(key, record) for key, record in found)
-    for key, _ in found:
-        store.delete(key, revision)
-    return response
+def delete_keys(
+    store: Store, request: rpc.DeleteRangeRequest, revision: int, response: rpc.DeleteRangeResponse, reader: RangeReader
+) -> None:
+    keys = keys_in(store, request.key, request.range_end)
+    records = store.delete_all(keys, revision)
+    response.deleted = len(keys)
+    reader.add_deleted(_pairs(store, keys, records) if request.prev_kv and store.needs_responses else None, response)
+
+
+def _pairs(store: Store, keys: list[bytes], records: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    for some, old in zip(in_pieces(keys, store.pause), in_pieces(records, store.pause), strict=True):
+        yield from zip(some, old, strict=True)

@@ -1,0 +1,153 @@
+"""Deletes a million keys in one revision, in several ways, and lets 20,000 leases expire at once.
+
+python -m benchmarks.sizes.deletions [--keys N] [--leases N] [WORK ...]
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final
+
+import grpc
+
+from benchmarks.sizes.harness import fill, observed, three_nodes
+from raftkv import AsyncClient, Delete
+from raftkv.local.cluster import LocalCluster
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_PREFIX: Final = b"many/"
+_RANGE: Final[dict[str, Any]] = {"key": _PREFIX, "range_end": b"many0"}
+_VALUE_BYTES: Final = 100
+_TIMEOUT_S: Final = 120.0
+_PUTS_IN_TRANSACTION: Final = 125
+_LEASE: Final = 7
+_LOCK_TTL_S: Final = 2
+
+
+def _connect(address: str) -> grpc.Channel:
+    return grpc.insecure_channel(address, [("grpc.max_receive_message_length", -1)])
+
+
+def _call(cluster: LocalCluster, method: str, request: Any, address: str = "") -> bytes:
+    """Call a member, by default the leader. The answer is not decoded, since that would delay the observers."""
+    with _connect(address or cluster.leader().address) as channel:
+        answer: bytes = channel.unary_unary(f"/etcdserverpb.{method}")(request.SerializeToString(), _TIMEOUT_S)
+    return answer
+
+
+def _count(cluster: LocalCluster) -> int:
+    """The most keys that a member has left, once it has applied all writes."""
+    request = rpc.RangeRequest(**_RANGE, count_only=True)
+    return max(rpc.RangeResponse.FromString(_call(cluster, "KV/Range", request, at)).count for at in cluster.addresses)
+
+
+def _delete_by_library(cluster: LocalCluster) -> None:
+    with cluster.client(timeout=_TIMEOUT_S) as client:
+        client.transaction(then=Delete(prefix=_PREFIX))
+
+
+def _fill_lease(cluster: LocalCluster, keys: int) -> None:
+    _call(cluster, "Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=_LEASE, TTL=3600))
+    with _connect(cluster.leader().address) as channel, ThreadPoolExecutor(8) as threads:
+        transact = channel.unary_unary("/etcdserverpb.KV/Txn")
+
+        def put(first: int) -> None:
+            request = rpc.TxnRequest()
+            for number in range(first, min(first + _PUTS_IN_TRANSACTION, keys)):
+                key = b"%b%07d" % (_PREFIX, number)
+                request.success.add(request_put={"key": key, "value": bytes(_VALUE_BYTES), "lease": _LEASE})
+            transact(request.SerializeToString(), _TIMEOUT_S)
+
+        list(threads.map(put, range(0, keys, _PUTS_IN_TRANSACTION)))
+    cluster.wait_caught_up(_TIMEOUT_S)
+
+
+def _watch(channel: grpc.Channel) -> Iterator[bytes]:
+    request = rpc.WatchRequest(create_request=_RANGE).SerializeToString()
+    responses: Iterator[bytes] = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter([request]), _TIMEOUT_S)
+    next(responses)
+    return responses
+
+
+_DELETIONS: Final[dict[str, Callable[[LocalCluster], object]]] = {
+    "range": lambda cluster: _call(cluster, "KV/DeleteRange", rpc.DeleteRangeRequest(**_RANGE)),
+    "prev_kv": lambda cluster: _call(cluster, "KV/DeleteRange", rpc.DeleteRangeRequest(**_RANGE, prev_kv=True)),
+    "txn": lambda cluster: _call(
+        cluster, "KV/Txn", rpc.TxnRequest(success=[{"request_delete_range": {**_RANGE, "prev_kv": True}}])
+    ),
+    "library": _delete_by_library,
+    "watched": _delete_by_library,
+    "lease": lambda cluster: _call(cluster, "Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=_LEASE)),
+}
+
+
+def delete(work: str, keys: int) -> None:
+    with three_nodes() as cluster:
+        if work == "lease":
+            _fill_lease(cluster, keys)
+        else:
+            fill(cluster, _PREFIX, keys, _VALUE_BYTES)
+        channels = [_connect(address) for address in cluster.addresses if work == "watched"]
+        watches = [_watch(channel) for channel in channels]
+        with observed(cluster) as seen:
+            try:
+                _DELETIONS[work](cluster)
+            except grpc.RpcError as error:
+                print(f"{work}: the call has failed: {error.details()}")
+            responses = [next(watch) for watch in watches]
+            left = _count(cluster)
+        assert not left, f"{left} keys are left"
+        assert all(len(rpc.WatchResponse.FromString(response).events) == keys for response in responses)
+        for channel in channels:
+            channel.close()
+    print(f"{work}, {keys:,} keys: {seen}")
+
+
+async def _grant_leases(cluster: LocalCluster, count: int, end: float) -> None:
+    """Write keys whose leases all end in the second before `end`."""
+    async with AsyncClient(cluster.addresses, timeout=_TIMEOUT_S) as client:
+        for first in range(0, count, 500):
+            ttl = max(int(end - time.monotonic()), 1)
+            numbers = range(first, min(first + 500, count))
+            await asyncio.gather(*(client.put(b"%b%07d" % (_PREFIX, number), "", ttl=ttl) for number in numbers))
+
+
+def expire(leases: int) -> None:
+    """The lease of a dead program's lock ends just after all the others."""
+    with three_nodes() as cluster, cluster.client(timeout=_TIMEOUT_S) as client:
+        end = time.monotonic() + 5 + leases / 1000
+        asyncio.run(_grant_leases(cluster, leases, end))
+        time.sleep(max(end - _LOCK_TTL_S - time.monotonic(), 0))
+        with observed(cluster) as seen:
+            due = time.monotonic() + _LOCK_TTL_S
+            _call(cluster, "Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=_LEASE, TTL=_LOCK_TTL_S))
+            client.put(f"job/{_LEASE:x}", "", lease=_LEASE)
+            client.lock("job").acquire()
+            late = time.monotonic() - due
+            while _count(cluster):
+                time.sleep(0.1)
+    print(f"expiry, {leases:,} leases: the lock is free {late:.1f} s after its time; {seen}")
+
+
+def main() -> None:
+    known = [*_DELETIONS, "expiry"]
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("work", nargs="*", help=f"{', '.join(known)} (default: all)")
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--leases", type=int, default=20_000)
+    arguments = parser.parse_args()
+    if unknown := set(arguments.work) - set(known):
+        parser.error(f"{min(unknown)} is none of {', '.join(known)}")
+    for work in arguments.work or known:
+        if work == "expiry":
+            expire(arguments.leases)
+        else:
+            delete(work, arguments.keys)
+
+
+if __name__ == "__main__":
+    main()
