@@ -23,7 +23,12 @@ _SHORT: Final = _BYTES[:0x80] + [low + high for high in _BYTES[1:0x80] for low i
 
 
 def _varint(number: int) -> bytes:
-    return _SHORT[number] if number < 0x4000 else _CONTINUED[number & 0x7F] + _varint(number >> 7)
+    if number < 0x4000:
+        return _SHORT[number]
+    high = number >> 14
+    return (
+        _CONTINUED[number & 0x7F] + _CONTINUED[number >> 7 & 0x7F] + (_SHORT[high] if high < 0x4000 else _varint(high))
+    )
 
 
 def field_head(tag: int, number: int) -> bytes:
@@ -37,29 +42,35 @@ def only_header(header: bytes) -> bytes:
     return field_head(0x0A, len(header)) + header
 
 
-def encode_key_value(
-    tag: int, key: bytes, value: bytes, created: int, modified: int, version: int, lease: int
+def key_value_head(
+    tag: int, key: bytes, created: int, modified: int, version: int, value_bytes: int, lease: bytes
 ) -> bytes:
-    """Encode a field with this tag whose message is a KeyValue."""
-    if created and version and key:
-        numbers = _varint(len(key)), _varint(created), _varint(modified), _varint(version)
-        begin = b"\x0a%b%b\x10%b\x18%b\x20%b" % (numbers[0], key, numbers[1], numbers[2], numbers[3])
-    else:  # protobuf leaves out the fields that have their defaults
-        begin = field_head(0x0A, len(key)) + key if key else b""
-        for field, number in ((0x10, created), (0x18, modified), (0x20, version)):
-            begin += field_head(field, number) if number else b""
-    if value:
-        begin += b"\x2a" + _varint(len(value))
-    end = field_head(0x30, lease % (1 << 64)) if lease else b""  # a negative id is encoded as its two's complement
-    return b"".join((_BYTES[tag], _varint(len(begin) + len(value) + len(end)), begin, value, end))
+    """Encode a field with this tag whose message is a KeyValue, up to its value. The caller appends the value, and
+    `lease`, which is empty or the result of `lease_field`. So a list copies each value only once."""
+    key_bytes = len(key)
+    if 0 < key_bytes < 0x4000 and 0 < version < 0x4000 and 0 < value_bytes < 0x4000:
+        begin = b"\x0a%b%b\x10%b\x18%b\x20%b\x2a%b" % (
+            _SHORT[key_bytes],
+            key,
+            _SHORT[created] if created < 0x4000 else _varint(created),
+            _SHORT[modified] if modified < 0x4000 else _varint(modified),
+            _SHORT[version],
+            _SHORT[value_bytes],
+        )
+    else:
+        fields: list[int] = []
+        _add(fields, 0x10, created)
+        _add(fields, 0x18, modified)
+        _add(fields, 0x20, version)
+        _add(fields, 0x2A, value_bytes)
+        begin = (field_head(0x0A, key_bytes) + key if key else b"") + bytes(fields)
+    size = len(begin) + value_bytes + len(lease)
+    return _BYTES[tag] + (_SHORT[size] if size < 0x4000 else _varint(size)) + begin
 
 
-def size_with_value(key_value: bytes, value_bytes: int) -> int:
-    """The size that a result of `encode_key_value` without a value would have with a value of this size."""
-    if not value_bytes:
-        return len(key_value)
-    size = _number(key_value, 1)[0] + 1 + len(_varint(value_bytes)) + value_bytes
-    return 1 + len(_varint(size)) + size
+def lease_field(lease: int) -> bytes:
+    """Encode the last field of a KeyValue."""
+    return field_head(0x30, lease % (1 << 64))  # protobuf encodes a negative id as its two's complement
 
 
 def decode_put(data: bytes) -> tuple[bytes, bytes] | None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
-from raftkv.protocol.protobuf import encode_key_value, size_with_value
+from raftkv.protocol.protobuf import key_value_head, lease_field
 from raftkv.state.pauses import let_others_run
 from raftkv.state.record import FLAGS_AT, LEASED, VALUE_AT, lease_of, unpack_head, value_of, value_size_of
 
@@ -17,6 +17,8 @@ PIECE_BYTES: Final = 1 << 19
 """A piece ends once its keys and records have this size, or with `_PIECE_KEYS` keys. So it takes about a
 millisecond."""
 _PIECE_KEYS: Final = 1000
+_COPIED_BYTES: Final = 1024
+"""Up to this size, a copy of a value costs less than a view."""
 _KEYS_BETWEEN_PAUSES: Final = 2000
 """More than a read under the replica's lock returns."""
 
@@ -24,12 +26,17 @@ _KEYS_BETWEEN_PAUSES: Final = 2000
 def encoded_key_value(tag: int, key: bytes, record: bytes, with_value: bool = True) -> bytes:
     """Encode a field with this tag whose message is the key's KeyValue. The record may be that of a deletion. The API
     counts revisions from 1, the store from 0."""
-    created, modified, version = unpack_head(record)
-    if record[FLAGS_AT] < 0x80:
-        value = record[VALUE_AT:] if with_value else b""
-        return encode_key_value(tag, key, value, created + 1 if version else 0, modified + 1, version, 0)
     value = value_of(record) if with_value else b""
-    return encode_key_value(tag, key, value, created + 1, modified + 1, version - LEASED, lease_of(record))
+    head, lease = _around_value(tag, key, record, len(value))
+    return b"".join((head, value, lease))
+
+
+def _around_value(tag: int, key: bytes, record: bytes, value_bytes: int) -> tuple[bytes, bytes]:
+    created, modified, version = unpack_head(record)
+    if version < LEASED:
+        return key_value_head(tag, key, created + 1 if version else 0, modified + 1, version, value_bytes, b""), b""
+    lease = lease_field(lease_of(record))
+    return key_value_head(tag, key, created + 1, modified + 1, version - LEASED, value_bytes, lease), lease
 
 
 class KeyValues:
@@ -70,14 +77,14 @@ class KeyValues:
     def __len__(self) -> int:
         return len(self._keys)
 
-    def encode(self) -> list[bytes]:
-        """All of it at once: a field for each key."""
-        return self._encode(0, len(self._keys), self._with_value)
+    def encode(self) -> list[Any]:
+        """All of it at once, as bytes and views that have to be joined."""
+        return self._encode(0, len(self._keys))
 
     def pieces(self) -> Iterator[bytes]:
         begin = 0
         for end in self._ends:
-            yield b"".join(self._encode(begin, end, self._with_value))
+            yield b"".join(self._encode(begin, end))
             begin = end
 
     def sizes(self) -> Iterator[int]:
@@ -85,15 +92,25 @@ class KeyValues:
         begin = 0
         for end in self._ends:
             total = 0
-            for position in range(begin, end):
-                record = self._records[position]
-                total += size_with_value(
-                    encoded_key_value(self._tag, self._keys[position], record, False),
-                    value_size_of(record) if self._with_value else 0,
-                )
+            for key, record in zip(self._keys[begin:end], self._records[begin:end], strict=True):
+                value_bytes = value_size_of(record) if self._with_value else 0
+                head, lease = _around_value(self._tag, key, record, value_bytes)
+                total += len(head) + value_bytes + len(lease)
             yield total
             begin = end
 
-    def _encode(self, begin: int, end: int, with_value: bool) -> list[bytes]:
-        keys, records = self._keys, self._records
-        return [encoded_key_value(self._tag, keys[at], records[at], with_value) for at in range(begin, end)]
+    def _encode(self, begin: int, end: int) -> list[Any]:
+        parts: list[Any] = []
+        tag, with_value = self._tag, self._with_value
+        for key, record in zip(self._keys[begin:end], self._records[begin:end], strict=True):
+            if with_value and record[FLAGS_AT] < 0x80:  # a list spends most of its time here
+                created, modified, version = unpack_head(record)
+                size = len(record) - VALUE_AT
+                parts.append(key_value_head(tag, key, created + 1, modified + 1, version, size, b""))
+                if size > _COPIED_BYTES:
+                    parts.append(memoryview(record)[VALUE_AT:])
+                else:
+                    parts.append(record[VALUE_AT:])
+            else:
+                parts.append(encoded_key_value(tag, key, record, with_value))
+        return parts

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.state.etcd.key_values import KVS, encoded_key_value
+from raftkv.state.etcd.key_values import KVS, KeyValues, encoded_key_value
 from raftkv.state.etcd.ranges import key_value
 from raftkv.state.record import deletion_at, encode_record
 from raftkv.wire.etcd.kv_pb2 import KeyValue
@@ -19,7 +19,9 @@ def test_key_value_has_the_bytes_of_the_message(key, record, with_value):
     expected = key_value(key, record)
     if not with_value:
         expected.value = b""
-    assert encoded_key_value(KVS, key, record, with_value) == RangeResponse(kvs=[expected]).SerializeToString()
+    encoded, as_list = RangeResponse(kvs=[expected]).SerializeToString(), KeyValues([(key, record)], with_value)
+    assert encoded_key_value(KVS, key, record, with_value) == encoded
+    assert ([*as_list.pieces()], [*as_list.sizes()]) == ([encoded], [len(encoded)])
 
 
 def test_deletion_has_only_its_key_and_revision():
