@@ -9,6 +9,7 @@ import grpc
 import pytest
 from google.protobuf import json_format
 
+from raftkv import Get, Put
 from raftkv.local.ports import Port
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -85,6 +86,14 @@ def test_transaction_arrives_whole_by_grpc_and_as_json(node, operations):
 def test_library_gets_large_answers(node):
     client, _, _ = node
     assert values_of(client.range(prefix="large/")) == VALUES
+
+
+@pytest.mark.parametrize("reads", [1, pytest.param(12, marks=long_test)])
+def test_library_gets_what_a_transaction_has_read(node, reads):
+    """Twelve are too many for one answer."""
+    client, _, _ = node
+    result = client.transaction(then=[Put("other", "value"), *[Get(prefix="large/")] * reads])
+    assert [values_of(found) == VALUES for found in result.reads] == [True] * reads
 
 
 def test_answer_that_grpcio_would_need_too_much_memory_for_is_refused_but_can_be_streamed():

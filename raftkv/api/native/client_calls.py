@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from raftkv.api.guard import refusal_of
 from raftkv.api.native import text_form
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.key_lists import keys_with_prefix
+from raftkv.api.native.key_lists import encode_keys, keys_with_prefix
 from raftkv.protocol.errors import ERRORS, RequestError
 from raftkv.protocol.operations import (
     OUTDATED,
@@ -58,7 +58,7 @@ class _NewCall(NamedTuple):
     has_deadline: bool
 
 
-Finish = Callable[[Any], wire.ServeClientReply]
+Finish = Callable[[Any], wire.ServeClientReply | bytes]
 """Creates the reply from the results of a write or a read. May raise Refusal."""
 
 PATH: Final = "/RaftNode/ServeClient"
@@ -100,7 +100,7 @@ class ClientCalls:
         elif request.HasField("get"):
             self._read_key(request.get, new, lambda value: self._done(values=[] if value is None else [value]))
         elif request.HasField("keys"):
-            self._list_keys(request.keys, new, lambda keys: self._done(values=keys))
+            self._list_keys(request.keys, new, self._with_keys)
         else:
             self._serve_text(request.request, new)
 
@@ -145,7 +145,7 @@ class ClientCalls:
         self._backend.propose(batch, call.caller.revision, waiting, text)
 
     def _read_key(self, key: bytes, call: _NewCall, finish: Finish) -> None:
-        def finish_found(found: Found) -> wire.ServeClientReply:
+        def finish_found(found: Found) -> wire.ServeClientReply | bytes:
             call.response.reserve(found.size)
             return finish(found.values()[0])
 
@@ -157,7 +157,7 @@ class ClientCalls:
             self._query(lambda machine: machine.find_each([key]), call, finish_found)
 
     def _list_keys(self, prefix: bytes, call: _NewCall, finish: Finish) -> None:
-        def finish_all(all_keys: Sequence[bytes]) -> wire.ServeClientReply:
+        def finish_all(all_keys: Sequence[bytes]) -> wire.ServeClientReply | bytes:
             keys = keys_with_prefix(all_keys, prefix)
             call.response.reserve(size_of_list(keys))
             return finish(keys)
@@ -194,6 +194,9 @@ class ClientCalls:
             results=results,
             values=values,
         )
+
+    def _with_keys(self, keys: Sequence[bytes]) -> bytes:
+        return b"".join([self._done().SerializeToString(), *encode_keys(wire.ServeClientReply, keys)])
 
     def redirect(self, leader_id: int) -> wire.ServeClientReply:
         """The reply if this member does not lead: nothing has been done. `leader_id` is 0 if no leader is known."""
@@ -261,7 +264,7 @@ class _WaitingCall:
             details = f"no answer from a quorum in time; {self._unanswered}"
             self._respond(Refusal(StatusCode.DEADLINE_EXCEEDED, details))
 
-    def _reply_to(self, outcome: Outcome) -> wire.ServeClientReply | Refusal | Failure:
+    def _reply_to(self, outcome: Outcome) -> wire.ServeClientReply | bytes | Refusal | Failure:
         if isinstance(outcome, Unknown):
             return Refusal(StatusCode.UNAVAILABLE, f"{outcome.reason}; {self._unanswered}")
         if isinstance(outcome, NotLeader):
@@ -327,7 +330,7 @@ class _Response:
         elif isinstance(outcome, Failure):
             self._call.finish(STATUSES[outcome.status], outcome.text)
         else:
-            self._call.respond(outcome.SerializeToString())
+            self._call.respond(outcome if isinstance(outcome, bytes) else outcome.SerializeToString())
 
 
 def _unless_enabled(caller: Caller) -> Refusal | None:

@@ -45,7 +45,7 @@ from raftkv.rpc.sockets.accounts import Account
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.callers import Caller, Denied
 from raftkv.server.access.permissions import permissions_of
-from raftkv.server.budgets import SMALL_ANSWER_BYTES, size_of_list
+from raftkv.server.budgets import MAX_UNSENT_OF_STREAM, size_of_list
 from raftkv.server.failures import MALFORMED, UNKNOWN_METHOD, Failure
 from raftkv.server.host import RunInBackground
 from raftkv.server.limits import ONLY_MEMBERS, invalid
@@ -233,10 +233,8 @@ class StreamRequests:
             return result
         if response.has_copies:
             response.read_copies()
-        fits = response.size <= SMALL_ANSWER_BYTES or (
-            response.size <= _MAX_TRANSACTION_RESPONSE and not context.answers.is_short
-        )
-        is_sent = fits and not response.has_too_many_keys
+        largest = MAX_UNSENT_OF_STREAM if context.answers.is_short else _MAX_TRANSACTION_RESPONSE
+        is_sent = response.size <= largest and not response.has_too_many_keys
         return replace(result, response=b"".join(_encode_slowly(response)) if is_sent else None)
 
     def _write(self, id: int, batch: bytes, statuses_only: bool, revision: int) -> None:
