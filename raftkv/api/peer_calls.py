@@ -268,6 +268,7 @@ class AppendStream:
         self._call = call
         self._entries_loop = entries_loop
         self._leader: KnownLeader | None = None
+        self._is_moved = False
 
     def received(self, data: bytes) -> None:
         try:
@@ -277,13 +278,14 @@ class AppendStream:
             # Only the thread that reads entries may process requests, and so wait for the disk. The thread that
             # reads heartbeats also reads the first request of every stream. If it waited, unread heartbeats could make
             # this member start a needless election.
-            self._peers.append_entries(request, self._answer, may_wait=has_entries and not is_new)
+            self._peers.append_entries(request, self._answer, may_wait=self._is_moved)
         except BaseException as error:
             self._api.settle(self._call, wire.AppendEntriesRequest, error)
         else:
             if is_new:
                 if has_entries:
                     self._call.move(self._entries_loop)
+                    self._is_moved = True
                 purpose = request.sender, has_entries
                 self._api.replace_stream(purpose, self._call)
                 self._call.add_callback(partial(self._api.appends_ended, purpose, self._call))

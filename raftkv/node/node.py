@@ -275,7 +275,7 @@ class RaftNode:
 
     @property
     def wants_commits(self) -> bool:
-        return self.server.has_clients
+        return self.server.wants_commits
 
     def submit(self, item: Input) -> None:
         self._replica_lock.submit(item)

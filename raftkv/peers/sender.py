@@ -233,12 +233,15 @@ class PeerSender:
         call.stream.send(request_to_wire(request, self._identity, *self._claim).SerializeToString())
 
     def _send_append(self, request: AppendEntries) -> None:
-        has_entries, now = bool(request.entries), self._clock()
+        # A notice goes with the entries: the thread that reads those applies them, which saves a switch of threads.
+        has_entries, now = bool(request.entries) or (request.is_notice and True in self._streams), self._clock()
         path, other_path = self._paths[has_entries], self._paths[False]
         interruption = path.interruptions
         # If heartbeats or calls fail, entries pause too. If only entries fail, heartbeats go on.
         is_paused = now < path.paused_until or now < other_path.paused_until
-        appends = None if is_paused else self._streams.get(has_entries) or self._open_stream(has_entries)
+        appends = None if is_paused else self._streams.get(has_entries)
+        if appends is None and not is_paused and has_entries == bool(request.entries):  # the first shows the purpose
+            appends = self._open_stream(has_entries)
         limit = self._limits.max_appends if has_entries else _MAX_SMALL
         stream = None
         with self._lock:

@@ -159,6 +159,13 @@ class Raft(Member):
             if peer in self.configuration.voters - self.role.quorum_first.delayed:
                 self.role.quorum_first.send_to_all()
 
+    def follower_waits(self, peer: int, now: float) -> None:
+        """Call this when a client of the peer waits for what the leader's log has now, for example for a forwarded
+        write. This is only a hint: it decides when the peer gets the entries and learns that they are committed."""
+        self._begin_input(now)
+        if isinstance(self.role, Leader):
+            replication.follower_waits(self, self.role, peer)
+
     def seems_stopped(self, peer: int, now: float) -> None:
         """Call this when the peer's process seems to have ended: its connections are closed, and its port refuses new
         ones. If the peer is the leader, the next election begins earlier. This is only a hint: a leader that still
@@ -189,12 +196,16 @@ class Raft(Member):
             and not leader.reads
             and leader.transfer is None
             and leader.rounds.has_acknowledged(message.sender, message.round)
-            and not (message.wants_commits and self._lacks_commit(leader, message.sender))
+            and not self._lacks_commit(leader, message)
         )
 
-    def _lacks_commit(self, leader: Leader, peer: int) -> bool:
-        progress = leader.progress.get(peer)
-        return progress is not None and progress.commit_sent < self.log.committed_index
+    def _lacks_commit(self, leader: Leader, reply: AppendEntriesReply) -> bool:
+        progress = leader.progress.get(reply.sender)
+        return (
+            progress is not None
+            and (reply.wants_commits or progress.is_waiting)
+            and progress.commit_sent < self.log.committed_index
+        )
 
     # ---- output ------------------------------------------------------------------------------------------------------
 

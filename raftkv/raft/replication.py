@@ -132,7 +132,7 @@ def begin_round(member: Member, leader: Leader) -> None:
 def send_new_entries(member: Member, leader: Leader) -> None:
     """Send the followers the entries that they lack, up to the limit of unanswered requests. The newest entries go
     first to as many of the fastest followers as a quorum needs, and to those whose own clients wait for commits
-    (`Progress.wants_commits`). The others get them later (tracker/quorum_first.py).
+    (`Progress.is_waiting`). The others get them later (tracker/quorum_first.py).
 
     If reads wait for a new round, begin it once a quorum has acknowledged the current one. So all reads that arrive in
     the meantime share a round.
@@ -142,7 +142,7 @@ def send_new_entries(member: Member, leader: Leader) -> None:
         begin_round(member, leader)
     last_index, quorum_first = member.log.last_index, leader.quorum_first
     for peer, progress in leader.progress.items():
-        is_delayed = peer in quorum_first.delayed and not progress.wants_commits
+        is_delayed = peer in quorum_first.delayed and not progress.is_waiting
         if is_delayed and progress.next_index > quorum_first.delayed_after:
             continue
         while progress.next_index <= last_index and _send_entries(member, leader, peer, progress):
@@ -186,7 +186,9 @@ def _send_snapshot(member: Member, leader: Leader, peer: int, progress: Progress
     member.send(InstallSnapshot(member.id, peer, member.current_term, snapshot, sent_in_round=leader.rounds.current))
 
 
-def _send_append(member: Member, leader: Leader, peer: int, prev_index: int, entries: Sequence[Entry]) -> None:
+def _send_append(
+    member: Member, leader: Leader, peer: int, prev_index: int, entries: Sequence[Entry], is_notice: bool = False
+) -> None:
     leader.progress[peer].commit_sent = min(prev_index + len(entries), member.log.committed_index)
     member.send(
         AppendEntries(
@@ -198,6 +200,7 @@ def _send_append(member: Member, leader: Leader, peer: int, prev_index: int, ent
             member.log.committed_index,
             member.config.lease_duration_ms,
             leader.rounds.current,
+            is_notice,
         )
     )
 
@@ -326,18 +329,24 @@ def commit_by_quorum(member: Member, leader: Leader) -> None:
             renew_lease(member, leader)
 
 
+def follower_waits(member: Member, leader: Leader, peer: int) -> None:
+    if peer in leader.progress:
+        leader.progress[peer].awaited_index = member.log.last_index
+        _send_commit(member, leader, peer)
+
+
 def _send_commit(member: Member, leader: Leader, peer: int) -> None:
     """Send the new commit index to a follower that wants to know it at once. Nothing is sent if the follower is about
     to get entries, because they bring the index along. Nor is anything sent while it has not answered all requests that
     have entries: the last reply to them calls this function again."""
     progress, log = leader.progress[peer], member.log
     if (
-        progress.wants_commits
+        progress.is_waiting
         and progress.commit_sent < min(log.committed_index, progress.match_index)
         and progress.next_index > log.last_index
         and not progress.in_flight
     ):
-        _send_append(member, leader, peer, progress.match_index, [])
+        _send_append(member, leader, peer, progress.match_index, [], is_notice=True)
 
 
 def _commit(member: Member, index: int) -> None:

@@ -133,6 +133,13 @@ class Unreachable:
 
 
 @dataclass(frozen=True, slots=True)
+class FollowerWaits:
+    """A client of the peer waits for the entries that have been proposed so far."""
+
+    peer: int
+
+
+@dataclass(frozen=True, slots=True)
 class SeemsStopped:
     """The peer's process seems to have ended."""
 
@@ -170,6 +177,7 @@ Input = (
     | ConfigurationChange
     | TransferRequest
     | Unreachable
+    | FollowerWaits
     | SeemsStopped
     | SnapshotReceived
     | SnapshotRequest

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
+from raftkv.peers.conversion import LIFETIMES_VERSION
 from raftkv.protocol.operations import Code, Operation, codes_of, encode_operations
 from raftkv.protocol.protobuf import field_head
 from raftkv.raft.types import EntryKind, Proposal
@@ -77,6 +78,8 @@ class Backend:
         """Calls without an outcome. The thread that removes a call answers it. Removing is atomic, so no call is
         answered twice."""
         self._deadlines: deque[tuple[float, int]] = deque()
+        self._last_read = 0
+        """The number of the latest call that was a read."""
         self._early: deque[_Write] = deque()
         """Writes that arrived before `host.serves_requests` was true."""
         self._collected: deque[_Write] = deque()
@@ -85,9 +88,12 @@ class Backend:
         """A term, and two parts of the encoded header in this term: the fields before the revision, and those after."""
 
     @property
-    def is_needed(self) -> bool:
-        """Whether the backend is in use: a call has begun in the last `timeout` seconds."""
-        return bool(self._deadlines)
+    def wants_commits(self) -> bool:
+        """Whether there has been a read in the last `timeout` seconds. A write tells the leader itself that this member
+        waits for it, but a leader of an earlier version ignores that."""
+        if self.host.state.cluster_version < LIFETIMES_VERSION:
+            return bool(self._deadlines)
+        return bool(self._deadlines) and self._deadlines[0][1] <= self._last_read
 
     def header(self, revision: int | None = None) -> ResponseHeader:
         """`revision` is the state machine's, which counts from 0; etcd's counts from 1. None: the current one."""
@@ -190,7 +196,7 @@ class Backend:
         """Call `done` with what `read` returns. The state that `read` gets has every write that was acknowledged before
         this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock. It fails
         if the caller is unchecked and that state needs users. `caller` is None if anyone may see the result."""
-        number = self._begin(done)
+        number = self._last_read = self._begin(done)
         guarded = _guarded(read, caller is not None and caller.is_unchecked)
         if serializable:
             self.host.enqueue(LocalQuery(guarded, _Reader(self, number)))

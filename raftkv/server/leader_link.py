@@ -84,6 +84,7 @@ class LeaderLink:
         timeout: float,
         max_batch_bytes: int = 2 * _MAX_BATCH_BYTES,
         max_batch_operations: int = MAX_UNANSWERED,
+        member_id: int = 0,
     ) -> None:
         """`leader_addresses` returns the addresses at which the leader may listen; none if no leader is known. `watch`
         gets the id of each new session: from then on, `applied` has to be called for the operations of that session.
@@ -92,6 +93,7 @@ class LeaderLink:
         for the answer. The leader refuses batches that exceed `max_batch_bytes` or `max_batch_operations`."""
         self._leader_addresses = leader_addresses
         self._connect = connect
+        self._me = member_id
         self._watch = watch
         self._max_unanswered = max_unanswered
         self._timeout = timeout
@@ -234,7 +236,7 @@ class LeaderLink:
         if self._waiting_reads and not self._read_index:
             waiting = [done for _, done in self._waiting_reads]
             self._waiting_reads.clear()
-            self._read_index = self._add_question(wire.ClientRequest(read_index=True), waiting)
+            self._read_index = self._add_question(wire.ClientRequest(read_index=True, sender=self._me), waiting)
         if self._session:
             self._send_writes(self._stream)
         elif self._writes and not self._opening:
@@ -269,7 +271,7 @@ class LeaderLink:
         self._batches[id] = numbers, len(batch)
         self._bytes_in_flight += len(batch)
         revision = self._writes[numbers[0]].auth_revision
-        request = wire.ClientRequest(id=id, batch=batch, statuses_only=True, auth_revision=revision)
+        request = wire.ClientRequest(id=id, batch=batch, statuses_only=True, auth_revision=revision, sender=self._me)
         stream.send(request.SerializeToString())
 
     def _reach_leader(self) -> bool:

@@ -76,6 +76,7 @@ class Server:
             timeout,
             limits.max_batch_bytes,
             limits.max_batch_operations,
+            host.member_id,
         )
         self.backend = Backend(host, self._link, timeout, limits.max_batch_bytes)
         self._sorter = Sorter(machine, self.read_locally)
@@ -124,9 +125,9 @@ class Server:
         self.directory.cancel()
 
     @property
-    def has_clients(self) -> bool:
-        """Whether there are watches, or there have been calls recently that any member serves."""
-        return self.watches.is_needed or self.backend.is_needed
+    def wants_commits(self) -> bool:
+        """Whether the leader should send this member every entry and commit index at once."""
+        return self.watches.is_needed or self.backend.wants_commits
 
     def check_batch(self, batch: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Like `ServiceLimits.check_batch`, but also refuses increments unless every member can apply them, and

@@ -188,7 +188,7 @@ class ServeClientReply(_message.Message):
     def __init__(self, data: _Optional[str] = ..., leader_id: _Optional[int] = ..., success: bool = ..., leader_address: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ClientRequest(_message.Message):
-    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "call", "message")
+    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message")
     ID_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
@@ -199,6 +199,7 @@ class ClientRequest(_message.Message):
     STATUSES_ONLY_FIELD_NUMBER: _ClassVar[int]
     AUTH_REVISION_FIELD_NUMBER: _ClassVar[int]
     IS_ANONYMOUS_FIELD_NUMBER: _ClassVar[int]
+    SENDER_FIELD_NUMBER: _ClassVar[int]
     CALL_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     id: int
@@ -211,9 +212,10 @@ class ClientRequest(_message.Message):
     statuses_only: bool
     auth_revision: int
     is_anonymous: bool
+    sender: int
     call: str
     message: bytes
-    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: bool = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: bool = ..., auth_revision: _Optional[int] = ..., is_anonymous: bool = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: bool = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: bool = ..., auth_revision: _Optional[int] = ..., is_anonymous: bool = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ...) -> None: ...
 
 class ClientReply(_message.Message):
     __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results")

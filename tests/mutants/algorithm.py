@@ -417,7 +417,7 @@ ALGORITHM = [
             ("while a learner catches up", "and not leader.catching_up", ""),
             ("that does not answer AppendEntries", "isinstance(message, AppendEntriesReply)", "True"),
             ("although it has stepped down", "and isinstance(leader, Leader)", ""),
-            ("of a follower that waits for the commit index", "message.wants_commits", "False"),
+            ("of a follower that waits for the commit index", "self._lacks_commit(leader, message)", "False"),
         ]
     ),
 ]

@@ -38,7 +38,7 @@ from raftkv.protocol.operations import (
     encode_operations,
 )
 from raftkv.protocol.protobuf import field_head
-from raftkv.replica.inputs import Applied, NotLeader, Outcome, Served, Unknown
+from raftkv.replica.inputs import Applied, FollowerWaits, NotLeader, Outcome, Served, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
 from raftkv.rpc.sockets.accounts import Account
@@ -157,6 +157,8 @@ class StreamRequests:
                 self._call(request, caller)
             else:
                 raise invalid(_ONE_FIELD)
+            if request.sender:
+                self._server.host.enqueue(FollowerWaits(request.sender))
         except Refusal as refusal:
             self.is_broken = self.is_broken or bool(request.batch)
             self.refuse(request.id, refusal.code, refusal.details)

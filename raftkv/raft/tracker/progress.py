@@ -46,8 +46,10 @@ class Progress:
     rounds before this one. They come from a removed member with the same id, or from a learner's earlier disk. This
     number is at least 1, because a reply to a request of an earlier term has round 0, and must be ignored, too."""
     wants_commits: bool = False
-    """Whether the follower has to learn each commit index at once, because its own clients wait for commits. Other
-    followers learn it with the next entries or heartbeat, which needs no extra message."""
+    """Whether the follower has to learn each commit index at once, because it has watchers or readers. Other followers
+    learn it with the next entries or heartbeat, which needs no extra message."""
+    awaited_index: int = 0
+    """The follower's clients wait until it has applied this entry (`Raft.follower_waits`)."""
     commit_sent: int = 0
     """The commit index that the follower knows once it has received the last request."""
     disk: bytes = b""
@@ -56,6 +58,11 @@ class Progress:
     """Whether the follower's last reply came from another disk than the one that has its vote."""
     is_trusted: bool = True
     """Whether its replies count for a quorum. False while its vote is vacant, and once it has lost entries."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the follower needs new entries and the commit index at once."""
+        return self.wants_commits or self.commit_sent < self.awaited_index
 
     def can_send(self, max_in_flight: int) -> bool:
         """Whether a request with entries may be sent now."""

@@ -4,7 +4,7 @@ An entry is committed once a quorum has it. If members share a machine, a disk o
 follower delays the answer to the client. So, of the voters, the leader sends a new entry at once only to those that
 answer fastest, as many as form a quorum with it. The others are *delayed*: they get new entries in larger requests, at
 the latest with the next heartbeat. But replication.py delays no follower whose clients wait for commits
-(`Progress.wants_commits`). (In the literature: a thrifty leader. Moraru et al., *There Is More Consensus in Egalitarian
+(`Progress.is_waiting`). (In the literature: a thrifty leader. Moraru et al., *There Is More Consensus in Egalitarian
 Parliaments*, 2013.)
 
 Safety does not depend on when an entry is sent. So that progress does not depend on a few followers either, the leader

@@ -57,6 +57,29 @@ def test_delayed_followers_get_the_entries_with_the_next_heartbeat() -> None:
     assert served(lone.wait(HEARTBEAT)) == {3: 5}
 
 
+def test_delayed_follower_that_waits_gets_the_entry_and_then_the_commit_index_once() -> None:
+    lone = after_heartbeat()
+    lone.propose("SET k 1")
+    lone.raft.follower_waits(3, lone.raft.now)
+    assert served(lone.step()) == {3: 1}
+
+    (notice,) = only(AppendEntries, lone.step(lone.ack(2), lone.ack(3)))
+
+    assert (notice.recipient, notice.leader_commit, notice.is_notice) == (3, lone.raft.log.last_index, True)
+    assert served(lone.propose("SET k 2")) == {2: 1}, "it is delayed again"
+
+
+def test_follower_that_waits_for_an_entry_that_it_has_learns_that_it_is_committed() -> None:
+    lone = after_heartbeat()
+    lone.propose("SET k 1")
+    assert only(AppendEntries, lone.step(lone.ack(2))) == []
+
+    lone.raft.follower_waits(2, lone.raft.now)
+
+    (notice,) = only(AppendEntries, lone.step())
+    assert (notice.recipient, notice.leader_commit) == (2, lone.raft.log.last_index)
+
+
 def test_delayed_followers_get_large_entries_before_the_heartbeat() -> None:
     lone = after_heartbeat()
     assert served(lone.propose("SET k " + "v" * (MAX_DELAYED_BYTES // 2))) == {2: 1}

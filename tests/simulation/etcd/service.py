@@ -216,7 +216,7 @@ class Service:
 
     @property
     def wants_commits(self) -> bool:
-        return self._server.has_clients
+        return self._server.wants_commits
 
     def submit(self, item: Input) -> None:
         self._member.bring(item)
