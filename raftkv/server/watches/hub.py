@@ -38,6 +38,9 @@ may get this much before the hub checks whether its client reads."""
 _MAX_TAKEN: Final = 16
 """The most copies that may wait for the hub's thread. Beyond that, `follow` discards them, and the thread reads the
 history."""
+_MANY_WATCHERS, _REST_S, _LONGEST_REST_S = 20, 0.0001, 0.02
+"""After a round that has served many watchers, the hub rests for a time that grows with their number. Changes of this
+time then share a response, which costs node and client little more than a response with one change."""
 _PAUSE_S: Final = 0.05
 """The pause after a failed read, and before the next check whether all members run a version that keeps a history."""
 
@@ -103,6 +106,8 @@ class WatchHub:
         self._wake = threading.Event()
         self._stopping = False
         self._next_progress = 0.0
+        self._served = 0
+        """How many watchers the last round has sent changes to."""
         self._is_recorded = False
         self._thread = threading.Thread(target=self._run, name="watches", daemon=True)
 
@@ -173,6 +178,8 @@ class WatchHub:
         while not self._stopping:
             self._wake.wait(None if not self._live else self._progress_s / 10)
             self.run_round()
+            if self._served >= _MANY_WATCHERS:
+                time.sleep(min(self._served * _REST_S, _LONGEST_REST_S))
 
     def _read_soon(self) -> None:
         self._has_to_read = True
@@ -185,6 +192,7 @@ class WatchHub:
     def run_round(self) -> None:
         """Send the next changes to all watchers, and run the waiting tasks."""
         self._wake.clear()
+        self._served = 0
         count = len(self._tasks)
         has_to_read = count > 0
         if self._has_to_read:  # if it is False, do not write it: another thread may just have set it
@@ -291,6 +299,7 @@ class WatchHub:
                 for response in responses:
                     watcher.sink.send(response + watcher.encoded_id)
                 sinks.add(watcher.sink)
+                self._served += 1
                 watcher.next_revision = found.revision + 1
                 watcher.notified_at = now
         for sink in sinks:
