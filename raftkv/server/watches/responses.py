@@ -12,11 +12,11 @@ from typing import Final
 
 from raftkv.protocol.protobuf import field_head, only_header
 from raftkv.server.watches.watchers import Watcher
-from raftkv.state.etcd.ranges import key_value
+from raftkv.state.etcd.key_values import encoded_key_value
 from raftkv.state.history import Change
 from raftkv.state.pauses import let_others_run
 from raftkv.state.record import mod_revision_of, version_of
-from raftkv.wire.etcd.kv_pb2 import Event, KeyValue
+from raftkv.wire.etcd.kv_pb2 import Event
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
 
 _MAX_RESPONSE_BYTES: Final = 3 << 20
@@ -25,6 +25,9 @@ _FRAGMENT_BYTES: Final = 2 << 20
 _EVENTS_AT_ONCE: Final = 1000
 """A revision may have a million events. Other threads run after so many."""
 _EVENTS_FIELD: Final = 0x5A
+_KV_FIELD: Final = 0x12
+_PREV_KV_FIELD: Final = 0x1A
+_IS_DELETION: Final = Event(type=Event.DELETE).SerializeToString()
 _IS_FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 
 
@@ -73,7 +76,7 @@ class Encoder:
         key = id(change.record), with_previous
         encoded = self._events.get(key)
         if encoded is None:
-            event = _event(change, with_previous).SerializeToString()
+            event = _event(change, with_previous)
             encoded = self._events[key] = field_head(_EVENTS_FIELD, len(event)) + event
             if not len(self._events) % _EVENTS_AT_ONCE:
                 let_others_run()
@@ -97,14 +100,13 @@ def _is_wanted(watcher: Watcher, change: Change) -> bool:
     return not (watcher.no_deletions if _is_deletion(change) else watcher.no_puts)
 
 
-def _event(change: Change, with_previous: bool) -> Event:
-    if _is_deletion(change):
-        event = Event(type=Event.DELETE, kv=KeyValue(key=change.key, mod_revision=mod_revision_of(change.record) + 1))
-    else:
-        event = Event(kv=key_value(change.key, change.record))
+def _event(change: Change, with_previous: bool) -> bytes:
+    key, record, previous = change
+    version = version_of(record)
+    event = (b"" if version else _IS_DELETION) + encoded_key_value(_KV_FIELD, key, record)
     # A put with version 1 creates the key: no previous value, even if the same transaction has just deleted the key.
-    if with_previous and change.previous is not None and version_of(change.record) != 1:
-        event.prev_kv.CopyFrom(key_value(change.key, change.previous))
+    if with_previous and previous is not None and version != 1:
+        return event + encoded_key_value(_PREV_KV_FIELD, key, previous)
     return event
 
 
