@@ -11,6 +11,7 @@ import shutil
 from typing import Final
 
 from benchmarks.sizes.harness import Observation, fill, observed, three_nodes
+from raftkv.local.process import wait_until
 
 _KEY_BYTES: Final = 13 + 160
 _NODE_MB: Final = 100
@@ -41,8 +42,9 @@ def main() -> int:
         empty.kill()
         shutil.rmtree(empty.data_dir)
         empty.start()
-        with observed(cluster) as seen, cluster.client() as client:
-            cluster.wait_voter(client, empty, 600.0)
+        with observed(cluster) as seen:
+            last = wait_until(cluster.leader().status, "the leader answers", 60.0).applied_index
+            wait_until(lambda: (status := empty.status()) and status.applied_index >= last, "it has caught up", 600.0)
         report("an empty member catches up", seen)
         with observed(cluster) as seen:
             fill(cluster, b"large/", keys, given.value_bytes)

@@ -165,7 +165,7 @@ class SnapshotRequest:
     answer: Callable[[SnapshotReader | str], None]
     """Gets the snapshot, and has to close it, or gets the reason why there is none. Called exactly once, with the
     replica's lock held, so it must not block."""
-    waits_for: Callable[[Save], None] = lambda save: None
+    waits_for: Callable[[Save], None] | None = None
     """Gets each save for which the request has to wait. Called with the replica's lock held."""
 
 

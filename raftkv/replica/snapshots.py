@@ -231,7 +231,8 @@ class Snapshots:
         if self._save is not None:
             for request in self.requests:
                 self._save.is_urgent = True
-                request.waits_for(self._save)
+                if request.waits_for is not None:
+                    request.waits_for(self._save)
 
     def _answer_requests(self) -> None:
         satisfied = [request for request in self.requests if request.index <= self._saved_index]

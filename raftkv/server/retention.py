@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from raftkv.state.history import NOTHING_COMPACTED
 from raftkv.state.machine import StateMachine
 
 _MARKS: Final = 600
@@ -55,6 +56,7 @@ class Retention:
         """Only the first may be older than the retention time. Other threads read the list, so it is replaced."""
         self._revision = 0
         self._now = 0.0
+        self._cut_at = NOTHING_COMPACTED
         self._next_compaction = 0.0
 
     def tick(self, now: float, is_leader: bool) -> None:
@@ -66,6 +68,8 @@ class Retention:
             if is_leader and now >= self._next_compaction and now - self._marks[0].time >= self._seconds:
                 self._next_compaction = now + self._seconds / _COMPACTIONS
                 self._compact_to(self._marks[0].revision)
+        if is_leader:
+            self._limit_long_keys()
         if revision - self._revision < _BUSY_REVISIONS:
             history.index_a_chunk()
         self._revision = revision
@@ -87,6 +91,13 @@ class Retention:
             if kept is not None and min(aged, kept) > history.compacted:
                 self._compact(min(aged, kept))
 
+    def _limit_long_keys(self) -> None:
+        """The size of the history leaves out the keys, which could take several times its memory."""
+        history, (_, limit) = self._machine.history, self._machine.history_limits
+        if self._min_bytes < limit and (revision := history.revision_within_memory(limit)) > history.compacted:
+            self._cut_at = revision
+            self._compact(revision)
+
     def _oldest_of_minimum(self, machine: StateMachine) -> int:
         """The revision that a compaction may name and still leave `min_bytes` of changes."""
         history = machine.history
@@ -98,4 +109,5 @@ class Retention:
         history, marks = self._machine.history, self._marks
         readable = marks[bisect_left(marks, history.compacted, key=lambda mark: mark.revision) :]
         seconds = min(self._now - readable[0].time, self._seconds) if readable else 0.0
-        return HistoryReach(history.size, seconds, bool(marks) and history.trimmed > marks[0].revision)
+        is_cut_short = bool(marks) and max(history.trimmed, self._cut_at) > marks[0].revision
+        return HistoryReach(history.size, seconds, is_cut_short)

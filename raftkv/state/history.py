@@ -275,6 +275,16 @@ class History:
             return False
         return True
 
+    def revision_within_memory(self, limit: int) -> int:
+        """Where to compact if the changes, with their keys, exceed the limit by more than an eighth. Otherwise the
+        result is not above `compacted`. `trim` can't count the keys, because earlier versions do not."""
+        memory, revision = 0, NOTHING_COMPACTED
+        for chunk in self._chunks[::-1]:
+            memory += chunk.memory
+            if memory > limit and revision == NOTHING_COMPACTED:
+                revision = _last_revision_of(chunk)
+        return revision if memory > limit + limit // _SLACK else NOTHING_COMPACTED
+
     def index_a_chunk(self) -> None:
         """Build the index of the newest chunk that has none."""
         for chunk in self._chunks[::-1]:

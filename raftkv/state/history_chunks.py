@@ -11,8 +11,11 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import accumulate, repeat
+from typing import Final
 
 from raftkv.state.record import VALUE_AT, version_of
+
+_USUAL_KEY_BYTES: Final = 32
 
 
 class ChunkIndex:
@@ -50,7 +53,7 @@ class ChunkIndex:
 class Chunk:
     """Consecutive changes, in three parallel sequences. `size` is their share of `History.size`."""
 
-    __slots__ = ("index", "is_dropped", "keys", "previous", "records", "size")
+    __slots__ = ("_key_bytes", "index", "is_dropped", "keys", "previous", "records", "size")
 
     def __init__(
         self, keys: Sequence[bytes], records: Sequence[bytes], previous: Sequence[bytes | None], size: int
@@ -61,6 +64,14 @@ class Chunk:
         self.size = size
         self.index: ChunkIndex | None = None
         self.is_dropped = False
+        self._key_bytes = -1
+
+    @property
+    def memory(self) -> int:
+        """`size`, plus the bytes by which the keys are longer than `size` assumes. Safe from any thread."""
+        if self._key_bytes < 0:
+            self._key_bytes = sum(map(len, self.keys))
+        return self.size + max(self._key_bytes - _USUAL_KEY_BYTES * len(self.keys), 0)
 
     def build_index(self) -> ChunkIndex:
         """Safe from any thread: two that do this at once get equal results."""

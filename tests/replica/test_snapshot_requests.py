@@ -10,6 +10,7 @@ from raftkv.replica.inputs import SnapshotRequest
 from raftkv.replica.saving import Save, SnapshotFailed
 from raftkv.state.snapshot_format import check
 from raftkv.storage.interface import SnapshotReader
+from tests.support.compiled import plain_only
 from tests.support.lone_replica import POLICY, SavingReplica
 
 NEVER = replace(POLICY, log_bytes=1 << 40)
@@ -95,6 +96,7 @@ def test_save_is_urgent_once_a_request_waits_for_it_and_tells_how_far_it_is() ->
     assert save.expected_bytes / 2 < save.written_bytes < 2 * save.expected_bytes
 
 
+@plain_only
 def test_save_of_a_large_state_is_urgent_while_it_lags_behind_the_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.replica.snapshots._LEAST_ALLOWANCE", 2000)
     lone = SavingReplica(policy=replace(POLICY, log_bytes=30_000))

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.node.config.sources import load_config, parse_config
+from raftkv.protocol.operations import Code, Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.server.retention import Retention
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -77,6 +78,17 @@ def test_limit_that_cuts_the_history_short_is_reported_while_it_matters():
     assert 15 <= seconds <= 18
     member.run(100, writes=False)
     assert not member.retention.measure().is_cut_short
+
+
+@pytest.mark.parametrize(
+    ("key_bytes", "min_bytes", "is_cut"), [(1000, 0, True), (30, 0, False), (1000, 1 << 40, False)]
+)
+def test_long_keys_count_towards_the_limit_unless_all_that_fits_is_to_be_kept(key_bytes, min_bytes, is_cut):
+    member = Member(min_bytes=min_bytes)
+    member.run(1)
+    member.machine.run(*[Operation(Code.SET, bytes(key_bytes))] * 5000)
+    member.run(2)
+    assert (len(member.machine.history) < 1000, member.retention.measure().is_cut_short) == (is_cut, is_cut)
 
 
 def test_compaction_by_a_client_is_not_reported():

@@ -5,6 +5,7 @@ session is still open when they stop.
 """
 
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -83,17 +84,20 @@ def write(client, backup):
     for n in range(0, 60, 3):
         client.delete(f"key/{n:02}")
     client.incr("counter", 7)
+    client.put("expiring", "with a lease of its own", ttl=10**9)
     client.backup(backup)
     client.set_if_absent("key/00", "again")
     client.compare_and_set("key/01", "value 1", "changed")
     client.delete("large")
+    client.put("expiring", "with another", ttl=10**9)
     client.incr("counter", -2)
 
 
 def start(number, addresses, data, config):
     program = Path(raftkv.__file__).parents[1] / "raft_node.py"
     options = ["--data-dir", data / f"n{number}", "--config", config]
-    return subprocess.Popen([sys.executable, program, str(number), *addresses, *options])
+    environment = {**os.environ, "RAFTKV_NAME": f"member-{number}"}
+    return subprocess.Popen([sys.executable, program, str(number), *addresses, *options], env=environment)
 
 
 def free_ports(count):

@@ -3,7 +3,8 @@
 `samples/<commit>` has what three nodes of that version left when they were stopped: their directories and a backup
 (data.tar.xz), their settings (config.ini), and the keys that a client read before (expected.json). A checkout may have
 more of them in ../shared/released. make_sample.py makes one of the present formats: `padded` is the first
-with padded segments, a commit mark, and votes that are bound to directories.
+with padded segments, a commit mark, and votes that are bound to directories. `snapshot-4` is the first with the
+times of leases (version 6 of the log, format 4 of snapshots) and the members' names.
 
 The other samples are single directories of versions before the first release:
 
@@ -104,6 +105,16 @@ def test_data_of_each_released_version_can_be_opened(data, tmp_path):
     storage.persist(HardState(term), [Entry(last + 1, term, EntryKind.TEXT, b"SET new 1")], last + 1)
     storage.close()
     assert keys_of(machine_of(opened(1))) == {**keys, b"new": b"1"}
+
+
+def test_sample_of_format_4_has_the_times_of_leases_and_the_names_of_members(tmp_path):
+    unpack(SAMPLES / "snapshot-4/data.tar.xz", tmp_path)
+    with closing(SnapshotFile.open(OS_DISK, str(tmp_path / "backup.raftkv"))) as file:
+        assert file.read(8, 4) == b"\4\0\0\0"
+        _, state = decode(file)
+    assert [profile.name for _, profile in sorted(state.profiles.items())] == ["member-1", "member-2", "member-3"]
+    assert all(lease.renewed_ms for lease in state.leases.values())
+    assert [lease.keys for lease in state.leases.values() if lease.ends_with_keys] == [{b"expiring"}]
 
 
 # ---- before the first release ----------------------------------------------------------------------------------------
