@@ -53,7 +53,14 @@ def test_range_arrives_whole(node, limit):
 
 
 @pytest.mark.parametrize(
-    "fields", [LARGE, {**LARGE, "limit": 9}, {**LARGE, "keys_only": True}, {"key": b"large/03"}, {"key": b"none"}]
+    "fields",
+    [
+        LARGE,
+        {**LARGE, "limit": 9},
+        {**LARGE, "keys_only": True},
+        {"key": b"large/03"},
+        {"key": b"none", "serializable": True},
+    ],
 )
 def test_messages_of_a_stream_add_up_to_the_range(node, fields):
     _, calls, _ = node

@@ -128,11 +128,13 @@ CASES = {
     "Resign": ["leader{key:<'e/7'|'f/7'> rev:5}", "leader{key:'e/7' rev:<5|6>}"],
 }
 """Method -> requests in protobuf's text format, in which <this|that> stands for the two values."""
+CASES["RangeStream"] = CASES["Range"]
 CASES["Txn"] += [
     f"success{{{name}{{{case}}}}}" for method, name in IN_TRANSACTIONS.items() for case in CASES[method][1:]
 ]
 
 WITH_TESTS_OF_THEIR_OWN = {
+    "RangeStream serializable",
     *("Range serializable", "MemberList linearizable", "Downgrade action", "Downgrade version"),
     *("Watch create_request.fragment", "Watch create_request.progress_notify", "Watch progress_request"),
 }
@@ -299,10 +301,12 @@ def test_only_linearizable_reads_need_a_quorum():
     with new_node(size=3) as (_, calls):
         local, linearizable = ([{"request_range": {"key": b"a", "serializable": each}}] for each in (True, False))
         calls.KV.Range(key=b"a", serializable=True)
+        next(calls.KV.RangeStream(key=b"a", serializable=True))
         calls.KV.Txn(success=local)
         calls.Cluster.MemberList()
         for call, fields in [
             (calls.KV.Range, {"key": b"a"}),
+            (lambda **fields: next(calls.KV.RangeStream(**fields)), {"key": b"a"}),
             (calls.KV.Txn, {"success": linearizable}),
             (calls.Cluster.MemberList, {"linearizable": True}),
         ]:
