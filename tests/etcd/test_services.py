@@ -254,6 +254,11 @@ def test_leader_can_be_moved_to_itself(cluster, leader):
     assert leader.Maintenance.MoveLeader(targetID=own).header.member_id == own == cluster.leader().id
 
 
+def test_time_to_live_is_rounded_down(leader):
+    lease = leader.Lease.LeaseGrant(TTL=900)
+    assert 0 < leader.Lease.LeaseTimeToLive(ID=lease.ID).TTL < 900
+
+
 def test_any_member_changes_the_membership(cluster, follower):
     for _ in range(5):  # each member gets a random id
         url = f"http://127.0.0.1:{free_port()}"

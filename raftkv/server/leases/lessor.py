@@ -81,10 +81,12 @@ class Lessor:
             return True
 
     def remaining(self, lease: Lease, term: int, time_ms: int | None) -> int:
-        """Return the remaining time of a lease in whole seconds. `time_ms` is as in LeaseTable."""
+        """Return the remaining time of a lease in whole seconds. It is rounded down as in etcd, so it is less than the
+        TTL even just after the grant. `time_ms` is as in LeaseTable."""
         with self._lock:
             deadline = self._deadlines.get(lease.grant) if term == self._term else None
-        return max(int(_rest_of(lease, time_ms) if deadline is None else deadline - time.monotonic()), 0)
+        rest = _rest_of(lease, time_ms) if deadline is None else deadline - time.monotonic()
+        return max(min(int(rest), lease.ttl - 1), 0)
 
     def _run(self) -> None:
         while not self._stopping.wait(_CHECK_INTERVAL_S):
