@@ -71,7 +71,7 @@ class Launcher:
     warnings: Sequence[str]
     log_outputs: Sequence[TextIO]
     reword: Callable[[str], str] = str
-    """Rewrites a message about settings in the terms of the program's user."""
+    """Rewrites a message in the terms of the program's user."""
     started: Callable[[RaftNode], None] = lambda _: None
 
 
@@ -135,7 +135,7 @@ def run(launcher: Launcher, arguments: argparse.Namespace, config: NodeConfig) -
         node_log.refuse(launcher.program, f"{error}{advice}")
         return 1
     except (CannotJoin, StorageError) as error:
-        node_log.refuse(launcher.program, str(error))
+        node_log.refuse(launcher.program, launcher.reword(str(error)))
         return 1
     except Exception as error:
         fail(error)

@@ -110,8 +110,11 @@ def _differ(one: str, other: str) -> bool:
 
 
 def role_at_restart(known: Identity, listed: Sequence[Peer]) -> Role:
-    """As in etcd, the data directory counts, whatever the flags say. They only name members to ask."""
-    if known.members:
+    """As in etcd, the data directory counts, whatever the flags say. They only name members to ask, for example
+    for a repair. A founding member needs them if the cluster has grown."""
+    founders = {canonical(address) for address in known.members.values()}
+    has_grown = known.cluster_id and len(listed) > 1 and any(canonical(peer.address) not in founders for peer in listed)
+    if founders and not has_grown:
         return Role(known.member_id, [f"{id}={address}" for id, address in known.members.items()])
     return Role(known.member_id, join=[peer.address for peer in listed] or [known.address])
 

@@ -57,7 +57,7 @@ def in_etcds_terms(flags: Flags, message: str) -> str:
     """Replace the settings in a node's message by the flags that they come from."""
     spellings = {row.setting: flags.spelling(name) for name, row in ROWS.items() if row.setting}
     spellings |= {ROWS[name].setting: flags.spelling(name) for name in flags.values if ROWS[name].setting}
-    message = re.sub(r" \(from the environment: .*\)$", "", message)
+    message = re.sub(r" \(from the environment: .*\)$", "", message).replace("--join", "--initial-cluster")
     return re.sub(rf"(?<![\w/=-])(?:{PREFIX})?({'|'.join(spellings)})\b", lambda found: spellings[found[1]], message)
 
 

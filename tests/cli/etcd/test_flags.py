@@ -240,6 +240,13 @@ def test_etcds_directory_is_untouched_and_the_message_leads_in(etcd):
     assert "has the peer address 127.0.0.1:1, not http://127.0.0.1:2" in warning
 
 
+def test_founder_asks_the_members_that_were_added_since(etcd):
+    Path("etcd.db").write_bytes(unpacked(SAMPLES[-1])["snapshot"])
+    assert run_main(raftkv_main, "restore", "etcd.db", "--name=a", "--initial-cluster=a=http://a:1").status == 0
+    node = etcd("--name=a", "--initial-cluster=b=http://b:1,a=http://a:1")
+    assert (node.id, node.join) == (1, ["a:1", "b:1"])
+
+
 def test_directory_that_was_restored_with_addresses_for_clients_is_refused(etcd):
     Path("etcd.db").write_bytes(unpacked(SAMPLES[-1])["snapshot"])
     assert run_main(raftkv_main, "restore", "etcd.db", "--data-dir=data", "1", "a:2379", "b:2379").status == 0
