@@ -306,7 +306,7 @@ def test_only_linearizable_reads_need_a_quorum():
         calls.Cluster.MemberList()
         for call, fields in [
             (calls.KV.Range, {"key": b"a"}),
-            (lambda **fields: next(calls.KV.RangeStream(**fields)), {"key": b"a"}),
+            (lambda **given: next(calls.KV.RangeStream(**given)), {"key": b"a"}),
             (calls.KV.Txn, {"success": linearizable}),
             (calls.Cluster.MemberList, {"linearizable": True}),
         ]:
