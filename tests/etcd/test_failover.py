@@ -2,6 +2,7 @@
 
 import shutil
 import threading
+import time
 import urllib.request
 
 import grpc
@@ -161,3 +162,18 @@ def test_members_are_changed_though_the_leader_has_just_been_killed(cluster):
         added = calls.Cluster.MemberAdd(peerURLs=[url])
         assert added.member in added.members
         assert len(calls.Cluster.MemberRemove(ID=added.member.ID).members) == len(cluster.nodes)
+
+
+@slow_test
+def test_new_leader_goes_on_with_the_time_since_the_last_renewal_of_a_lease(cluster):
+    leader, follower, _ = cluster.leader_first()
+    with Calls(follower.address) as calls, cluster.client(timeout=30) as client:
+        renewed, other = (calls.Lease.LeaseGrant(TTL=600).ID for _ in range(2))
+        client.put("renewed", "", lease=renewed)
+        client.put("other", "", lease=other)
+        wait_until(lambda: client.ttl("other") < 596, "time has passed", 30)
+        sent = time.monotonic()
+        assert client._portal.run(client._portal.store.keep_alive(renewed)) == 600
+        leader.kill()
+        assert client.ttl("renewed") >= int(600 - (time.monotonic() - sent))
+        assert client.ttl("other") < 598

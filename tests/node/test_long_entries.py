@@ -6,10 +6,12 @@ from functools import partial
 from raftkv import Client, Delete, Put
 from raftkv.replica.inputs import LocalQuery
 from raftkv.server.host import BlockingCaller
+from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
 
 
+@slow_test
 def test_heartbeats_are_answered_and_reads_wait_while_all_members_delete_a_range(tmp_path):
     members, may_go_on, busy = Members(tmp_path, 3, STEADY), threading.Event(), set()
 
