@@ -291,7 +291,7 @@ def test_idle_connections_are_closed_when_there_are_no_descriptors(rpc: Serving)
         noted = rpc.next_call()
         idle.hear_now()
         later = time.monotonic() + 1
-        server._first_loop.run(lambda: server._accept(Exhausted(), later))
+        server._first_loop.run(lambda: server._accept(Mock(socket=Exhausted()), later))
         assert idle.hear_the_end()[-1].kind == frames.GOAWAY
         with rpc.connect() as last:
             last.hear_now()
@@ -306,7 +306,7 @@ def test_two_addresses_may_run_out_of_descriptors_at_once(rpc: Serving) -> None:
 
     def accept() -> None:
         for _ in range(2):
-            server._accept(exhausted, time.monotonic())
+            server._accept(Mock(socket=exhausted), time.monotonic())
 
     server._first_loop.submit(accept)
     with rpc.connect() as client:
