@@ -53,6 +53,16 @@ TLS = [
         by="rpc/tls/test_connections",
     ),
     _mutant(
+        "the clients' port accepts a member's calls",
+        *("api/ports.py", "refusal_at", "request.path in _OF_MEMBERS or ", ""),
+        by="node/test_ports",
+    ),
+    _mutant(
+        "the clients' port accepts what a follower asks its leader",
+        *("api/native/client_stream.py", "ClientStream.may_be_member", "self._call.port.is_for_members", "True"),
+        by="node/test_ports",
+    ),
+    _mutant(
         "a byte is sent twice after the buffer was full",
         _SOCKET,
         "SecureSocket.send",

@@ -3,14 +3,19 @@
 import json
 import re
 import shutil
+import ssl
+from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import pytest
 
 from raftkv import Client
+from raftkv.cli.daemon.health import check_health
 from raftkv.local.cluster import write_config
+from raftkv.node.config import NodeConfig
 from tests.support.certificates import Authority
 from tests.support.long_tests import long_test
 from tests.support.processes import Cluster, Node, free_addresses, run, unexpected_in, wait_until
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import Writers
 
 pytestmark = long_test
@@ -68,6 +73,60 @@ def test_clients_move_to_ports_of_their_own_while_they_write(tmp_path):
             assert [row.address for row in client.members()] == clients
         assert before.failed == after.failed == []
         assert [node.status() for node in cluster.nodes] == [None] * 3
+
+
+def test_member_with_its_own_port_works_with_members_of_the_last_release(tmp_path):
+    authority, [address] = Authority(tmp_path), free_addresses(1)
+    cert, key = authority.issue("node")
+    tls = {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca, "PEER_TLS_NAME": "localhost"}
+    with Cluster(tmp_path, 2, tls) as cluster, Client([address], 30, ca=authority.ca) as client:
+        present, cluster.ca = cluster.program, authority.ca
+        cluster.program = [str(program_of(LAST_RELEASE, tmp_path / "release"))]
+        cluster.start()
+        cluster[1].stop()
+        cluster.program = present
+        launch(cluster[1], CLIENT_LISTEN=address, **tls)
+        assert client.transfer_leadership(1) == 1
+        client.set("key", "value")
+        assert client.get("key") == b"value"
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_member_is_repaired_and_serves_users_through_the_members_ports(tmp_path, has_tls):
+    authority, clients = Authority(tmp_path), free_addresses(3)
+    cert, key = authority.issue("node")
+    tls = {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca} if has_tls else {}
+    ca = authority.ca if has_tls else None
+
+    def start(node):
+        launch(node, CLIENT_LISTEN=clients[node.id - 1], BCRYPT_COST=4, **tls)
+
+    def post(path, body, token=""):
+        context = ssl.create_default_context(cafile=authority.ca)
+        url = f"http{'s' * has_tls}://{clients[2]}/v3/{path}"
+        request = Request(url, json.dumps(body).encode(), {"Authorization": token})
+        with build_opener(ProxyHandler({}), HTTPSHandler(context=context)).open(request, timeout=30) as response:
+            return json.load(response)
+
+    with Cluster(tmp_path, 3, is_forked=True) as cluster, Client(clients, 30, ca=ca) as client:
+        for node in cluster.nodes:
+            start(node)
+        wait_until(lambda: [row.commit_index > 5 for row in client.status()] == [True] * 3, "all have started")
+        client.users.add("root", "secret")
+        client.users.enable()
+        with Client(clients, 30, ca=ca, user="root", password="secret") as root:
+            root.transfer_leadership(1)
+            cluster[3].stop()
+            shutil.rmtree(cluster[3].data_dir)
+            cluster[3].joins = True
+            start(cluster[3])
+            cluster[3].wait_ready()
+            wait_until(lambda: not check_health("", NodeConfig(client_listen=clients[2])), "it has its vote again")
+            token = post("auth/authenticate", {"name": "root", "password": "secret"})["token"]
+            lease = post("lease/grant", {"TTL": 100}, token)["ID"]
+            post("kv/put", {"key": "aw==", "value": "dg==", "lease": lease}, token)
+            assert post("lease/keepalive", {"ID": lease}, token)["result"]["TTL"] == "100"
+            assert root.get("k") == b"v"
 
 
 def test_members_connect_without_tls_although_clients_use_it(tmp_path):

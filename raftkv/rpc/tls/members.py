@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import socket
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from raftkv.rpc.tls.contexts import certificates_of, client_context, explain, server_context, why_refused
@@ -52,6 +52,8 @@ class MemberTls:
         does not speak TLS yet, connect to it without TLS. `note` gets lines for the log. `is_standard`: connect without
         sending MEMBER, which earlier versions need. Raises TlsError."""
         self._is_standard = is_standard
+        self.has_earlier_members: Callable[[], bool] = lambda: False
+        """Whether members may have an earlier version. Then MEMBER is sent in any case."""
         self.checks_hosts = checks_hosts
         self.members: Members | None = None
         """With `checks_hosts`, all connections are refused until this is set."""
@@ -103,7 +105,7 @@ class MemberTls:
             )
 
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
-        if not self._is_standard:
+        if not self._is_standard or self.has_earlier_members():
             connected.sendall(MEMBER)
         name = host_of(f"{host}:") if self.checks_hosts else self._name
         return SecureSocket(connected, self.reloading.current[1], name or None)

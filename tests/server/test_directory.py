@@ -1,0 +1,66 @@
+"""Which names and client addresses a member knows, and which it proposes."""
+
+from dataclasses import replace
+
+import pytest
+
+from raftkv.peers.conversion import LIFETIMES_VERSION
+from raftkv.server.directory import Directory
+from raftkv.state.profiles import Profile
+from raftkv.wire import raft_pb2 as wire
+from tests.support.fake_host import FakeHost
+
+TWO = Profile("b", ("unix:///socket", "http://:2379"), "two:2")
+
+
+@pytest.fixture
+def host():
+    host = FakeHost()
+    host.cluster_version = LIFETIMES_VERSION
+    return host
+
+
+def introduce(directory, profile=TWO, cluster_id=b"c" * 16):
+    identity = wire.Identity(sender=2, cluster_id=cluster_id)
+    directory.answer(wire.Introduction(identity=identity, **profile._asdict()))
+
+
+def test_leader_appends_a_profile_once(host):
+    directory = Directory(host, Profile())
+    introduce(directory)
+    introduce(directory)
+    assert (host.state.profiles, len(host.submitted)) == ({2: TWO}, 1)
+    assert directory.client_addresses() == {1: "one:1", 2: "two:2379", 3: "three:3"}
+
+
+@pytest.mark.parametrize(("leader", "version"), [(2, LIFETIMES_VERSION), (1, LIFETIMES_VERSION - 1)])
+def test_profile_is_used_but_not_appended_by_a_follower_or_during_an_upgrade(host, leader, version):
+    host.leader_id, host.cluster_version = leader, version
+    introduce(directory := Directory(host, Profile()))
+    assert (directory.client_address(2), host.submitted) == ("two:2379", [])
+
+
+def test_default_profile_is_appended_only_in_the_place_of_another(host):
+    directory, default = Directory(host, Profile()), Profile(address="two:2")
+    introduce(directory, default)
+    directory.tick()
+    assert host.submitted == []
+    introduce(directory)
+    introduce(directory, default)
+    assert directory.client_address(2) == "two:2"
+
+
+def test_member_of_another_cluster_and_a_wrong_url_are_ignored(host):
+    directory = Directory(host, Profile())
+    introduce(directory, cluster_id=b"x" * 16)
+    introduce(directory, TWO._replace(client_urls=("http://no-port",)))
+    assert directory.profile_of(2) is None
+
+
+def test_copy_of_a_cluster_does_not_send_clients_to_the_original(host):
+    directory = Directory(host, Profile())
+    introduce(directory, TWO._replace(client_urls=("http://original:2379",)))
+    host.membership = replace(host.membership, addresses={1: "copy:1", 2: "copy:2"})
+    assert directory.client_address(2) == "copy:2"
+    host.membership = replace(host.membership, former_addresses={2: ("two:2",)})
+    assert directory.client_address(2) == "original:2379", "only this member has moved"
