@@ -165,10 +165,14 @@ def copy_ranges(store: Store, *requests: RangeRequest) -> RangeCopy:
     bounds = bounds_of_all(requests)
     index = store.index.frozen(*bounds)
     records: ShardedDict | dict[bytes, bytes | None]
-    if index.count(*bounds) * _COPY_ALL_FROM > len(store):
+    count, first = index.count(*bounds), requests[0]
+    if len(requests) == 1 and first.range_end and (first.count_only or _stops_at_limit(first)):
+        # A page ends within these keys: at most one for each change did not exist at its revision.
+        count = min(count, keys_to_read(store, first))
+    if count * _COPY_ALL_FROM > len(store):
         records = store.copy_records()
     else:
-        records = {key: store.find(key) for key in index.keys(*bounds)}
+        records = {key: store.find(key) for key in islice(store.index.keys(*bounds), count)}
     is_past = any(request.revision for request in requests)
     history = store.history.copy() if is_past else store.history  # only reads of old revisions use it
     return RangeCopy(store.revision, history, index, records.get, len(records))

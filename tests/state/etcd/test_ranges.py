@@ -85,3 +85,19 @@ def test_limit_may_be_any_number(limit):
     machine.write(b"k")
     found = read_range(machine, rpc.RangeRequest(key=b"a", range_end=b"z", limit=limit))
     assert ([kv.key for kv in found.kvs], found.more) == ([b"k"], False)
+
+
+@pytest.mark.parametrize("options", [{"limit": 10}, {"limit": 10, "revision": 2}, {"count_only": True, "revision": 2}])
+def test_copy_for_a_page_has_few_records_and_gives_the_same_answer(options):
+    machine = Machine()
+    for number in range(2000):
+        machine.put(b"%04d" % number, b"old", 0, 1)
+    machine.revision = 1
+    for number in range(30):
+        machine.write(b"0000/%d" % number, b"new")
+    machine.write(b"0003", b"changed")
+    machine.write(b"1500", b"changed")
+    request = rpc.RangeRequest(key=b"0", range_end=b"9", **options)
+    copy = copy_ranges(machine, request)
+    assert copy.key_count < 50
+    assert read_range(copy, request) == read_range(machine, request)
