@@ -294,13 +294,17 @@ class Store:
             records = self._records.pop_all(some)
             self.state_bytes -= count_state_bytes(len(some), sum(map(len, some)) + sum(map(len, records)))
             self._key_count -= len(some)
-            for key, record in zip(some, records, strict=True):
-                if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
-                    self.leases.detach(lease, key)
+            if self.leases:
+                self._detach_all(some, records)
             self.index.changed += some
-            self.history.add_all(some, [deletion_at(revision) for _ in some], records)
+            self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
             deleted += records
         return deleted
+
+    def _detach_all(self, keys: list[bytes], records: list[bytes]) -> None:
+        for key, record in zip(keys, records, strict=True):
+            if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
+                self.leases.detach(lease, key)
 
     def require_room(self, puts: Iterable[tuple[bytes, int]]) -> None:
         """Raise RequestFailed if these writes would exceed the limit. `puts` has each key and the size of its new

@@ -14,7 +14,7 @@ from raftkv.protocol.protobuf import field_head, only_header
 from raftkv.server.watches.watchers import Watcher
 from raftkv.state.etcd.key_values import encoded_key_value
 from raftkv.state.history import Change
-from raftkv.state.pauses import let_others_run
+from raftkv.state.pauses import in_pieces, let_others_run
 from raftkv.state.record import mod_revision_of, version_of
 from raftkv.wire.etcd.kv_pb2 import Event
 from raftkv.wire.etcd.rpc_pb2 import WatchResponse
@@ -24,6 +24,8 @@ _MAX_RESPONSE_BYTES: Final = 3 << 20
 _FRAGMENT_BYTES: Final = 2 << 20
 _EVENTS_AT_ONCE: Final = 1000
 """A revision may have a million events. Other threads run after so many."""
+_MAX_CACHED: Final = 100_000
+"""A larger dict would stop all threads while it grows."""
 _EVENTS_FIELD: Final = 0x5A
 _KV_FIELD: Final = 0x12
 _PREV_KV_FIELD: Final = 0x1A
@@ -37,8 +39,8 @@ class Encoder:
     def __init__(self, header: Callable[[int], bytes]) -> None:
         """`header` returns the encoded header for a revision of the state machine."""
         self._header = header
-        self._events: dict[tuple[int, bool], bytes] = {}
-        """(`id` of the change's record, whether the event has the previous record) -> encoded event."""
+        self._events: dict[int, bytes] = {}
+        """`id` of the change's record, negative if the event has the previous record -> encoded event."""
 
     def forget(self) -> None:
         """Clear the cache. Call this before the encoded changes are released: new objects may get the same `id`."""
@@ -69,17 +71,21 @@ class Encoder:
     def _responses(self, events: list[bytes], revision: int, in_fragments: bool) -> list[bytes]:
         header = only_header(self._header(revision))
         *pieces, rest = _fragments(events) if in_fragments else [events]
+        if len(rest) > _EVENTS_AT_ONCE:  # joining a million at once would stop all threads for half a second
+            rest = [b"".join(some) for some in in_pieces(rest, let_others_run)]
         return [*[b"".join([header, _IS_FRAGMENT, *piece]) for piece in pieces], b"".join([header, *rest])]
 
     def _encode(self, change: Change, with_previous: bool) -> bytes:
         """The event as a field of WatchResponse."""
-        key = id(change.record), with_previous
+        key = -id(change.record) if with_previous else id(change.record)
         encoded = self._events.get(key)
         if encoded is None:
             event = _event(change, with_previous)
             encoded = self._events[key] = field_head(_EVENTS_FIELD, len(event)) + event
             if not len(self._events) % _EVENTS_AT_ONCE:
                 let_others_run()
+                if len(self._events) >= _MAX_CACHED:
+                    self.forget()
         return encoded
 
 
