@@ -310,7 +310,15 @@ def _sorted(found: Iterable[Item], request: RangeRequest, limit: int) -> Iterabl
     if 0 < limit <= _MAX_KEYS_AT_ONCE:
         return nlargest(limit, found, by) if descends else nsmallest(limit, found, by)
     rest = iter(found)
-    runs: list[list[Item]] = []
+    runs: list[Iterator[Item]] = []
     while run := sorted(islice(rest, _MAX_KEYS_AT_ONCE), key=by, reverse=descends):
-        runs.append(run)
-    return runs[0] if len(runs) == 1 else merge(*runs, key=by, reverse=descends)
+        run.reverse()
+        runs.append(_popped([key for key, _ in run], [record for _, record in run]))
+    return merge(*runs, key=by, reverse=descends)
+
+
+def _popped(keys: list[bytes], records: list[bytes]) -> Iterator[Item]:
+    """The items, from the last one. A million pairs would stop all threads while the garbage collector visits them, and
+    again when they are freed together."""
+    while keys:
+        yield keys.pop(), records.pop()
