@@ -106,6 +106,9 @@ func run(operations []operation) (time.Duration, []int) {
 	measuring.Store(true)
 	select {
 	case <-time.After(duration(*seconds)):
+		for !hasLatency() { // a stall is a result, not a failure
+			time.Sleep(time.Millisecond)
+		}
 	case <-full:
 	}
 	measuring.Store(false)
@@ -145,6 +148,15 @@ func record(latency time.Duration) {
 	if measuring.Load() {
 		histogram[int(math.Log(math.Max(latency.Seconds()*1e6, 1))*bucketsPerE+0.5)].Add(1)
 	}
+}
+
+func hasLatency() bool {
+	for bucket := range histogram {
+		if histogram[bucket].Load() > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func result(measured time.Duration, acknowledged []int) map[string]interface{} {

@@ -87,6 +87,8 @@ class Load:
         print("begin", flush=True)
         began, first = time.perf_counter(), len(self._latencies)
         time.sleep(self._options.seconds)
+        while len(self._latencies) == first and not self._errors:  # a stall is a result, not a failure
+            time.sleep(0.001)
         seconds, latencies = time.perf_counter() - began, self._latencies[first:]
         if self._errors:
             sys.exit(f"load: {self._errors[0]}")

@@ -51,7 +51,7 @@ def run_round(cluster: Cluster, work: Work, seconds: float, go_program: Path | N
         told = json.loads(next_line())
 
     if not told["operations"]:
-        raise RuntimeError(f"no call was answered in {seconds:g} s")
+        raise RuntimeError("the warm-up has written all that a round may write: shorten it with --seconds")
     done = Round(told["seconds"], told["operations"], dict(told["latencies_ms"]), cpu)
     if is_checked:
         cluster.start()
