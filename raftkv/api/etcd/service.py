@@ -36,7 +36,7 @@ _LONG: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Calls of these methods wait for other clients. They have a limit of their own: otherwise they could use up the
 limit of concurrent calls, and an Unlock would have to wait for them."""
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
-_RENEWALS_AT_ONCE: Final = 32
+_RENEWALS_AT_ONCE: Final = 100
 """A client renews all its leases in one stream, and each renewal waits for a commit."""
 _OBSERVE: Final = "/v3electionpb.Election/Observe"
 _SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"

@@ -28,8 +28,8 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import in_pieces
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_MAX_REVOKED: Final = 500
-"""The most revocations in an entry. While the leader applies it, it can't send heartbeats."""
+_MAX_REVOKED: Final = 2000
+"""The most revocations in an entry. Other requests wait while it is applied, and each entry waits for a commit."""
 _REVOCATION_BYTES: Final = 64
 _EXPIRED: Final = -1
 """The remaining time of a lease that does not exist."""
@@ -193,11 +193,13 @@ class Leases:
         one with the same id, which must not end. So this waits until the entries that are in the log now are applied,
         and then revokes only the leases that still exist. For clients that revoke a lease after that, see `_end`."""
 
-        self._expired = expired = deque(leases.items())
+        # The leases of locks come first, since a client may wait for their end. They are short, and end only by time.
+        by_urgency = sorted(leases.items(), key=lambda item: (item[1].ends_with_keys, item[1].ttl))
+        self._expired = expired = deque(by_urgency)
         self._end_next(expired, term)
 
     def _end_next(self, expired: deque[tuple[int, Lease]], term: int) -> None:
-        """Revoke the leases one entry after the other, so that heartbeats and other writes have their turn."""
+        """Revoke the leases one entry after the other, so that other writes have their turn."""
 
         def find(machine: StateMachine) -> list[int]:
             present, some = machine.leases, [expired.popleft() for _ in range(min(len(expired), self._most_in_entry))]

@@ -8,6 +8,7 @@ import pytest
 from raftkv.cli.commands.options import lease_id
 from raftkv.peers.conversion import LIFETIMES_VERSION
 from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.raft.types import EntryKind
 from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Query, Served, Write
 from raftkv.server import failures
 from raftkv.server.backend import Backend
@@ -15,6 +16,7 @@ from raftkv.server.kv import KV
 from raftkv.server.leases import lessor
 from raftkv.server.leases.lessor import LeaseTable, Lessor
 from raftkv.server.leases.service import NEEDS_LOGIN, Leases
+from raftkv.state.etcd.leases import Lease
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import UNCHECKED
 from tests.support.request_machine import Machine
@@ -259,13 +261,26 @@ def test_leader_refuses_an_anonymous_caller_of_a_follower_that_has_not_enabled_a
 
 
 def test_one_check_ends_thousands_of_leases_in_small_entries(member):
-    for id in range(1000, 3000):
+    for id in range(1000, 5000):
         member.grant(id)
     member.pass_time(0)
     before = member.machine.applied_index
     member.pass_time(TTL + 1.1)
     assert not member.machine.leases
-    assert member.machine.applied_index - before == 5
+    assert member.machine.applied_index - before == 3
+
+
+def test_lease_of_a_lock_does_not_wait_behind_those_of_keys_with_a_time_to_live(member):
+    member.machine.run(revoke())
+    member.machine.leases.update({id: Lease(TTL, ends_with_keys=True) for id in range(1000, 5000)})
+    member.grant()
+    member.pass_time(0)
+    member.now += TTL
+    member.lessor.check()
+    member.work(commits=False)
+    member.machine.enter(EntryKind.BATCH, member._inputs[0].proposal.payload)
+    assert member.machine.leases
+    assert not member.has_lease
 
 
 def test_expired_lease_is_revoked_after_the_alarm_that_refuses_it(member):
