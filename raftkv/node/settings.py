@@ -79,6 +79,7 @@ def service_limits(config: NodeConfig) -> ServiceLimits:
         call_timeout=config.call_timeout,
         share_per_address=config.max_share_per_address,
         bcrypt_cost=config.bcrypt_cost,
+        cert_login=config.cert_login,
         history_retention=config.history_retention,
         min_history_bytes=config.min_history_bytes,
         watch_progress_interval=config.watch_progress_interval,

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
+import ssl
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
 from raftkv.node.config import ConfigError, NodeConfig
-from raftkv.protocol.endpoints import parse_endpoints
+from raftkv.protocol.endpoints import parse_endpoints, split_list
 from raftkv.rpc.sockets.ports import SHARED, Port
+from raftkv.rpc.tls.contexts import Policy, offered_suites
 from raftkv.rpc.tls.files import Pair, PemFile, TlsError
 from raftkv.rpc.tls.members import MemberTls
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
@@ -28,7 +30,7 @@ def server_tls(config: NodeConfig) -> ServerTls | None:
     if clients is None and members is None:
         return None
     has_https = any(endpoint.has_tls for endpoint in parse_endpoints(config.monitoring_listen))
-    monitoring = ClientAccess(clients.pair, None, False, log.log) if clients is not None and has_https else None
+    monitoring = ClientAccess(clients.pair, None, False, log.log, _policy(config)) if clients and has_https else None
     return ServerTls(clients, members, config.plain, monitoring)
 
 
@@ -39,7 +41,7 @@ def check_members_can_connect(config: NodeConfig, tls: ServerTls | None) -> None
             raise ConfigError(f"TRANSPORT = {config.transport} has no TLS between members: set TRANSPORT = {BUILTIN}")
         if config.tls_ca is not None:
             try:
-                _members_by_host(config)
+                _members(config, by_host=True)
             except TlsError as error:
                 raise ConfigError(f"{error}; or set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA") from None
         or_off = ", or PEER_TLS = off" if config.client_listen else ""
@@ -77,7 +79,20 @@ def _client_access(config: NodeConfig) -> ClientAccess | None:
         None if config.client_certs == "off" else authorities,
         is_required,
         log.log,
+        _policy(config),
     )
+
+
+def _policy(config: NodeConfig) -> Policy:
+    if config.tls_min_version == "1.3":
+        return Policy(ssl.TLSVersion.TLSv1_3)
+    suites = offered_suites(split_list(config.tls_ciphers))
+    if config.tls_ciphers and not suites:
+        raise ConfigError(
+            "TLS_CIPHERS has no suite that a node offers for TLS 1.2: add one such as "
+            "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, or accept only TLS 1.3 (TLS_MIN_VERSION)"
+        )
+    return Policy(suites=suites)
 
 
 def _is_for_members(config: NodeConfig) -> bool:
@@ -92,21 +107,20 @@ def _member_tls(config: NodeConfig, clients: ClientAccess | None) -> MemberTls |
         # The only member of a cluster, or one with PLAIN = on, may have files that are good only for clients.
         with suppress(TlsError):
             is_possible = clients is not None and config.tls_ca is not None and config.transport == BUILTIN
-            return _members_by_host(config) if is_possible else None
+            return _members(config, by_host=True) if is_possible else None
         return None
-    is_standard = bool(config.client_listen)
-    members = MemberTls(*_member_files(config), config.peer_tls_name, config.plain, log.log, is_standard=is_standard)
+    members = _members(config)
     if clients is None or config.peer_tls_name:
         return members
     if not clients.is_apart_from(members):
-        return _members_by_host(config)
+        return _members(config, by_host=True)
     clients.keep_apart(members)
     return members
 
 
-def _members_by_host(config: NodeConfig) -> MemberTls:
-    is_standard = bool(config.client_listen)
-    return MemberTls(*_member_files(config), "", config.plain, log.log, checks_hosts=True, is_standard=is_standard)
+def _members(config: NodeConfig, by_host: bool = False) -> MemberTls:
+    name, is_standard = config.peer_tls_name, bool(config.client_listen)
+    return MemberTls(*_member_files(config), name, config.plain, log.log, by_host, is_standard, _policy(config))
 
 
 def _member_files(config: NodeConfig) -> tuple[Pair, PemFile]:

@@ -41,6 +41,7 @@ class ServiceLimits(SizeLimits):
     share_per_address: float = 1.0
     """The part of `max_waiting_bytes` and `max_unsent_bytes` that one address may use."""
     bcrypt_cost: int = 10
+    cert_login: bool = True
     history_retention: float = 600.0
     """How long an old revision stays readable; 0: until a limit of the history is reached."""
     min_history_bytes: int = 32 << 20

@@ -67,7 +67,7 @@ class Server:
         self.run_in_background = run_in_background
         machine = self._machine = host.state
         self.tokens = Tokens(lambda: machine.auth)
-        self.callers = Callers(machine, self.tokens.user_of, needs_proof)
+        self.callers = Callers(machine, self.tokens.user_of, needs_proof, limits.cert_login)
         self._link = LeaderLink(
             lambda: host.membership.all_addresses_of(host.status().leader_id),
             self._connect,

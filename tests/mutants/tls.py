@@ -40,7 +40,7 @@ TLS = [
         "a member accepts a peer whose certificate has another name",
         _MEMBERS,
         "MemberTls._create",
-        "client.check_hostname = bool(self._name)",
+        "client.check_hostname = bool(self._server_name)",
         "client.check_hostname = False",
         by="rpc/tls/test_members",
     ),

@@ -5,7 +5,7 @@ import json
 import math
 import socket
 import ssl
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import grpc
 import pytest
@@ -191,6 +191,39 @@ def test_each_port_has_its_own_tls(tmp_path):
         assert get(secure_monitoring, "/livez")[0] == 400
 
 
+@pytest.mark.parametrize(
+    ("settings", "accepted"),
+    [
+        ({}, ["AES128-GCM-SHA256", "AES256-GCM-SHA384", "CHACHA20-POLY1305"]),
+        ({"tls_min_version": "1.3"}, []),
+        ({"tls_ciphers": "TLS_RSA_WITH_RC4_128_SHA,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"}, ["AES256-GCM-SHA384"]),
+        ({"tls_ciphers": "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"}, ["CHACHA20-POLY1305"]),
+    ],
+)
+def test_versions_and_suites_are_limited_at_each_port(tmp_path, settings, accepted):
+    authority, [members, clients, monitoring] = Authority(tmp_path), free_addresses(3)
+    cert, key = authority.issue("node")
+    files = {"tls_cert": cert, "tls_key": key, "tls_ca": authority.ca}
+    ports = {"client_listen": clients, "monitoring_listen": f"https://{monitoring}"}
+
+    def accepts(address, suite=""):
+        context = ssl.create_default_context(cafile=authority.ca)
+        context.load_cert_chain(cert, key)
+        if suite:
+            context.maximum_version = ssl.TLSVersion.TLSv1_2
+            context.set_ciphers(f"ECDHE-ECDSA-{suite}")
+        with suppress(ssl.SSLError):
+            return bool(get(address, "/livez", context))
+
+    with RaftNode(1, [members], tmp_path / "data", files | ports | settings):
+        for address in (members, clients, monitoring):
+            suites = ("AES128-GCM-SHA256", "AES256-GCM-SHA384", "CHACHA20-POLY1305")
+            assert [suite for suite in suites if accepts(address, suite)] == accepted
+            assert accepts(address)
+    with pytest.raises(ConfigError, match="TLS_CIPHERS has no suite that a node offers"):
+        server_tls(NodeConfig(tls_ciphers="TLS_RSA_WITH_RC4_128_SHA", **files))
+
+
 def test_member_with_its_own_port_begins_with_the_handshake_and_a_shared_port_recognizes_it(tmp_path):
     authority = Authority(tmp_path)
     cert, key = authority.issue("node")
@@ -237,6 +270,7 @@ def test_warning_names_only_what_other_machines_reach_without_tls(tmp_path):
         ({"peer_tls": False, "client_listen": "h:1"}, "remove h:1 from CLIENT_LISTEN"),
         ({"peer_tls": False, "client_listen": "h:2", "peer_tls_name": "n"}, "contradicts"),
         ({"name": "a\udcff"}, "NAME must be printable"),
+        ({"transport": "grpcio", "tls_min_version": "1.3"}, "TLS_MIN_VERSION and TLS_CIPHERS can't be set"),
         ({"transport": "grpcio", "client_listen": "h:2"}, "use the transport builtin"),
         ({"transport": "grpcio", "monitoring_listen": "h:2"}, "use the transport builtin"),
     ],

@@ -52,8 +52,10 @@ def _log_format(text: str) -> str:
     return "text" if text == "console" else text
 
 
-def _security(flags: str, words: str, setting: str = "", allowed: str = "false") -> Row:
-    return Row(flags, words, setting, allowed=allowed, is_security=True)
+def _security(
+    flags: str, words: str, setting: str = "", convert: Callable[[str], str] = str, allowed: str = "false"
+) -> Row:
+    return Row(flags, words, setting, convert, allowed, is_security=True)
 
 
 HONOURED: Final = (
@@ -89,16 +91,17 @@ HONOURED: Final = (
     _security("cert-file=FILE", "the certificate for `https` URLs of clients and of metrics", "TLS_CERT"),
     _security("key-file=FILE", "its key", "TLS_KEY"),
     _security("trusted-ca-file=FILE", "clients need a certificate of these authorities", "TLS_CA"),
-    _security("client-cert-auth", "needs `--trusted-ca-file`. With or without it, a certificate's common name logs in"),
+    _security("client-cert-auth", "a certificate's common name logs in. Needs `--trusted-ca-file`", "CERT_LOGIN"),
     _security("peer-cert-file=FILE", "the certificate for `https` URLs of members", "PEER_TLS_CERT"),
     _security("peer-key-file=FILE", "its key", "PEER_TLS_KEY"),
     _security("peer-trusted-ca-file=FILE", "the authority of the members' certificates", "PEER_TLS_CA"),
     _security("peer-client-cert-auth", "members with TLS always check each other's certificates"),
+    _security("peer-cert-allowed-cn=NAME", "the one common name of all members", "PEER_TLS_NAME", "CN:{}".format),
+    _security("peer-cert-allowed-hostname=NAME", "or one alternative name of all", "PEER_TLS_NAME", "SAN:{}".format),
     _security(
-        "peer-cert-allowed-cn=NAME peer-cert-allowed-hostname=NAME",
-        "one name that each member's certificate must have, as its common name or an alternative one",
-        "PEER_TLS_NAME",
+        "tls-min-version=VERSION", "`TLS1.2` or `TLS1.3`", "TLS_MIN_VERSION", lambda text: text.removeprefix("TLS")
     ),
+    _security("cipher-suites=NAMES", "only these suites of TLS 1.2, as far as a node offers them", "TLS_CIPHERS"),
     _security("cors=ORIGINS", "the web pages that may use the JSON gateway (default: none, not `*`)", "CORS"),
     _security("bcrypt-cost=N", "how hard it is to guess a password from its hash", "BCRYPT_COST"),
     Row("log-level=LEVEL debug", "the least level that is logged"),
@@ -108,7 +111,11 @@ HONOURED: Final = (
 
 WITHOUT_EFFECT: Final = (
     Row("unsafe-no-fsync", "a node always syncs its log"),
-    Row("initial-cluster-token=TEXT", "each cluster has a random id"),
+    Row(
+        "initial-cluster-token=TEXT",
+        "each cluster has a random id. A member with an empty directory joins a running cluster that has its peer "
+        "URL, whatever the token: to begin anew, stop all members and empty all directories",
+    ),
     Row(
         "snapshot-count=N snapshot-catchup-entries=N snapshot-catch-up-entries=N max-snapshots=N max-wals=N "
         "backend-batch-interval=TIME backend-batch-limit=N backend-bbolt-freelist-type=TYPE memory-mlock "
@@ -162,9 +169,7 @@ REFUSED: Final = (
     _security("client-crl-file=FILE peer-crl-file=FILE", "certificates can't be revoked: replace their authority"),
     _security("client-cert-allowed-hostname=NAMES", "give the allowed clients an authority of their own"),
     _security("peer-skip-client-san-verification", "use `--peer-cert-allowed-hostname` with a name that all share"),
-    _security("cipher-suites=NAMES", "a node offers the suites that Python's `ssl` does by default"),
-    _security("tls-min-version=VERSION", "a node accepts TLS 1.2 and 1.3", allowed="TLS1.2"),
-    _security("tls-max-version=VERSION", "a node accepts TLS 1.2 and 1.3", allowed="TLS1.3"),
+    _security("tls-max-version=VERSION", "a node always accepts TLS 1.3", allowed="TLS1.3"),
     _security("host-whitelist=HOSTS", "the JSON gateway checks the origin of web pages instead: `--cors`", allowed="*"),
     _security("enable-grpc-gateway", "the JSON gateway is always served", allowed="true"),
     _security("auth-token=TYPE", "tokens are always signed, with a key that the cluster makes", allowed="simple"),

@@ -79,8 +79,10 @@ def _for_clients(flags: Flags) -> dict[str, str]:
             f"{flags.spelling('listen-metrics-urls')} never asks for a client's certificate, as etcd would at an https "
             "URL: give it an http URL, or read /metrics at a client URL"
         )
-    # etcd demands clients' certificates as soon as it has an authority, also without --client-cert-auth.
-    return {"CLIENT_LISTEN": ",".join(urls), "CLIENT_CERTS": "required" if flags.is_set("trusted-ca-file") else ""}
+    settings = {"CLIENT_LISTEN": ",".join(urls)}
+    if flags.is_set("trusted-ca-file"):  # without --client-cert-auth, etcd demands certificates too, but none logs in
+        settings |= {"CLIENT_CERTS": "required", "CERT_LOGIN": flags.get("client-cert-auth", "false")}
+    return settings
 
 
 def _for_members(flags: Flags, peers: Sequence[Peer]) -> dict[str, str]:
@@ -95,7 +97,7 @@ def _for_members(flags: Flags, peers: Sequence[Peer]) -> dict[str, str]:
         return {"LISTEN": listen, "PEER_TLS": "off"}
     for name in _PEER_FILES:
         _require(flags, name, "an https URL for members")
-    if len({item for name in _PEER_NAMES for item in flags.get(name).split(",") if item}) > 1:
+    if "," in ",".join(filter(None, map(flags.get, _PEER_NAMES))):
         raise WrongUsage(f"--{' and --'.join(_PEER_NAMES)} may have only one name: give it to all certificates")
     return {"LISTEN": listen, "PEER_TLS": "on"}
 

@@ -121,12 +121,15 @@ class NodeConfig:
     tls_key: Path | None = file("its key")
     tls_ca: Path | None = file("authorities of the clients' certificates")
     client_certs: str = choice(["optional", "required", "off"], "whether clients show certificates, if TLS_CA is set")
+    cert_login: bool = switch(True, "whether a certificate's common name logs in")
     plain: bool = switch(False, "on: connections without TLS are accepted too")
     peer_tls: bool = switch(True, "off: members connect without TLS, even if clients use it")
     peer_tls_cert: Path | None = file("certificate to show to other members")
     peer_tls_key: Path | None = file("its key")
     peer_tls_ca: Path | None = file("authority of the members' certificates")
     peer_tls_name: str = text("name that the certificate of each member must have")
+    tls_min_version: str = choice(("1.2", "1.3"), "the oldest version of TLS that is accepted")
+    tls_ciphers: str = text("the only cipher suites of TLS 1.2 that may be used")
 
     # Browsers
     web_page: bool = switch(True, "whether browsers can see the cluster at this node's address")
@@ -174,6 +177,8 @@ class NodeConfig:
                 "with TRANSPORT = grpcio, TLS between members (PEER_TLS_*) would need a port of its own, and a member "
                 "has only one: use the transport builtin"
             )
+        if self.tls_ciphers or self.tls_min_version != "1.2":
+            raise ConfigError("with TRANSPORT = grpcio, TLS_MIN_VERSION and TLS_CIPHERS can't be set: use builtin")
         if self.tls_cert and self.plain:
             raise ConfigError("with TRANSPORT = grpcio, a port either has TLS or not: set PLAIN = off, or no TLS_CERT")
         if self.tls_cert and self.tls_ca and self.client_certs == "optional":

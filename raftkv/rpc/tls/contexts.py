@@ -4,23 +4,47 @@ from __future__ import annotations
 
 import re
 import ssl
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from raftkv.rpc.tls.files import Pair, add_authorities, add_pair, reason_of, wrong
 
 
-def client_context() -> ssl.SSLContext:
+class Policy(NamedTuple):
+    """The versions and cipher suites that may be used."""
+
+    oldest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
+    suites: tuple[str, ...] = ()
+    """OpenSSL's names of those for TLS 1.2; empty: the default ones."""
+
+    def apply(self, context: ssl.SSLContext) -> None:
+        context.minimum_version = self.oldest
+        if self.suites:
+            context.set_ciphers(":".join(self.suites))
+
+
+DEFAULT_POLICY: Final = Policy()
+
+
+def offered_suites(names: Iterable[str]) -> tuple[str, ...]:
+    """OpenSSL's names of the suites with these standard names, as far as they are offered for TLS 1.2 by default."""
+    offered = {each["name"] for each in client_context().get_ciphers()}
+    short = (re.sub(r"^TLS_|_WITH|_CBC|(?<=AES)_|(?<=POLY1305)_SHA256", "", name).replace("_", "-") for name in names)
+    return tuple(name for name in short if name in offered)
+
+
+def client_context(policy: Policy = DEFAULT_POLICY) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    policy.apply(context)
     context.set_alpn_protocols(["h2"])
     return context
 
 
-def server_context(pair: Pair) -> ssl.SSLContext:
+def server_context(pair: Pair, policy: Policy = DEFAULT_POLICY) -> ssl.SSLContext:
     """Raises TlsError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    policy.apply(context)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # a resumed session would not check the client's certificate again
     # The first protocol that the client offers too is used. Proxies offer both, and can pass on gRPC only with h2.

@@ -12,9 +12,17 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from raftkv.rpc.tls.contexts import certificates_of, client_context, explain, server_context, why_refused
+from raftkv.rpc.tls.contexts import (
+    DEFAULT_POLICY,
+    Policy,
+    certificates_of,
+    client_context,
+    explain,
+    server_context,
+    why_refused,
+)
 from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, add_authorities, add_pair, wrong
-from raftkv.rpc.tls.names import Certificate, has_name, host_of, is_for_host
+from raftkv.rpc.tls.names import NAME_KINDS, Certificate, has_name, host_of, is_for_host, require_name
 from raftkv.rpc.tls.secure_socket import SecureSocket
 
 MEMBER: Final = b"RAFTKV MEMBER\n"
@@ -45,6 +53,7 @@ class MemberTls:
         note: Note,
         checks_hosts: bool = False,
         is_standard: bool = False,
+        policy: Policy = DEFAULT_POLICY,
     ) -> None:
         """`name` is the name that the certificate of each member must have. In its place, `checks_hosts` demands that
         each member's certificate is for the host in its address. Without either, any certificate signed by the
@@ -65,20 +74,25 @@ class MemberTls:
         self._pair = pair
         self._authorities = authorities
         self._name = name
+        self._server_name = "" if name.startswith(NAME_KINDS) else name
+        """The name, if OpenSSL can check it."""
+        self._policy = policy
         self.reloading = Reloading(self._create, [*pair, authorities], note)
 
     def _create(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the contexts for the server's and for the client's side."""
-        server, client = server_context(self._pair), client_context()
+        server, client = server_context(self._pair, self._policy), client_context(self._policy)
         add_pair(client, self._pair)
         if self._is_standard:
             client.set_alpn_protocols(["h2", MEMBER_PROTOCOL])
-        client.check_hostname = bool(self._name)
+        client.check_hostname = bool(self._server_name)
         for context in (server, client):
             add_authorities(context, self._authorities)
             context.verify_mode = ssl.CERT_REQUIRED
         try:
-            own, _ = certificates_of(server, client, self._name)
+            own, _ = certificates_of(server, client, self._server_name)
+            if self._name:
+                require_name(own, self._name)
         except ssl.SSLError as error:
             mend = f"name a valid certificate for server and client use, of an authority in {self._authorities.name}"
             text = f"other members would refuse the certificate: {why_refused(error)}; {mend}"
@@ -107,8 +121,8 @@ class MemberTls:
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
         if not self._is_standard or self.has_earlier_members():
             connected.sendall(MEMBER)
-        name = host_of(f"{host}:") if self.checks_hosts else self._name
-        return SecureSocket(connected, self.reloading.current[1], name or None)
+        name = host_of(f"{host}:") if self.checks_hosts else self._server_name
+        return SecureSocket(connected, self.reloading.current[1], name or None, needed_name="" if name else self._name)
 
     def may_be_plain(self, address: str, error: OSError) -> bool:
         # Only TLS errors are logged. Others are expected: a member that does not speak TLS yet closes the connection.

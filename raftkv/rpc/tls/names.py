@@ -5,13 +5,15 @@ A server has to do this itself for its clients' certificates: `ssl` has no funct
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Any
+from typing import Any, Final
 
 Certificate = Mapping[str, Any]
 """What `ssl.SSLSocket.getpeercert` returns."""
+NAME_KINDS: Final = ("CN:", "SAN:")
 
 
 def host_of(address: str) -> str:
@@ -38,9 +40,21 @@ def is_for_host(certificate: Certificate, host: str) -> bool:
 
 
 def has_name(certificate: Certificate, name: str) -> bool:
-    """Like `is_for_host`, but the common name counts too: as a pattern only if there is no alternative host name."""
+    """Like `is_for_host`, but the common name counts too: as a pattern only if there is no alternative host name.
+    With one of NAME_KINDS before the name, only names of that kind count."""
     common = common_name(certificate)
+    if name.startswith(NAME_KINDS):
+        kind, _, name = name.partition(":")
+        return bool(name) and (common == name if kind == "CN" else is_for_host(certificate, name))
     return is_for_host(certificate, name) or (common == name if _names(certificate, "DNS") else _fits(common, name))
+
+
+def require_name(certificate: Certificate, name: str) -> None:
+    """Raise the error of a failed handshake unless the certificate has the name."""
+    if not has_name(certificate, name):
+        error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"it does not have the name {name}")
+        error.verify_message = error.args[1]
+        raise error
 
 
 def _names(certificate: Certificate, kind: str) -> list[str]:

@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Final
 
 from raftkv.rpc.sockets.portable import DONT_WAIT
-from raftkv.rpc.tls.names import Certificate, common_name
+from raftkv.rpc.tls.names import Certificate, common_name, require_name
 
 _AT_ONCE: Final = 1 << 16
 """The most bytes that are encrypted or decrypted at once."""
@@ -38,10 +38,13 @@ class SecureSocket:
         is_server: bool = False,
         early: bytes = b"",
         is_member: bool = False,
+        needed_name: str = "",
     ) -> None:
         """`server_name` is the name that the server's certificate must have, for a client. `early` has the first
         encrypted bytes, if the caller has received them already. `is_member`, only for a server: the client says that
-        it is a member, and must prove it with its certificate."""
+        it is a member, and must prove it with its certificate. `needed_name` replaces `server_name` for a name that
+        OpenSSL can't check (`has_name`)."""
+        self._needed_name = needed_name
         self.is_member = is_member
         self._socket = connected
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -158,6 +161,8 @@ class SecureSocket:
             with self._lock:
                 try:
                     self._tls.do_handshake()
+                    if self._needed_name:
+                        require_name(self.certificate, self._needed_name)
                     self._is_established = True
                 except ssl.SSLWantReadError:
                     pass

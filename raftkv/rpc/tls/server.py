@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
-from raftkv.rpc.tls.contexts import own_certificate, server_context
+from raftkv.rpc.tls.contexts import DEFAULT_POLICY, Policy, own_certificate, server_context
 from raftkv.rpc.tls.files import Note, Pair, PemFile, Reloading, TlsError, add_authorities
 from raftkv.rpc.tls.members import MEMBER, MEMBER_PROTOCOL, MemberTls
 from raftkv.rpc.tls.secure_socket import SecureSocket
@@ -33,13 +33,20 @@ _NEEDS_TLS: Final = "this port needs TLS"
 class ClientAccess:
     """How clients connect with TLS."""
 
-    def __init__(self, pair: Pair, authorities: PemFile | None, needs_certificates: bool, note: Note) -> None:
+    def __init__(
+        self,
+        pair: Pair,
+        authorities: PemFile | None,
+        needs_certificates: bool,
+        note: Note,
+        policy: Policy = DEFAULT_POLICY,
+    ) -> None:
         """`pair` is the server's certificate and its key. Clients may present certificates that `authorities` have
         signed; if `needs_certificates` is true, they must. `note` gets lines for the log. Raises TlsError."""
 
         def create() -> ssl.SSLContext:
             own_certificate(pair)
-            context = server_context(pair)
+            context = server_context(pair, policy)
             if authorities is not None:
                 add_authorities(context, authorities)
                 context.verify_mode = ssl.CERT_REQUIRED if needs_certificates else ssl.CERT_OPTIONAL

@@ -117,8 +117,11 @@ class Caller:
 
 
 class Callers:
-    def __init__(self, state: State, user_of: Callable[[str], str | Failure], needs_proof: bool = False) -> None:
-        """`user_of` returns the user of a token, or why it is not valid."""
+    def __init__(
+        self, state: State, user_of: Callable[[str], str | Failure], needs_proof: bool = False, cert_login: bool = True
+    ) -> None:
+        """`user_of` returns the user of a token, or why it is not valid. `cert_login`: a certificate names a user."""
+        self._cert_login = cert_login
         self.state = state
         self._user_of = user_of
         self.needs_proof = needs_proof
@@ -150,7 +153,8 @@ class Callers:
         if self.is_member(call):
             return Caller("", _ALL, auth, self.state)
         token = call.metadata("token") or call.metadata("authorization")
-        name = self._user_of(token.removeprefix(_BEARER)) if token else call.common_name or NO_USER
+        certified = call.common_name if self._cert_login else ""
+        name = self._user_of(token.removeprefix(_BEARER)) if token else certified or NO_USER
         if isinstance(name, Failure):
             raise Denied(name)
         rights = auth.rights(name)

@@ -7,9 +7,9 @@ import urllib.request
 
 import pytest
 
-from raftkv import Client, NotApplied
+from raftkv import Client, NotApplied, RaftNode
 from tests.support.certificates import Authority
-from tests.support.processes import Cluster
+from tests.support.processes import Cluster, free_addresses
 
 
 def test_certificate_names_the_user(tmp_path):
@@ -60,3 +60,19 @@ def test_certificate_names_the_user(tmp_path):
         assert read(ann, "YS8x", Authorization="expired") == "etcdserver: invalid auth token"
         assert read(ann, "YS8x", Origin="https://example.com") == "etcdserver: user name is empty"
         assert read(ann, "YS8x", **{"Raftkv-Page": "1"}) == "etcdserver: user name is empty"
+
+
+def test_certificate_does_not_log_in_if_that_is_switched_off(tmp_path):
+    authority, addresses = Authority(tmp_path), free_addresses(1)
+    node, root = authority.issue("node"), authority.issue("root", names=())
+    settings = {"TLS_CERT": node.cert, "TLS_KEY": node.key, "TLS_CA": authority.ca, "CERT_LOGIN": "off"}
+    access = {"ca": authority.ca, "cert": root.cert, "key": root.key}
+    with RaftNode(1, addresses, tmp_path / "data", {**settings, "BCRYPT_COST": 4}):
+        with Client(addresses, 30, **access) as client:
+            client.users.add("root", "secret")
+            client.users.enable()
+        with Client(addresses, 30, **access) as client, pytest.raises(NotApplied) as refused:
+            client.set("key", "value")
+        assert refused.value.code == "UNAUTHENTICATED"
+        with Client(addresses, 30, user="root", password="secret", **access) as client:
+            assert client.get("key") is None

@@ -81,6 +81,7 @@ def test_flag_has_one_or_two_dashes_and_precedes_its_variable(etcd):
         ("--corrupt-check-time=0s", {"state_check_interval": 300}),
         ("--cors=* --bcrypt-cost=4 --log-format=json", {"cors": "*", "bcrypt_cost": 4, "log_format": "json"}),
         ("--listen-peer-urls=http://0.0.0.0:1/,http://[::1]:2", {"listen": "0.0.0.0:1,[::1]:2"}),
+        ("--tls-min-version=TLS1.3 --cipher-suites=A,B", {"tls_min_version": "1.3", "tls_ciphers": "A,B"}),
         ("--listen-client-http-urls=http://h:1", {"client_listen": "http://localhost:2379,http://h:1"}),
     ],
 )
@@ -133,6 +134,7 @@ def test_no_flag_about_security_is_without_effect():
         ("--corrupt-check-time=soon", "--corrupt-check-time: 'soon' is not a valid value"),
         ("--auto-compaction-retention=x", "--auto-compaction-retention: 'x' is not a valid value"),
         ("--auto-compaction-mode=x", "--auto-compaction-mode: 'x' is not a valid value"),
+        ("--tls-min-version=TLS1.1", "--tls-min-version must be 1.2 or 1.3"),
         ("--log-level=loud", "--log-level must be one of"),
         ("--log-outputs=no/such", "no/such cannot be written"),
         ("--listen-client-urls=localhost:2379", "must begin with http://"),
@@ -173,6 +175,22 @@ def test_authority_alone_makes_certificates_of_clients_necessary(etcd, files):
     assert (config.client_certs, config.peer_tls) == ("required", False)
 
 
+@pytest.mark.parametrize("more", [[], ["--client-cert-auth=false"], ["--client-cert-auth"]])
+def test_certificate_logs_in_only_with_client_cert_auth(etcd, files, more):
+    words = [HTTPS, f"--cert-file={files.cert}", f"--key-file={files.key}", f"--trusted-ca-file={files.ca}"]
+    assert etcd(*words, *more).config.cert_login == (more == ["--client-cert-auth"])
+
+
+def test_allowed_name_of_members_is_of_one_kind(etcd, files):
+    words = [PEER_HTTPS, f"--peer-cert-file={files.cert}", f"--peer-key-file={files.key}"]
+    words.append(f"--peer-trusted-ca-file={files.ca}")
+    assert etcd(*words, "--peer-cert-allowed-cn=node").config.peer_tls_name == "CN:node"
+    assert "does not have the name CN:localhost" in etcd(*words, "--peer-cert-allowed-cn=localhost")
+    assert "does not have the name SAN:node" in etcd(*words, "--peer-cert-allowed-hostname=node")
+    assert "only one name" in etcd(*words, "--peer-cert-allowed-cn=node", "--peer-cert-allowed-hostname=localhost")
+    assert "only one name" in etcd(*words, "--peer-cert-allowed-cn=node,other")
+
+
 def test_file_replaces_flags_and_variables(etcd, files):
     Path("etcd.yml").write_text(f"""
 name: 010
@@ -195,7 +213,7 @@ peer-transport-security:
     node = etcd("--config-file=etcd.yml", ETCD_DATA_DIR="elsewhere")
     config = node.config
     assert (node.data_dir, config.state_check_interval) == (Path("010.etcd"), 60)
-    assert (config.tls_cert, config.peer_tls_ca, config.peer_tls_name) == (files.cert, files.ca, "localhost")
+    assert (config.tls_cert, config.peer_tls_ca, config.peer_tls_name) == (files.cert, files.ca, "SAN:localhost")
     assert node.warnings == [
         "ignores keys in etcd.yml that are no flags of etcd: future-flag",
         "only etcd.yml counts, as in etcd, and not: ETCD_DATA_DIR",

@@ -78,6 +78,17 @@ def test_name_is_matched_as_at_the_start(authority: Authority, in_certificate: s
         assert caller(server, tls) is True
 
 
+@pytest.mark.parametrize(("name", "other"), [(f"CN:{NAME}", f"SAN:{NAME}"), (f"SAN:{NAME}", f"CN:{NAME}")])
+def test_name_of_one_kind_is_checked_by_both_sides(authority: Authority, name: str, other: str) -> None:
+    files = {f"CN:{NAME}": authority.issue(NAME), f"SAN:{NAME}": authority.issue("web", names=(NAME,))}
+    member, impostor = member_tls(authority, files[name], name), member_tls(authority, files[other], "")
+    with serving(tls=ServerTls(None, member, accepts_plain=False)) as server:
+        assert caller(server, member) is True
+        assert caller(server, impostor) == f"a member's certificate must have the name {name}"
+    with serving(tls=ServerTls(None, impostor, accepts_plain=False)) as server:
+        assert f"certificate is not accepted: it does not have the name {name}" in str(caller(server, member))
+
+
 def test_intermediate_authority_is_trusted_without_its_root(authority: Authority, files: Files, tmp_path: Path) -> None:
     team = Authority(tmp_path, "team", authority)
     own = team.issue("member", names=(NAME, "127.0.0.1"))
