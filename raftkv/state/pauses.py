@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import io
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
 T = TypeVar("T")
@@ -23,3 +24,13 @@ def in_pieces(items: list[T], pause: Callable[[], None]) -> Iterator[list[T]]:
     for begin in range(0, len(items), _PIECE):
         yield items[begin : begin + _PIECE]
         pause()
+
+
+def join_slowly(pieces: Iterable[bytes]) -> bytes:
+    """Join pieces as they are made, with pauses. Unlike `bytes.join`, this needs the memory only once."""
+    whole = io.BytesIO()
+    for number, piece in enumerate(pieces):
+        if number > 1:
+            let_others_run()
+        whole.write(piece)
+    return whole.getvalue()

@@ -21,7 +21,7 @@ the client then sent the write once more, it would be applied after them. So the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import is_not
@@ -213,7 +213,7 @@ class CheckedRequests:
     def is_full(self) -> bool:
         return self._stream.is_full()
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Sequence[bytes] = ()) -> None:
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Iterable[bytes] = ()) -> None:
         if Status.FAILED in reply.statuses and _has_outdated_write(reply):
             # The client sends this write again, so no later one may be applied now. Set this before the write leaves
             # `_open`: in between, another thread could accept the next write.

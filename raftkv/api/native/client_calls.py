@@ -14,6 +14,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from raftkv.api.guard import refusal_of
@@ -45,6 +46,7 @@ from raftkv.server.host import remaining_time
 from raftkv.server.limits import invalid
 from raftkv.server.methods import Reply
 from raftkv.state.machine import StateMachine
+from raftkv.state.pauses import join_slowly
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 
@@ -196,7 +198,7 @@ class ClientCalls:
         )
 
     def _with_keys(self, keys: Sequence[bytes]) -> bytes:
-        return b"".join([self._done().SerializeToString(), *encode_keys(wire.ServeClientReply, keys)])
+        return join_slowly(chain([self._done().SerializeToString()], encode_keys(wire.ServeClientReply, keys)))
 
     def redirect(self, leader_id: int) -> wire.ServeClientReply:
         """The reply if this member does not lead: nothing has been done. `leader_id` is 0 if no leader is known."""

@@ -11,8 +11,9 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from raftkv.api.native.checked_requests import CheckedRequests
@@ -23,6 +24,7 @@ from raftkv.rpc.call import Call, at_end
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.access.callers import Caller
 from raftkv.server.budgets import MAX_UNSENT_OF_STREAM, SMALL_ANSWER_BYTES
+from raftkv.state.pauses import join_slowly
 from raftkv.wire import raft_pb2 as wire
 
 MAX_UNANSWERED_REQUESTS: Final = 64
@@ -188,11 +190,11 @@ class ClientStream:
 
     # ---- answers -----------------------------------------------------------------------------------------------------
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Sequence[bytes] = ()) -> None:
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Iterable[bytes] = ()) -> None:
         """See `AnswerStream`."""
         data = reply.SerializeToString()
         if rest:
-            data = b"".join([data, *rest])  # this releases the interpreter's lock
+            data = join_slowly(chain([data], rest))
         if not reserved and self._call.takes(len(data)):  # the client reads fast: the answer counts as sent
             self._call.send(data)
             self.sent(0)

@@ -3,7 +3,7 @@ for longer than an election timeout."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import islice
 from typing import Any, Final
@@ -28,11 +28,7 @@ def keys_with_prefix(keys: Sequence[bytes], prefix: bytes) -> list[bytes]:
     return found
 
 
-def encode_keys(reply_type: Any, keys: Sequence[bytes]) -> list[bytes]:
+def encode_keys(reply_type: Any, keys: Sequence[bytes]) -> Iterator[bytes]:
     """Encode the field `values` of a reply, in pieces."""
-    pieces = []
     for begin in range(0, len(keys), _STEP_KEYS):
-        if begin:
-            let_others_run()
-        pieces.append(reply_type(values=keys[begin : begin + _STEP_KEYS]).SerializeToString())
-    return pieces
+        yield reply_type(values=keys[begin : begin + _STEP_KEYS]).SerializeToString()

@@ -12,9 +12,9 @@ member does not lead, that an earlier write of the stream has failed, or that ri
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any, Final, Protocol
 
 from google.protobuf.empty_pb2 import Empty
@@ -53,7 +53,7 @@ from raftkv.server.methods import Method
 from raftkv.server.server import Server
 from raftkv.state.etcd.responses import LargeResponse
 from raftkv.state.machine import StateMachine
-from raftkv.state.pauses import let_others_run
+from raftkv.state.pauses import join_slowly, let_others_run
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -95,7 +95,7 @@ class AnswerStream(Protocol):
 
     account: Account
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Sequence[bytes] = ()) -> None:
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Iterable[bytes] = ()) -> None:
         """Send an answer. `reserved` is the number of bytes that were reserved for it. `rest` has the pieces of further
         fields, already encoded: protobuf would hold the interpreter's lock for too long if they are large."""
 
@@ -221,11 +221,10 @@ class StreamRequests:
             self._stream.answer(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
 
     def _answer_large(self, id: int, response: LargeResponse) -> None:
-        pieces = _encode_slowly(response)
-        size = sum(map(len, pieces))
+        size = _measure(response)
         inner = field_head(_RESPONSE, size)
         heads = field_head(_RESULTS, len(inner) + size) + inner
-        self._stream.answer(wire.ClientReply(id=id), response.size, [heads, *pieces])
+        self._stream.answer(wire.ClientReply(id=id), response.size, chain([heads], response.pieces()))
 
     def _encoded(self, result: Result) -> Result:
         """Encode a large response to a transaction. If there is no room for it, leave it out: the client then reads the
@@ -236,8 +235,10 @@ class StreamRequests:
         if response.has_copies:
             response.read_copies()
         largest = MAX_UNSENT_OF_STREAM if context.answers.is_short else _MAX_TRANSACTION_RESPONSE
-        is_sent = response.size <= largest and not response.has_too_many_keys
-        return replace(result, response=b"".join(_encode_slowly(response)) if is_sent else None)
+        if response.size > largest or response.has_too_many_keys:
+            return result.without_response()
+        _measure(response)
+        return Result(result.status, result.value, join_slowly(response.pieces()))
 
     def _write(self, id: int, batch: bytes, statuses_only: bool, revision: int) -> None:
         """`statuses_only`: another member has checked and forwarded the batch, and needs only the statuses.
@@ -366,14 +367,10 @@ def _why_not(outcome: Outcome) -> tuple[StatusCode, str]:
 # ---- batches and answers ---------------------------------------------------------------------------------------------
 
 
-def _encode_slowly(response: LargeResponse) -> list[bytes]:
+def _measure(response: LargeResponse) -> int:
     for _ in response.measure():
         let_others_run()
-    pieces = []
-    for piece in response.pieces():
-        pieces.append(piece)
-        let_others_run()
-    return pieces
+    return response.encoded_size()
 
 
 def _without(batch: bytes, refused: Mapping[int, str]) -> bytes:
