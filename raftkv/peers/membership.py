@@ -144,7 +144,10 @@ class Membership:
         if header.cluster_id and self.cluster_id:
             if header.cluster_id != self.cluster_id:
                 theirs, ours = header.cluster_id.hex()[:8], self.cluster_id.hex()[:8]
-                raise MisdirectedRequest(f"{self._here} belongs to another cluster ({ours}, not {theirs})")
+                raise MisdirectedRequest(
+                    f"{self._here} belongs to another cluster ({ours}, not {theirs}): check the addresses; "
+                    "after a restore, check that all members were restored with --together or the same --cluster-id"
+                )
         elif header.members_digest and self.digest and header.members_digest != self.digest:
             raise MisdirectedRequest(f"{self._here} {self._list_of_founders()}")
         if header.recipient_joined and not self.cluster_id and self.digest:

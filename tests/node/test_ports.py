@@ -123,7 +123,12 @@ def test_members_port_refuses_every_call_of_a_client(alone):
         assert call(alone.members, path).startswith("PERMISSION_DENIED: this port is only for members"), path
     for path in ("/RaftNode/Backup", "/etcdserverpb.KV/Put"):
         assert "only for members" in call(alone.members, path, metadata=AS_MEMBER)
-    assert get(alone.members, "/v3/kv/range", method="POST")[0] == get(alone.members, "/metrics")[0] == 403
+    assert get(alone.members, "/v3/kv/range", method="POST")[0] == get(alone.members, "/metrics")[0] == 421
+
+
+def test_members_port_does_not_tell_a_member_of_etcd_that_it_was_removed(alone):
+    """etcd takes the statuses 403 and 410 for that, and then advises to delete its data."""
+    assert get(alone.members, "/raft", method="POST")[0] == get(alone.members, "/raft/stream/message/1")[0] == 421
 
 
 def test_library_says_that_it_was_given_the_members_port(alone):

@@ -39,7 +39,7 @@ def test_peer_of_the_same_cluster_is_admitted(mine: bytes, theirs: bytes) -> Non
 
 
 def test_peer_of_another_cluster_is_refused() -> None:
-    with pytest.raises(MisdirectedRequest, match="another cluster"):
+    with pytest.raises(MisdirectedRequest, match=r"another cluster.*restored with --together"):
         with_cluster(MEMBERS, ONE).admit(request_from(with_cluster(PEER, OTHER)))
 
 

@@ -66,4 +66,5 @@ class HttpApi:
 
 
 def _refuse(_: Request, response: Response) -> None:
-    response.respond(403, f"{ONLY_FOR_MEMBERS}\n".encode(), "text/plain")
+    # Not 403: a member of etcd that still runs would stop, and log that it was removed and its data must be deleted.
+    response.respond(421, f"{ONLY_FOR_MEMBERS}\n".encode(), "text/plain")

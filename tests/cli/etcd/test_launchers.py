@@ -222,6 +222,25 @@ def test_member_that_was_not_added_is_told_how_to_add_it(machine):
     assert not (machine.directory / "new.etcd").exists()
 
 
+def test_removed_member_is_told_how_to_return(machine):
+    client, first, second = free_addresses(3)
+    urls = [f"--listen-peer-urls=http://{first}", f"--initial-advertise-peer-urls=http://{first}"]
+    machine.start("etcd", *urls, f"--listen-client-urls=http://{client}").ready()
+    flags = ["--name=new", f"--initial-cluster=default=http://{first},new=http://{second}"]
+    flags += [f"--listen-peer-urls=http://{second}", f"--listen-client-urls=http://127.0.0.1:{free_port()}"]
+    with Calls(client) as calls:
+        added = calls.Cluster.MemberAdd(peerURLs=[f"http://{second}"]).member
+        new = machine.start("etcd", *flags, "--initial-cluster-state=existing")
+        new.ready()
+        wait_until(lambda: not any(each.isLearner for each in calls.Cluster.MemberList().members), "it has a vote")
+        calls.Cluster.MemberRemove(ID=added.ID)
+    new.process.terminate()
+    new.process.wait(60)
+    again = machine.start("etcd", *flags, "--initial-cluster-state=existing")
+    assert again.process.wait(60) == 1
+    assert again.output.endswith("empty its directory and run `etcdctl member add`\n")
+
+
 def test_raftkv_node_warns_of_etcds_variables(machine):
     node = machine.start("raftkv-node", "1", *free_addresses(1), ETCD_CERT_FILE="a.pem", ETCD_PORT="tcp://kv:2379")
     wait_until(lambda: "ready on" in node.output or node.process.poll(), "the node is ready")
