@@ -41,8 +41,14 @@ def _call(cluster: LocalCluster, method: str, request: Any, address: str = "") -
 
 def _count(cluster: LocalCluster) -> int:
     """The most keys that a member has left, once it has applied all writes."""
-    request = rpc.RangeRequest(**_RANGE, count_only=True)
-    return max(rpc.RangeResponse.FromString(_call(cluster, "KV/Range", request, at)).count for at in cluster.addresses)
+    request, deadline = rpc.RangeRequest(**_RANGE, count_only=True), time.monotonic() + _TIMEOUT_S
+    while True:
+        try:
+            answers = [_call(cluster, "KV/Range", request, address) for address in cluster.addresses]
+            return max(rpc.RangeResponse.FromString(answer).count for answer in answers)
+        except grpc.RpcError:  # on a slow machine, a read times out while it waits for the deletion
+            if time.monotonic() > deadline:
+                raise
 
 
 def _delete_by_library(cluster: LocalCluster) -> None:

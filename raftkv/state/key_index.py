@@ -132,7 +132,7 @@ def _with_pauses(chunks: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
 class KeyIndex(SortedKeys):
     """Only the thread that holds the replica's lock may use it."""
 
-    __slots__ = ("_find", "_orders", "_pause", "_shared", "changed", "was_searched")
+    __slots__ = ("_find", "_is_copied", "_orders", "_pause", "_shared", "changed", "was_searched")
 
     def __init__(
         self, keys: Iterable[bytes], find: Callable[[bytes], bytes | None], pause: Callable[[], None] = let_others_run
@@ -141,6 +141,8 @@ class KeyIndex(SortedKeys):
         super().__init__([[]], [b""])
         self._find = find
         self._pause = pause
+        self._is_copied = False
+        """True from `copy` until `replace`, which relies on `changed` to have all changes in between."""
         self._shared: set[int] = set()
         """The ids of the chunks that belong to a frozen copy, too. They are copied before they change."""
         self._orders: dict[tuple[bytes, bytes], CreationOrder] = {}
@@ -167,17 +169,33 @@ class KeyIndex(SortedKeys):
 
     def copy(self) -> list[bytes]:
         """Copy all keys, unsorted and with duplicates. This takes 10 ms for a million."""
+        self._is_copied = True
         return [*chain.from_iterable(self._chunks), *self.changed]
 
     def replace(self, chunks: list[list[bytes]], changed: int) -> None:
         """Use the result of `sort_keys`. `changed` is the number of changed keys when `copy` was called."""
         del self.changed[:changed]
+        self._is_copied = False
         self._chunks = chunks or [[]]
         self._first = [b"", *(chunk[0] for chunk in chunks[1:])]
         self._shared = set()
         orders, self._orders = self._orders, {}
         for start, end in orders:
             self._orders[start, end] = CreationOrder(start, end, self._find, self.keys(start, end))
+
+    def remove_range(self, keys: list[bytes]) -> None:
+        """Note the deletion of all keys of a range, as `keys` has returned them. Many are removed at once: merging a
+        million changed keys would take seconds, and reads of ranges would wait for that."""
+        if len(keys) <= _FEW or self._is_copied:
+            self.changed += keys
+            return
+        chunks = self._chunks
+        (first, begin), (last, end) = self._place_of(keys[0]), self._place_of(keys[-1])
+        chunks[first : last + 1] = [chunks[first][:begin] + chunks[last][end + 1 :]]
+        del self._first[first + 1 : last + 1]
+        if first and not chunks[first]:
+            del chunks[first], self._first[first]
+        self._orders.clear()
 
     def changed_within(self, start: bytes, end: bytes | None) -> list[bytes]:
         """The changed keys in a range. A read of the range has to insert them first."""

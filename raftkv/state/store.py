@@ -287,8 +287,8 @@ class Store:
         self._records.put(key, record)
         self.history.add(key, record, old)
 
-    def delete_all(self, keys: list[bytes], revision: int) -> list[bytes]:
-        """Delete keys that exist, and return their records."""
+    def delete_all(self, keys: list[bytes], revision: int, is_range: bool = False) -> list[bytes]:
+        """Delete keys that exist, and return their records. `is_range`: `index.keys` has just returned them."""
         deleted: list[bytes] = []
         for some in in_pieces(keys, self.pause):
             records = self._records.pop_all(some)
@@ -296,9 +296,12 @@ class Store:
             self._key_count -= len(some)
             if self.leases:
                 self._detach_all(some, records)
-            self.index.changed += some
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
             deleted += records
+        if is_range:
+            self.index.remove_range(keys)
+        else:
+            self.index.changed += keys
         return deleted
 
     def _detach_all(self, keys: list[bytes], records: list[bytes]) -> None:

@@ -56,7 +56,7 @@ def delete_keys(
     store: Store, request: rpc.DeleteRangeRequest, revision: int, response: rpc.DeleteRangeResponse, reader: RangeReader
 ) -> None:
     keys = keys_in(store, request.key, request.range_end)
-    records = store.delete_all(keys, revision)
+    records = store.delete_all(keys, revision, is_range=bool(request.range_end))
     response.deleted = len(keys)
     reader.add_deleted(_pairs(store, keys, records) if request.prev_kv and store.needs_responses else None, response)
 

@@ -9,6 +9,7 @@ from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.state.etcd.leases import Lease
 from raftkv.state.etcd.ranges import keys_in
 from raftkv.state.etcd.responses import LargeResponse
+from raftkv.state.key_index import sorted_in_pieces
 from raftkv.state.record import version_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.request_machine import Machine
@@ -54,6 +55,23 @@ def test_deletion_pauses_and_has_one_revision(machine, operation, is_saving):
     assert not any(lease.keys for lease in machine.leases.values())
     if frozen:
         assert (len(frozen.records), len(frozen.leases[7].keys)) == (len(KEYS) + 1, len(KEYS))
+
+
+@pytest.mark.parametrize("is_being_sorted", [False, True])
+@pytest.mark.parametrize(("begin", "end"), [(0, 3000), (700, 3900), (2000, 4500), (0, 4500)])
+def test_sorted_index_lacks_exactly_the_deleted_range(machine, begin, end, is_being_sorted):
+    index = machine.index
+    index.merge(len(index.changed))
+    before = index.frozen(b"", None)
+    copy = index.copy() if is_being_sorted else None
+    request = rpc.DeleteRangeRequest(key=KEYS[begin], range_end=KEYS[end - 1] + b"\0")
+    machine.run(request_operation(RequestKind.DELETE_RANGE, request))
+    if copy:
+        index.replace([sorted_in_pieces(copy, machine.pause)], 0)
+    machine.write(KEYS[2500])
+    expected = [*KEYS[:begin], KEYS[2500], *KEYS[end:], b"other"]
+    assert (list(index.keys(b"", None)), index.count(b"", None)) == (expected, len(expected))
+    assert list(before.keys(b"", None)) == [*KEYS, b"other"]
 
 
 def message_of(large, kind):
