@@ -37,8 +37,14 @@ def sort_keys(keys: list[bytes], find: Callable[[bytes], bytes | None]) -> Gener
     For a million keys, this takes a third of the time of inserting them one by one, because each insertion looks at ten
     keys that are not in the processor's cache.
     """
+    chunks: list[list[bytes]] = []
+    yield from _sort_into(chunks, keys, find)
+    return [chunk for chunk in chunks if chunk]
+
+
+def _sort_into(chunks: list[list[bytes]], keys: list[bytes], find: Callable[[bytes], bytes | None]) -> Iterator[None]:
     bounds = sorted(keys[:: _CHUNK_KEYS // 10])[10::10]
-    chunks: list[list[bytes]] = [[] for _ in range(len(bounds) + 1)]
+    chunks.extend([[] for _ in range(len(bounds) + 1)])
     for begin in range(0, len(keys), _CHUNK_KEYS):
         for key in keys[begin : begin + _CHUNK_KEYS]:
             chunks[bisect_right(bounds, key)].append(key)
@@ -46,7 +52,6 @@ def sort_keys(keys: list[bytes], find: Callable[[bytes], bytes | None]) -> Gener
     for number, chunk in enumerate(chunks):
         chunks[number] = sorted({key for key in chunk if find(key)})
         yield
-    return [chunk for chunk in chunks if chunk]
 
 
 def sorted_in_pieces(keys: Iterable[bytes], pause: Callable[[], None]) -> list[bytes]:
@@ -54,13 +59,10 @@ def sorted_in_pieces(keys: Iterable[bytes], pause: Callable[[], None]) -> list[b
     found = list(keys)
     if len(found) <= _CHUNK_KEYS:
         return sorted(found)
-    steps = sort_keys(found, lambda _: b"exists")
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            return [*chain.from_iterable(end.value)]
+    chunks: list[list[bytes]] = []
+    for _ in _sort_into(chunks, found, lambda _: b"exists"):
         pause()
+    return [*chain.from_iterable(chunks)]
 
 
 def _within(keys: list[bytes], start: bytes, end: bytes | None) -> list[bytes]:
