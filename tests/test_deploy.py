@@ -89,6 +89,9 @@ def test_systemd_unit_starts_a_node():
     [command] = re.findall(r"^ExecStart=\S+/raftkv-node(.*)$", text, re.M)
     arguments = parse_arguments("", shlex.split(command), environment | {"RAFTKV_MEMBERS": "h:1"})
     assert str(arguments.data_dir) == "/var/lib/" + re.findall(r"^StateDirectory=(.*)$", text, re.M)[0]
+    assert ports_of(load_config(None, environment)) == {"clients and members": 50051}, "a new unit opens no port"
+    environment |= dict(word.split("=") for word in shlex.split((DEPLOY / "node.env").read_text(), comments=True))
+    assert len(parse_arguments("", [], environment).addresses) == 3
     assert ports_of(load_config(None, environment)) == {"members": 50051, "clients": 2379, "monitoring": 2381}
 
 
