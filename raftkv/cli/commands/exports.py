@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from functools import cache
@@ -17,7 +18,9 @@ from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.entries import Entries
 from raftkv.client.keys.transactions import Put
-from raftkv.protocol.checks import MAX_OPERATIONS
+from raftkv.client.store import RemoteStore
+from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
+from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _FEW_KEYS: Final = 4
 _PAGE_KEYS: Final = 256
@@ -90,17 +93,35 @@ def import_keys(client: Client, path: bytes = b"") -> str:
     done = 0
     for batch in _batches(puts):
         try:
-            client.transaction(then=batch)
+            _write(client, batch)
         except Error as error:
             kind = NotApplied if isinstance(error, NotApplied) and not done else OutcomeUnknown
             advice = "the import may be repeated"
-            if error.code == "INVALID_ARGUMENT":
+            is_huge = error.code == "RESOURCE_EXHAUSTED" and len(batch[0].value) > MAX_REQUEST_BYTES
+            if error.code == "INVALID_ARGUMENT" or is_huge:
                 largest = as_bytes("key", max(batch, key=lambda put: len(put.value)).key)
-                advice = f"the largest of the next is {shown(to_text(largest))} (see MAX_VALUE_BYTES)"
+                limit = "MAX_VALUE_BYTES" if len(batch) > 1 else "MAX_REQUEST_BYTES"
+                advice = f"the largest of the next is {shown(to_text(largest))} (see {limit})"
             text = f"{done} of {shown_keys(len(puts))} are imported, and {advice}; then: {error}"
             raise kind(text, error.code) from None
         done += len(batch)
     return f"OK: {shown_keys(done)}"
+
+
+def _write(client: Client, batch: list[Put]) -> None:
+    try:
+        client.transaction(then=batch)
+    except NotApplied as error:
+        if error.code != "INVALID_ARGUMENT" or len(batch) > 1:
+            raise
+        # etcd's API takes values above MAX_VALUE_BYTES, so an export may have them.
+        client._portal.run(_put_as_etcd(client._portal.store, batch[0]))
+
+
+async def _put_as_etcd(store: RemoteStore, put: Put) -> None:
+    lease = (await store.grant(int(put.ttl))).ID if put.ttl else 0
+    request = rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
+    await store.ask_leader("/etcdserverpb.KV/Put", request, time.monotonic() + store.timeout)
 
 
 def _parse(lines: Iterable[bytes]) -> list[Put]:

@@ -78,12 +78,22 @@ def test_bad_line_is_named_and_nothing_is_written(run, client, line):
     assert done.out.startswith(b"ERROR INVALID_ARGUMENT: line 2")
 
 
-def test_import_that_fails_midway_says_how_far_it_came(run):
-    lines = [json.dumps({"key": key, "value": "v" * size}) for key, size in (("a", 1), ("b", 20 << 20))]
+def test_value_that_only_etcds_api_takes_is_imported(run, client):
+    large = "v" * 1_400_000
+    lines = [{"key": "a", "value": large}, {"key": "b", "value": large, "ttl": 5000}, {"key": "c", "value": "small"}]
+    assert run("import", stdin="\n".join(map(json.dumps, lines)).encode()).out == b"OK: 3 keys\n"
+    assert [client.get(key).decode() for key in "abc"] == [large, large, "small"]
+    assert (client.ttl("a"), client.ttl("b")) == (None, pytest.approx(4700, abs=300))
+
+
+@pytest.mark.parametrize("large", [2 << 20, 20 << 20])
+def test_import_that_fails_midway_says_how_far_it_came(run, large):
+    lines = [json.dumps({"key": key, "value": "v" * size}) for key, size in (("a", 1), ("b", large))]
     done = run("--json", "import", stdin="\n".join(lines).encode())
     reply = json.loads(done.out)
     assert (done.status, reply["outcome"]) == (1, "unknown")
     assert reply["error"].startswith("1 of 2 keys are imported")
+    assert "MAX_REQUEST_BYTES" in reply["error"]
 
 
 def test_error_of_an_export_is_not_among_its_lines():
