@@ -4,11 +4,12 @@ import json
 import re
 import shutil
 import ssl
+from contextlib import suppress
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import pytest
 
-from raftkv import Client
+from raftkv import Client, NotApplied
 from raftkv.cli.daemon.health import check_health
 from raftkv.local.cluster import write_config
 from raftkv.node.config import NodeConfig
@@ -39,6 +40,12 @@ def restart(node, client, **settings):
     wait_until(has_caught_up, f"{node} has caught up")
 
 
+def takes_over(node, client):
+    """A new leader refuses the transfer until the node has answered it."""
+    with suppress(NotApplied):
+        return client.transfer_leadership(node.id) == node.id
+
+
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_members_move_to_ports_of_their_own_while_clients_write(tmp_path, has_tls):
     authority = Authority(tmp_path)
@@ -55,7 +62,7 @@ def test_members_move_to_ports_of_their_own_while_clients_write(tmp_path, has_tl
                 restart(node, client, CLIENT_LISTEN=former, **tls)
             wait_until(lambda: [row.address for row in client.members()] == cluster.founders, "clients are told")
             for node in cluster.nodes:
-                assert client.transfer_leadership(node.id) == node.id
+                wait_until(lambda node=node: takes_over(node, client), f"{node} leads")
         assert noticed.failed == []
         assert [unexpected_in(node.whole_log) for node in cluster.nodes] == ["", "", ""]
 

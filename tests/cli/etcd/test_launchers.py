@@ -136,9 +136,8 @@ def test_kubeadms_command_probes_and_certificates(machine):
     machine.start(*second, f"--initial-cluster=control-1={member['peerURLs'][0]},control-2={peer}").ready()
     promote = [*apiserver, "member", "promote", re.search(r"Member +(\w+) added", added)[1]]
     wait_until(lambda: machine.start(*promote).process.wait(90) == 0, "the learner is promoted")
-    assert (
-        machine.run(*apiserver[:2], *apiserver[3:], f"--endpoints=127.0.0.2:{port + 3}", "get", "key") == "key\nvalue\n"
-    )
+    get = [*apiserver[:2], *apiserver[3:], f"--endpoints=127.0.0.2:{port + 3}", "get", "key"]
+    wait_until(lambda: machine.run(*get) == "key\nvalue\n", "it knows of its vote, and etcdctl does not retry")
 
 
 def test_envtest(machine):
