@@ -217,12 +217,14 @@ class Server:
         self._machine.observers = {session: self._link}
 
     def _read_leases(self) -> LeaseTable:
-        status = self.host.status()
-        if not status.serving:
-            return LeaseTable(0, {})
-        # Together, since the first entry of the kind RENEWALS gives both a meaning.
-        found = self.read_locally(lambda machine: (machine.leases.copy(), self.leases.log_time(status)))
-        return LeaseTable(0, {}) if found is None else LeaseTable(status.term, found[0], self._is_corrupt(), found[1])
+        def read(machine: StateMachine) -> LeaseTable | None:
+            status = self.host.status()
+            # A leader serves before it has applied the entries of earlier terms, which may have renewals.
+            if not status.serving or machine.applied_term != status.term:
+                return None
+            return LeaseTable(status.term, machine.leases.copy(), self._is_corrupt(), self.leases.log_time(status))
+
+        return (self.read_locally(read) if self.host.is_leader else None) or LeaseTable(0, {})
 
     def _is_corrupt(self) -> bool:
         """Whether the alarm CORRUPT is raised. Then writes of etcd's API fail, even those that this member makes

@@ -1,11 +1,15 @@
-"""Members exchange heartbeats while they apply a long entry, and no reader sees a part of it."""
+"""While members apply a long entry or many entries, heartbeats go on, and no reader sees a part of the work."""
 
 import threading
+from dataclasses import replace
 from functools import partial
 
 from raftkv import Client, Delete, Put
-from raftkv.replica.inputs import LocalQuery
+from raftkv.raft.messages import AppendEntries
+from raftkv.replica.inputs import LocalQuery, TransferRequest
 from raftkv.server.host import BlockingCaller
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
@@ -46,5 +50,43 @@ def test_heartbeats_are_answered_and_reads_wait_while_all_members_delete_a_range
         assert [reader.wait(60).value for reader in readers] == [0, 0, 0]
     finally:
         may_go_on.set()
+        members.close()
+    assert not any(members.failures.values())
+
+
+@slow_test
+def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_serve(tmp_path):
+    members, checks = Members(tmp_path, 3, STEADY), []
+
+    def run_round(inputs, now):
+        """The successor learns of no commit, and checks the leases as soon as it serves."""
+        inputs = [replace(each, leader_commit=0) if isinstance(each, AppendEntries) else each for each in inputs]
+        more = run_usual_round(inputs, now)
+        if successor.status().serving and not checks:
+            check = threading.Thread(target=successor.server.lessor.check)
+            check.start()
+            checks.append(check)
+            queue = successor._replica_lock._queue
+            wait_until(lambda: any(isinstance(each, LocalQuery) for each in queue.copy()), "the check waits")
+        return more
+
+    try:
+        members.start()
+        leader, successor = members.elect(1), members.nodes[2]
+        members.wait_until_settled()
+        with Calls(members.addresses[1]) as calls:
+            calls.Lease.LeaseGrant(ID=7, TTL=1000)
+            wait_until(lambda: successor.state.has_renewals, "the successor knows the time of the lease")
+            run_usual_round, successor.run_round = successor.run_round, run_round
+            for _ in range(20):
+                calls.KV.Put(key=b"k", value=bytes(300_000))
+            leader._replica.raft.role.log_time_ms += 900_000
+            assert next(calls.Lease.LeaseKeepAlive(iter([rpc.LeaseKeepAliveRequest(ID=7)]))).TTL == 1000
+            calls.KV.Put(key=b"k", value=b"")
+        leader.submit(TransferRequest(2, lambda _: None))
+        wait_until(lambda: checks, "the check begins")[0].join()
+        with Calls(members.addresses[2]) as calls:
+            assert calls.Lease.LeaseTimeToLive(ID=7).TTL > 500
+    finally:
         members.close()
     assert not any(members.failures.values())
