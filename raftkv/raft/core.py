@@ -292,13 +292,14 @@ class Raft(Member):
     def stay_in_touch(self, heartbeats: Iterable[AppendEntries], now: float) -> list[Message]:
         """Send and answer heartbeats while the driver can't carry out a Ready, because it applies a long entry, for
         example. Returns the messages to send. All else waits for the next Ready, timeouts included."""
+        if isinstance(self.role, Leader):
+            self.role.rounds.allow_for(max(now - self.now, 0.0))  # the driver reads no replies meanwhile
         self._begin_input(now)
         for heartbeat in heartbeats:
             self.step(heartbeat, now)
         role = self.role
         if isinstance(role, Leader) and self.now >= role.heartbeat_due:
             replication.begin_round(self, role)
-            role.has_quorum_until = self.now + self.config.election_timeout  # the driver reads no replies meanwhile
         is_durable = self.log.is_durable and self.hard_state is self.durable_hard_state
         durable_term = self.durable_hard_state.term
         sent: list[Message] = []

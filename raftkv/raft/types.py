@@ -183,8 +183,8 @@ class Config:
     the latest. If the entry is not committed after one to two times this value, the others get it without waiting for
     the heartbeat. 0: the leader sends every entry to all followers at once (tracker/quorum_first.py)."""
     max_apply_bytes: int = 1 << 18
-    """The payload of the entries that one Ready returns to be applied. While a member applies them, it neither sends
-    nor answers heartbeats. So this limit keeps the pause short if the member has many entries to apply."""
+    """The payload of the entries that one Ready returns to be applied. While a member applies them, its other
+    inputs wait. So this limit keeps the wait short if the member has many entries to apply."""
     repairs: bool = True
     """Whether a leader passes the vote of a member that has lost its data to the member's new disk."""
     term_settings: bytes = b""

@@ -38,6 +38,17 @@ def test_leader_without_answers_steps_down_after_its_work():
     assert lone.role != "leader"
 
 
+def test_leader_without_answers_steps_down_although_it_is_often_busy():
+    """Its heartbeats may still arrive. Then the others elect no leader until it has stepped down."""
+    lone = LoneMember()
+    lone.serve()
+    config = lone.raft.config
+    while lone.role == "leader":
+        assert lone.now < 20 * config.election_timeout
+        busy_for(lone, config.heartbeat_interval)
+        lone.wait(config.election_timeout / 2)
+
+
 def test_busy_follower_answers_heartbeats_and_applies_later_what_they_commit():
     lone = follower()
     assert busy_for(lone, 5 * lone.raft.config.election_timeout) == []

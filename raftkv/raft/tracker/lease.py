@@ -105,6 +105,11 @@ class Rounds:
         self._acknowledged.pop(voter, None)
         self._answered_at[voter] = -math.inf
 
+    def allow_for(self, seconds: float) -> None:
+        """Do not count these seconds as silence of the voters. This does not prolong the lease."""
+        self._term_began += seconds
+        self._answered_at = {voter: at + seconds for voter, at in self._answered_at.items()}
+
     def has_acknowledged(self, voter: int, round: int) -> bool:
         return self._acknowledged.get(voter, 0) >= round
 
