@@ -165,7 +165,12 @@ _OF_LEASES = [
     ),
     _mutant(
         "an overdue lease is kept alive while it is revoked",
-        *(_LESSOR, "Lessor.keep_alive", "self._deadlines.get(lease.grant, now + lease.ttl) <= now", "False"),
+        *(_LESSOR, "Lessor.keep_alive", "self._deadlines.get(lease.grant, math.inf) <= self._expired_until", "False"),
+        _TEST_LEASES,
+    ),
+    _mutant(
+        "a lease ends while its renewal waits for the leader",
+        *(_LESSOR, "Lessor._find_overdue", "now - self._checked_at > _STALL_S", "False"),
         _TEST_LEASES,
     ),
     _mutant(

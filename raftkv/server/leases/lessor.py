@@ -11,6 +11,7 @@ revoke leases that its successor has renewed.
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -21,6 +22,8 @@ from raftkv.state.etcd.leases import Lease
 _CHECK_INTERVAL_S: Final = 0.5
 """Each check also records the log time. So a change of the leader loses at most this much of it."""
 _MAX_GRACE_S: Final = 1.0
+_STALL_S: Final = 2 * _CHECK_INTERVAL_S
+"""If checks are further apart, the leader has stalled, for example in a long deletion. Renewals have waited as well."""
 
 
 class LeaseTable(NamedTuple):
@@ -51,8 +54,12 @@ class Lessor:
         self._revoke = revoke
         self._record_time = record_time
         self._grace = min(election_timeout, _MAX_GRACE_S)
-        """A new leader ends no lease for so many seconds, in which the holders can find it."""
-        self._lock = threading.Lock()  # guards the next three
+        """A new leader ends no lease for so many seconds, in which the holders can find it. After a stall, the renewals
+        that have waited get as much time."""
+        self._checked_at = self._grace_until = 0.0
+        self._lock = threading.Lock()  # guards the next four
+        self._expired_until = 0.0
+        """Leases with a deadline up to this time have expired. Only a check moves it."""
         self._term = 0
         """The term in which the deadlines are valid."""
         self._checked_term = 0
@@ -73,11 +80,10 @@ class Lessor:
         """Renew a lease. The caller has confirmed that this member leads `term`. Returns False if the lease has
         expired: its revocation may already be in the log."""
         with self._lock:
-            now = time.monotonic()
             self._enter(term)
-            if self._deadlines.get(lease.grant, now + lease.ttl) <= now:
+            if self._deadlines.get(lease.grant, math.inf) <= self._expired_until:
                 return False
-            self._deadlines[lease.grant] = now + lease.ttl
+            self._deadlines[lease.grant] = time.monotonic() + lease.ttl
             return True
 
     def remaining(self, lease: Lease, term: int, time_ms: int | None) -> int:
@@ -111,11 +117,17 @@ class Lessor:
             return {}
         now, known, leases = time.monotonic(), self._deadlines, table.leases
         if table.term != self._checked_term:
-            self._checked_term = table.term
+            self._checked_term, self._checked_at, self._grace_until = table.term, now, now
             for lease in leases.values():
                 known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
         self._deadlines = {each.grant: known.get(each.grant, now + each.ttl) for each in leases.values()}
-        return {id: lease for id, lease in leases.items() if self._deadlines[lease.grant] <= now}
+        if now - self._checked_at > _STALL_S:
+            # Up to the check before, so that leases also end if one stall follows the other.
+            self._expired_until, self._grace_until = self._checked_at, now + self._grace
+        elif now >= self._grace_until:
+            self._expired_until = now
+        self._checked_at = now
+        return {id: lease for id, lease in leases.items() if self._deadlines[lease.grant] <= self._expired_until}
 
 
 def _rest_of(lease: Lease, time_ms: int | None) -> float:

@@ -111,10 +111,17 @@ class Member:
             self.machine.run(self.unapplied.pop(0))
 
     def pass_time(self, seconds):
-        self.now += seconds
-        self.log_time_ms += round(seconds * 1000)
-        self.lessor.check()
-        self.work()
+        """With a check every half second, and one at the end."""
+        for step in [0.5] * int(seconds // 0.5) + [seconds % 0.5]:
+            self.now += step
+            self.log_time_ms += round(step * 1000)
+            self.lessor.check()
+            self.work()
+
+    def become_overdue(self):
+        """The next check finds that the leases have expired."""
+        self.pass_time(TTL - 0.25)
+        self.now += 0.5
 
     def change_leader(self, clock_jump=0.0):
         """Go on as another leader, which knows only the log."""
@@ -158,8 +165,41 @@ def assert_ends_after(member, seconds):
     assert not member.has_lease
 
 
+def find_overdue(member):
+    """A check has found that the lease has expired, but it is not revoked yet."""
+    member.become_overdue()
+    member.lessor.check()
+    member._inputs.clear()
+
+
 def test_lease_ends_after_its_time(member):
     assert_ends_after(member, TTL)
+
+
+@pytest.mark.parametrize("is_checked_first", [False, True])
+def test_renewal_that_has_waited_for_a_stalled_leader_counts(upgraded, is_checked_first):
+    upgraded.now += 2 * TTL
+    if is_checked_first:
+        upgraded.pass_time(0)
+        upgraded.pass_time(0.9)
+    assert upgraded.renew() == [TTL]
+    assert_ends_after(upgraded, TTL)
+
+
+@pytest.mark.parametrize(("stall", "rest"), [(3, TTL - 3), (2 * TTL, 1.0)])
+def test_stall_prolongs_only_a_lease_that_is_due(upgraded, stall, rest):
+    upgraded.now += stall
+    upgraded.pass_time(0)
+    assert_ends_after(upgraded, rest)
+
+
+def test_lease_ends_although_one_stall_follows_the_other(upgraded):
+    for _ in range(TTL // 2 + 1):
+        assert upgraded.has_lease
+        upgraded.now += 2
+        upgraded.lessor.check()
+        upgraded.work()
+    assert not upgraded.has_lease
 
 
 @pytest.mark.parametrize("clock_jump", [0, 3600, -50], ids=["at once", "after an outage", "with an earlier clock"])
@@ -275,7 +315,7 @@ def test_lease_of_a_lock_does_not_wait_behind_those_of_keys_with_a_time_to_live(
     member.machine.leases.update({id: Lease(TTL, ends_with_keys=True) for id in range(1000, 5000)})
     member.grant()
     member.pass_time(0)
-    member.now += TTL
+    member.become_overdue()
     member.lessor.check()
     member.work(commits=False)
     member.machine.enter(EntryKind.BATCH, member._inputs[0].proposal.payload)
@@ -316,7 +356,7 @@ def test_lease_that_is_granted_again_under_its_id_has_its_full_time(member, is_r
 
 
 def test_lease_that_is_granted_again_after_the_lessor_has_found_the_old_one_lives_on(member):
-    member.now += TTL + 1.1
+    member.become_overdue()
     member.lessor.check()
     member.machine.run(revoke())
     member.grant()
@@ -326,8 +366,9 @@ def test_lease_that_is_granted_again_after_the_lessor_has_found_the_old_one_live
 
 def test_lease_that_the_log_grants_again_lives_on(member):
     """When the lessor finds the old lease, the log already has the entries that end it and grant the new one."""
+    member.become_overdue()
     member.unapplied = [revoke(), grant()]
-    member.pass_time(TTL + 1.1)
+    member.pass_time(0)
     assert member.has_lease
 
 
@@ -339,7 +380,7 @@ def test_lease_has_its_full_time_in_each_new_term_until_all_members_record_renew
 
 def test_former_leader_ends_no_lease(member):
     """It was paused, and another one leads now."""
-    member.now += 2 * TTL
+    member.become_overdue()
     member.lessor.check()
     member.is_leader = False
     member.work()
@@ -351,7 +392,7 @@ def test_former_leader_ends_no_lease(member):
 
 
 def test_lease_is_not_ended_if_leadership_was_lost_after_the_check(member):
-    member.now += 2 * TTL
+    member.become_overdue()
     member.lessor.check()
     member.term = 4
     member.work()
@@ -360,14 +401,14 @@ def test_lease_is_not_ended_if_leadership_was_lost_after_the_check(member):
 
 def test_overdue_lease_cannot_be_kept_alive(member):
     """Its end may be on its way already, and nobody may be told that it lives on."""
-    member.now += 2 * TTL
+    find_overdue(member)
     assert member.renew() == [0]
     assert not member.has_lease
     assert member.renew() == [0]
 
 
 def test_keep_alive_before_the_first_look_at_a_new_term_is_no_reason_to_end_the_lease(member):
-    member.now += 2 * TTL
+    find_overdue(member)
     member.term = 4
     assert member.renew() == [TTL]
     assert_ends_after(member, TTL)
@@ -402,7 +443,7 @@ def test_follower_does_not_ask_the_leader_for_a_lease_without_an_id(member):
 
 
 def test_overdue_lease_whose_end_could_not_be_proposed_is_in_doubt(member):
-    member.now += 2 * TTL
+    find_overdue(member)
     outcomes = []
     member.leases.renew(LEASE, outcomes.append)
     member._inputs[0].caller.answer(Served(member.machine.leases[LEASE]))
