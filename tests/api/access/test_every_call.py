@@ -159,7 +159,7 @@ IN_STREAMS = {
 
 
 def test_every_kind_of_request_in_a_stream_is_known():
-    others = {"id", "message", "auth_revision", "is_anonymous"}
+    others = {"id", "message", "auth_revision", "is_anonymous", "sender"}
     assert {field.name for field in wire.ClientRequest.DESCRIPTOR.fields} == {*OF_MEMBERS, *IN_STREAMS, *others}
 
 
