@@ -141,10 +141,12 @@ def test_settings_page_has_every_key_with_its_default_and_range():
 
 
 def test_example_of_a_settings_file_can_be_read(tmp_path):
-    [example] = re.findall(r"```ini\n(.*?)```", (ROOT / "docs/settings.md").read_text(encoding="utf-8"), re.DOTALL)
+    examples = re.findall(r"```ini\n(.*?)```", (ROOT / "docs/settings.md").read_text(encoding="utf-8"), re.DOTALL)
     file = tmp_path / "config.ini"
-    file.write_text(example)
-    assert load_config(file) != NodeConfig()
+    assert examples
+    for example in examples:
+        file.write_text(example)
+        assert load_config(file) != NodeConfig()
 
 
 # ---- Messages --------------------------------------------------------------------------------------------------------

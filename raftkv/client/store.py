@@ -28,7 +28,7 @@ from raftkv.client.pipeline.answers import plain
 from raftkv.client.pipeline.calls import CALL, Call, RequestOutcome
 from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, Member
-from raftkv.protocol.checks import check_transaction
+from raftkv.protocol.checks import MAX_OPERATIONS, check_transaction
 from raftkv.protocol.errors import RequestError, RequestFailed
 from raftkv.protocol.member_call import MemberCall
 from raftkv.protocol.operations import Operation
@@ -208,7 +208,10 @@ class RemoteStore:
         try:
             check_transaction(request)
         except RequestFailed as failed:
-            raise WrongValue(f"{plain(str(failed))}; {NOT_DONE}", "INVALID_ARGUMENT") from None
+            reason = plain(str(failed))
+            if failed.error is RequestError.TOO_MANY_OPERATIONS:
+                reason += f": this library sends at most {MAX_OPERATIONS}, whatever MAX_TXN_OPS is, so split it"
+            raise WrongValue(f"{reason}; {NOT_DONE}", "INVALID_ARGUMENT") from None
         outcome = await self._write(request_operation(RequestKind.TXN, request), deadline)
         response = rpc.TxnResponse.FromString(outcome.response)
         if not outcome.response:

@@ -112,7 +112,8 @@ def parse(key: str, field: Field[Any], written: str) -> Any:
     except ConfigError:
         raise
     except (ValueError, KeyError):
-        raise ConfigError(f"{key} must be {expected(field)}, not {written!r}") from None
+        hint = "; write it without commas" if kind == "number" and re.search(r"\d,\d", written) else ""
+        raise ConfigError(f"{key} must be {expected(field)}, not {written!r}{hint}") from None
     check(key, field, value)
     return value
 

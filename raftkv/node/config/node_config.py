@@ -207,7 +207,7 @@ class NodeConfig:
         if self.max_batch_bytes > self.max_waiting_bytes:
             raise ConfigError(
                 f"MAX_WAITING_BYTES {self.max_waiting_bytes} is less than MAX_BATCH_BYTES {self.max_batch_bytes}: "
-                f"the largest batch would always be refused"
+                f"the largest batch would always be refused, so raise it to at least {self.max_batch_bytes}"
             )
 
 

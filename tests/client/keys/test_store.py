@@ -96,6 +96,11 @@ def test_transaction_that_can_never_be_carried_out_is_a_value_error(call):
         call("transact", rpc.TxnRequest(success=[put(b"a", b"1"), put(b"a", b"2")]))
 
 
+def test_transaction_with_too_many_operations_names_the_limit_of_the_library(call):
+    with pytest.raises(WrongValue, match="too many operations in txn request: this library sends at most 128"):
+        call("transact", rpc.TxnRequest(success=[put(b"%d" % n, b"") for n in range(129)]))
+
+
 # ---- answers that are lost -------------------------------------------------------------------------------------------
 
 

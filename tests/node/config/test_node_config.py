@@ -214,6 +214,13 @@ def test_value_that_does_not_parse_is_refused_by_the_keys_name(config_file, text
         assert refusal(config_file, f"{key} = {text}\n") == f"{key} must be {expected}, not {text!r}"
 
 
+@pytest.mark.parametrize(
+    "line", ["MAX_REQUEST_BYTES = 1,536 KiB", "MAX_TXN_OPS = 1,000", "HISTORY_RETENTION = 3,600 s"]
+)
+def test_number_with_commas_is_refused_with_a_hint(config_file, line):
+    assert refusal(config_file, f"{line}\n").endswith("; write it without commas")
+
+
 def test_invalid_number_is_refused(config_file):
     for key, default in EVERY_KEY.items():
         for text in {float: ("nan", "inf", "-inf", "-1", "1e99"), int: ("-1", str(2**63), "1" + 400 * "0")}.get(
@@ -262,4 +269,6 @@ def test_a_raised_limit_on_requests_must_fit_into_a_batch(config_file):
 
 
 def test_the_largest_batch_must_be_allowed_to_wait(config_file):
-    assert refusal(config_file, "MAX_WAITING_BYTES = 4194303\n").startswith("MAX_WAITING_BYTES 4194303 is less than")
+    message = refusal(config_file, "MAX_WAITING_BYTES = 4194303\n")
+    assert message.startswith("MAX_WAITING_BYTES 4194303 is less than")
+    assert message.endswith("raise it to at least 4194304")
