@@ -332,6 +332,7 @@ def commit_by_quorum(member: Member, leader: Leader) -> None:
 def follower_waits(member: Member, leader: Leader, peer: int) -> None:
     if peer in leader.progress:
         leader.progress[peer].awaited_index = member.log.last_index
+        leader.quorum_first.prefer(peer, leader.progress, member.configuration.voters, member.now)
         _send_commit(member, leader, peer)
 
 

@@ -65,6 +65,14 @@ class QuorumFirst:
             self.delayed = frozenset(by_speed[needed:])
             self.delayed_after, self._bytes = last_index, 0
 
+    def prefer(self, peer: int, progress: Mapping[int, Progress], voters: Collection[int], now: float) -> None:
+        """This follower gets the entries at once anyway. If it is fast enough, delay another one in its place."""
+        if peer in self.delayed and progress[peer].response_time(now) < self._patience:
+            for other in voters:
+                if other in progress and other not in self.delayed and not progress[other].is_waiting:
+                    self.delayed = self.delayed - {peer} | {other}
+                    return
+
     def send_to_all(self) -> None:
         """Delay no follower until the next choice."""
         self.delayed, self.check_at = frozenset(), math.inf

@@ -38,9 +38,9 @@ may get this much before the hub checks whether its client reads."""
 _MAX_TAKEN: Final = 16
 """The most copies that may wait for the hub's thread. Beyond that, `follow` discards them, and the thread reads the
 history."""
-_MANY_WATCHERS, _REST_S, _LONGEST_REST_S = 20, 0.0001, 0.02
-"""After a round that has served many watchers, the hub rests for a time that grows with their number. Changes of this
-time then share a response, which costs node and client little more than a response with one change."""
+_MANY_WATCHERS, _REST_S, _LONGEST_REST_S = 20, 0.0003, 0.05
+"""After a round in which many watchers have got the same changes, the hub rests for a time that grows with their
+number. The changes of this time share a response, which costs node and client little more than one with one change."""
 _PAUSE_S: Final = 0.05
 """The pause after a failed read, and before the next check whether all members run a version that keeps a history."""
 
@@ -107,7 +107,7 @@ class WatchHub:
         self._stopping = False
         self._next_progress = 0.0
         self._served = 0
-        """How many watchers the last round has sent changes to."""
+        """How many watchers have got the same changes as another one in the last round."""
         self._is_recorded = False
         self._thread = threading.Thread(target=self._run, name="watches", daemon=True)
 
@@ -281,6 +281,7 @@ class WatchHub:
         now = time.monotonic()
         for group, changes in watchers.divide(found.changes):
             first = mod_revision_of(changes[0].record)
+            self._served += len(group) - 1
             shared: dict[tuple[int, int], list[bytes]] = {}
             for watcher in group:
                 begin = 0 if watcher.next_revision <= first else _position_in(changes, watcher.next_revision)
@@ -299,7 +300,6 @@ class WatchHub:
                 for response in responses:
                     watcher.sink.send(response + watcher.encoded_id)
                 sinks.add(watcher.sink)
-                self._served += 1
                 watcher.next_revision = found.revision + 1
                 watcher.notified_at = now
         for sink in sinks:

@@ -9,7 +9,7 @@ import pytest
 from raftkv.raft.configuration import Add, Remove
 from raftkv.raft.messages import AppendEntries, Message, TimeoutNow
 from raftkv.raft.tracker.quorum_first import MAX_DELAYED_BYTES
-from raftkv.raft.types import Config
+from raftkv.raft.types import Config, EntryKind, Proposal
 from tests.support.lone_member import DEFAULTS, LoneMember, only
 
 HEARTBEAT, PATIENCE = DEFAULTS.heartbeat_interval, DEFAULTS.patience
@@ -66,7 +66,16 @@ def test_delayed_follower_that_waits_gets_the_entry_and_then_the_commit_index_on
     (notice,) = only(AppendEntries, lone.step(lone.ack(2), lone.ack(3)))
 
     assert (notice.recipient, notice.leader_commit, notice.is_notice) == (3, lone.raft.log.last_index, True)
-    assert served(lone.propose("SET k 2")) == {2: 1}, "it is delayed again"
+    assert served(lone.propose("SET k 2")) == {3: 1}, "it has taken the other follower's place"
+
+
+def test_entry_is_sent_to_all_if_the_follower_that_waits_does_not_answer() -> None:
+    lone = after_heartbeat()
+    lone.raft.propose(Proposal(EntryKind.TEXT, b"SET k 1"), lone.raft.now)
+    lone.raft.follower_waits(3, lone.raft.now)
+    assert served(lone.step()) == {3: 1}
+
+    assert served(lone.wait(PATIENCE)) == {2: 1}
 
 
 def test_follower_that_waits_for_an_entry_that_it_has_learns_that_it_is_committed() -> None:
