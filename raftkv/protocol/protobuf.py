@@ -14,6 +14,8 @@ from typing import Final
 LogEntry = tuple[int, bytes, bytes, int]
 """term, operation, payload and time_ms."""
 
+MAX_MESSAGE_BYTES: Final = (1 << 31) - 1
+"""The largest message that protobuf allows."""
 _BYTES: Final = [bytes([number]) for number in range(0x100)]
 _CONTINUED: Final = _BYTES[0x80:]
 _SHORT: Final = _BYTES[:0x80] + [low + high for high in _BYTES[1:0x80] for low in _CONTINUED]

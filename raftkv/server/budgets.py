@@ -9,6 +9,8 @@ Clients that do not read their answers must not affect the others:
   otherwise the largest answers could never be sent.
 * When half of the room is used, it is *short*. Then a stream with SMALL_ANSWER_BYTES or more of unsent answers
   processes no further request.
+* Answers of etcd's API that are sent in pieces may use a further eighth. Otherwise a single large answer that is not
+  read would block all lists for minutes.
 * MAX_SHARE_PER_ADDRESS limits how much of the room for large answers one address may use.
 * No thread waits for room, because that would delay other calls. If there is no room, a request is refused at once.
 * While room is short, a client with more than SMALL_ANSWER_BYTES of unsent answers is disconnected if it reads no whole
@@ -90,6 +92,9 @@ class AnswerBudget:
         self._limit = limit
         self._half = limit // 2
         self._share = int(self._half * share)
+        self.spare_bytes = limit // 8
+        self.is_spare_used_up = False
+        """Whether answers of etcd's API wait for room. Their sender sets this."""
         self._used = [0, 0]
         """The bytes used by small answers, and by large ones."""
         self._lock = threading.Lock()  # guards the above
@@ -100,6 +105,10 @@ class AnswerBudget:
     def is_short(self) -> bool:
         """Whether only small answers have room. This may change at any time, unless the caller holds the lock."""
         return sum(self._used) >= self._half
+
+    def lacks_room(self, is_sent_whole: bool) -> bool:
+        """Whether a further large answer could not be sent now."""
+        return self.is_short and (is_sent_whole or self.is_spare_used_up)
 
     def is_short_for(self, account: Account) -> bool:
         """Whether only small answers have room for clients at this address, because room is short or they have used

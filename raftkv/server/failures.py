@@ -10,10 +10,9 @@ from raftkv.protocol.errors import RequestError
 from raftkv.rpc import StatusCode
 
 UNKNOWN, INVALID_ARGUMENT, _NOT_FOUND, _PERMISSION_DENIED, _RESOURCE_EXHAUSTED = 2, 3, 5, 7, 8
-_FAILED_PRECONDITION, _UNIMPLEMENTED, _INTERNAL, _UNAVAILABLE, UNAUTHENTICATED = 9, 12, 13, 14, 16
+_FAILED_PRECONDITION, _UNIMPLEMENTED, _INTERNAL, _UNAVAILABLE, _DATA_LOSS, UNAUTHENTICATED = 9, 12, 13, 14, 15, 16
 STATUSES: Final[Mapping[int, StatusCode]] = {status.value[0]: status for status in StatusCode}
 _LARGER_THAN_MAX: Final = "grpc: received message larger than max"
-_READ_LESS: Final = "read in pages (limit), or with RangeStream; if the request has writes, they have been applied"
 
 
 class Failure(NamedTuple):
@@ -42,11 +41,13 @@ def response_too_large(size: int, limit: int) -> Failure:
     return Failure(_RESOURCE_EXHAUSTED, f"grpc: trying to send message larger than max ({size} vs. {limit})")
 
 
-def too_large_for_grpcio(size: int, limit: int) -> Failure:
+def applied_without_response(revision: int, succeeded: bool) -> Failure:
+    """Not RESOURCE_EXHAUSTED: that is 429 in JSON, which makes HTTP clients and proxies repeat the request."""
+    branch = "" if succeeded else " (its comparisons did not hold)"
     return Failure(
-        _RESOURCE_EXHAUSTED,
-        f"the answer has {size} bytes, and with TRANSPORT = grpcio at most {limit} are sent at once (half of "
-        f"MAX_UNSENT_BYTES): {_READ_LESS}",
+        _DATA_LOSS,
+        f"the request was applied at revision {revision}{branch}, but its answer is too large: do not repeat it; read "
+        "the keys in pages (limit), or with RangeStream",
     )
 
 
@@ -72,7 +73,9 @@ TOO_MANY_REQUESTS: Final = Failure(UNKNOWN, "etcdserver: too many requests")
 TOO_MANY_READS: Final = Failure(
     _RESOURCE_EXHAUSTED, "too many large reads wait, or their answers are not read (MAX_UNSENT_BYTES): try again later"
 )
-TOO_MANY_KEYS: Final = Failure(_RESOURCE_EXHAUSTED, f"the ranges of the transaction have too many keys: {_READ_LESS}")
+TOO_MANY_KEYS: Final = Failure(
+    _RESOURCE_EXHAUSTED, "the ranges of the transaction have too many keys: read in pages (limit), or with RangeStream"
+)
 NOT_LEADER: Final = Failure(_FAILED_PRECONDITION, "etcdserver: not leader")
 BAD_TRANSFEREE: Final = Failure(_FAILED_PRECONDITION, "etcdserver: bad leader transferee")
 MEMBER_NOT_FOUND: Final = Failure(_NOT_FOUND, "etcdserver: member not found")

@@ -49,6 +49,10 @@ def _attempt(read: Callable[[StateMachine], T]) -> Callable[[StateMachine], tupl
     return attempt
 
 
+def _never(_: bool) -> bool:
+    return False
+
+
 def _reply_message(reply: Reply, outcome: object) -> None:
     reply(rpc.TxnResponse.FromString(outcome.encode()) if isinstance(outcome, LargeResponse) else outcome)
 
@@ -63,7 +67,7 @@ class KV:
         run_in_background: RunInBackground,
         max_operations: int,
         max_request_bytes: int = checks.MAX_REQUEST_BYTES,
-        lacks_room: Callable[[], bool] = bool,
+        lacks_room: Callable[[bool], bool] = _never,
     ) -> None:
         """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
         `max_request_bytes` is the size of the largest write. For `lacks_room` see `RangeReads`."""
@@ -79,7 +83,9 @@ class KV:
         checks.check_range(request)
         self.ranges.begin([request], partial(read_range, request=request), caller, reply, request.serializable)
 
-    def encoded_range(self, request: rpc.RangeRequest, caller: Caller, reply: Reply) -> Pending | None:
+    def encoded_range(
+        self, request: rpc.RangeRequest, caller: Caller, reply: Reply, is_sent_whole: bool = False
+    ) -> Pending | None:
         """Like `range`, for a client: the response may also be encoded already, or be a `LargeResponse`."""
         key, is_serializable = request.key, request.serializable
         # Two bytes precede a key of less than 128 bytes, and `serializable` has two. A request with a longer key, or
@@ -87,7 +93,7 @@ class KV:
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
             checks.check_range(request)
             select = partial(range_response, request=request)
-            return self.ranges.begin([request], select, caller, reply, is_serializable)
+            return self.ranges.begin([request], select, caller, reply, is_serializable, is_sent_whole)
         backend = self._backend
 
         def read(machine: StateMachine) -> object:

@@ -21,6 +21,7 @@ from raftkv.server.failures import TOO_MANY_READS, Failure, failure_of
 from raftkv.server.host import RunInBackground
 from raftkv.server.methods import Pending, Reply
 from raftkv.state.etcd.ranges import RangeCopy, bounds_of_all, copy_ranges, may_return_many, takes_long
+from raftkv.state.etcd.responses import LargeResponse
 from raftkv.state.machine import StateMachine
 from raftkv.state.sorting import Sorter
 from raftkv.state.store import Store
@@ -45,9 +46,10 @@ class RangeReads:
         backend: Backend,
         sorter: Sorter,
         run_in_background: RunInBackground,
-        lacks_room: Callable[[], bool],
+        lacks_room: Callable[[bool], bool],
     ) -> None:
-        """`lacks_room` tells whether unsent answers take so much memory that no further large one should be made."""
+        """`lacks_room` tells whether unsent answers take so much memory that no further large one should be made. Its
+        argument: whether that one would be in memory as a whole."""
         self.backend = backend
         self.sorter = sorter
         self.run_in_background = run_in_background
@@ -58,10 +60,17 @@ class RangeReads:
         self._is_reading = False
 
     def begin(
-        self, ranges: list[RangeRequest], read: Read, caller: Caller, reply: Reply, is_serializable: bool
+        self,
+        ranges: list[RangeRequest],
+        read: Read,
+        caller: Caller,
+        reply: Reply,
+        is_serializable: bool,
+        is_sent_whole: bool = False,
     ) -> Pending:
         """Reply with the result of `read`, which may read only these ranges. Call `Backend.run` afterwards."""
         begun = RangeRead(self, ranges, read, caller, reply)
+        begun.is_sent_whole = is_sent_whole
         begun.attempt(is_serializable)
         return begun
 
@@ -102,8 +111,7 @@ class RangeReads:
         with self._lock:
             if self._is_reading:
                 return False
-            lacks_room = self._lacks_room()
-            ready = [read for read in self._waiting if not (lacks_room and read.needs_room)]
+            ready = [read for read in self._waiting if not (read.needs_room and self._lacks_room(read.is_sent_whole))]
             if not ready:
                 return False
             del self._waiting[ready[0]]
@@ -115,7 +123,7 @@ class RangeReads:
 class RangeRead(Pending):
     def __init__(self, reads: RangeReads, ranges: list[RangeRequest], read: Read, caller: Caller, reply: Reply) -> None:
         self.reply = reply
-        self.needs_room = False
+        self.needs_room = self.is_sent_whole = False
         self._reads = reads
         self._ranges = ranges
         self._read = read
@@ -161,6 +169,8 @@ class RangeRead(Pending):
             self.needs_room = any(may_return_many(each) for each in self._ranges)
             self._reads.await_turn(self)
         else:
+            if isinstance(outcome, LargeResponse) and outcome.has_copies:
+                outcome.read_copies()  # a transaction's other ranges have displaced the order that made one quick
             outcome.header.MergeFromString(self._reads.backend.encoded_header(self._revision))
             self.reply(outcome)
 

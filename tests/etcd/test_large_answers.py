@@ -3,6 +3,10 @@
 import base64
 import json
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from unittest.mock import Mock
 from urllib.request import urlopen
 
 import grpc
@@ -10,11 +14,20 @@ import pytest
 from google.protobuf import json_format
 
 from raftkv import Get, Put
+from raftkv.api.etcd.large_answers import LargeAnswers
 from raftkv.local.ports import Port
+from raftkv.server.budgets import AnswerBudget
+from raftkv.state.etcd import responses
+from raftkv.state.etcd.transactions import transact
 from raftkv.testing import RaftCluster
+from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2_grpc import RaftNodeStub
+from tests.support.compiled import plain_only
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import long_test
+from tests.support.processes import wait_until
+from tests.support.request_machine import Machine
 
 LARGE = {"key": b"large/", "range_end": b"large0"}
 VALUES = {b"large/%02d" % number: bytes([number]) * 150_000 for number in range(20)}
@@ -96,20 +109,73 @@ def test_library_gets_large_answers(node):
 
 
 @pytest.mark.parametrize("reads", [1, pytest.param(12, marks=long_test)])
-def test_library_gets_what_a_transaction_has_read(node, reads):
-    """Twelve are too many for one answer."""
+def test_library_gets_what_a_transaction_has_read_between_its_writes(node, reads):
+    """No revision has this state, so the client could not read it again."""
     client, _, _ = node
-    result = client.transaction(then=[Put("other", "value"), *[Get(prefix="large/")] * reads])
+    result = client.transaction(then=[Put("other", "value"), *[Get(prefix="large/")] * reads, Put("last", "value")])
     assert [values_of(found) == VALUES for found in result.reads] == [True] * reads
 
 
-def test_answer_that_grpcio_would_need_too_much_memory_for_is_refused_but_can_be_streamed():
+def test_grpcio_sends_an_answer_that_exceeds_the_room():
     settings = {"TRANSPORT": "grpcio", "MAX_UNSENT_BYTES": "4 MiB"}
     with RaftCluster(1, settings) as cluster, Calls(cluster.addresses[0]) as calls:
         fill(cluster)
-        with pytest.raises(grpc.RpcError, match=r"MAX_UNSENT_BYTES.*read in pages"):
-            calls.KV.Range(**LARGE)
-        assert values_of(kv for part in calls.KV.RangeStream(**LARGE) for kv in part.range_response.kvs) == VALUES
+        assert values_of(calls.KV.Range(**LARGE).kvs) == VALUES
+        assert values_of(calls.KV.DeleteRange(**LARGE, prev_kv=True).prev_kvs) == VALUES
+
+
+@contextmanager
+def room_taken_by_the_library(cluster):
+    """As if a program was paused while it read. With 16 MiB of room, the node would disconnect it after minutes."""
+    read = wire.ClientRequest(id=1, call="Range", message=rpc.RangeRequest(**LARGE).SerializeToString())
+    done = threading.Event()
+
+    def requests():
+        yield read.SerializeToString()
+        done.wait()
+
+    def is_short():
+        probe = RaftNodeStub(other).ServeClientStream(iter([read]), timeout=30)
+        if next(reply for reply in probe if reply.id).code:
+            return True
+        streams.append(paused.stream_stream("/RaftNode/ServeClientStream")(requests()))
+        return False
+
+    address, streams = cluster.addresses[0], []
+    with (
+        grpc.insecure_channel(address, [("grpc.http2.bdp_probe", 0)]) as paused,
+        grpc.insecure_channel(address) as other,
+    ):
+        try:
+            assert any(is_short() for _ in range(100))
+            yield
+        finally:
+            done.set()
+
+
+@long_test
+def test_paused_program_does_not_block_large_answers_of_etcds_api():
+    with RaftCluster(1, {"MAX_UNSENT_BYTES": "16 MiB", "CALL_TIMEOUT": 300}) as cluster:
+        fill(cluster)
+        with Calls(cluster.addresses[0]) as calls, room_taken_by_the_library(cluster):
+            for begin in range(0, 1200, 100):
+                puts = [
+                    rpc.PutRequest(key=b"many/%d" % number, value=bytes(100)) for number in range(begin, begin + 100)
+                ]
+                calls.KV.Txn(success=[rpc.RequestOp(request_put=put) for put in puts])
+            assert values_of(calls.KV.Range(**LARGE, timeout=20).kvs) == VALUES
+            assert len(calls.KV.Range(key=b"many/", range_end=b"many0", timeout=20).kvs) == 1200
+
+
+@long_test
+def test_what_a_transaction_has_read_waits_for_room():
+    with RaftCluster(1, {"MAX_UNSENT_BYTES": "16 MiB", "CALL_TIMEOUT": 300}) as cluster, ThreadPoolExecutor() as pool:
+        client, other = fill(cluster), cluster.client(timeout=30)
+        with room_taken_by_the_library(cluster):
+            then = [Put("first", "value"), *[Get(prefix="large/")] * 3, Put("last", "value")]
+            result = pool.submit(client.transaction, then=then)
+            wait_until(lambda: other.get("last"), "the transaction is applied")
+        assert [values_of(found) == VALUES for found in result.result().reads] == [True] * 3
 
 
 @long_test
@@ -143,3 +209,17 @@ def test_previous_values_of_a_deletion_arrive_whole_by_grpc_and_as_json(node):
             client.set(key, value)
         response = delete()
         assert (values_of(response.prev_kvs), response.deleted, response.header.revision > 0) == (expected, 4, True)
+
+
+@plain_only
+@pytest.mark.parametrize(
+    ("operations", "code", "text"),
+    [([READ], "RESOURCE_EXHAUSTED", "too many keys"), ([PUT, READ], "DATA_LOSS", "was applied at revision 7")],
+)
+def test_error_in_place_of_an_answer_tells_whether_the_request_was_applied(monkeypatch, operations, code, text):
+    monkeypatch.setattr(responses, "MAX_KEYS_OF_TRANSACTION", 0)
+    response, call = transact(Machine(), rpc.TxnRequest(success=operations)), Mock()
+    response.header.revision = 7
+    LargeAnswers(AnswerBudget(1 << 20), lambda work: work()).respond(call, response)
+    status, details = call.finish.call_args.args
+    assert (status.name, text in details) == (code, True)

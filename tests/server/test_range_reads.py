@@ -18,7 +18,7 @@ from tests.support.request_machine import Machine
 
 class Reader:
     def __init__(self):
-        machine = Machine()
+        self.machine = machine = Machine()
         for number in range(1100):
             machine.put(b"%04d" % number, b"", 0, 1)
         host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
@@ -26,7 +26,7 @@ class Reader:
         host.run_queued = lambda: None
         self.background, self.replies, self.lacks_room = [], [], False
         backend, sorter = Backend(host, link=None, timeout=10.0), Sorter(machine, None)
-        self.kv = KV(backend, sorter, self.background.append, 128, lacks_room=lambda: self.lacks_room)
+        self.kv = KV(backend, sorter, self.background.append, 128, lacks_room=lambda _: self.lacks_room)
 
     def read(self, name, **options):
         request = rpc.RangeRequest(key=b"\0", range_end=b"\0", **options)
@@ -70,3 +70,15 @@ def test_read_that_has_waited_for_too_long_is_refused(monkeypatch: pytest.Monkey
     monkeypatch.setattr(range_reads, "LONGEST_WAIT_S", 0.0)
     reader.kv.ranges.tick()
     assert reader.replies == [("all", TOO_MANY_READS)]
+
+
+def test_range_is_read_although_earlier_ones_of_its_transaction_have_made_it_slow():
+    """The index keeps the order of creation for only a few ranges."""
+    reader, oldest = Reader(), {"sort_target": "CREATE", "limit": 1}
+    grown = rpc.RangeRequest(key=b"0100", range_end=b"2", **oldest)
+    reader.kv.encoded_range(grown, UNCHECKED, lambda _: None)
+    reader.machine.put(b"1100", b"", 0, 1)
+    others = [rpc.RangeRequest(key=b"0", range_end=b"%04d" % end, **oldest) for end in range(50, 60)]
+    request = rpc.TxnRequest(success=[rpc.RequestOp(request_range=each) for each in [grown, *others]])
+    reader.kv.txn(request, UNCHECKED, reader.replies.append)
+    assert [len(each.response_range.kvs) for each in reader.replies[0].responses] == [1] * 11

@@ -2,7 +2,8 @@
 
 One thread does this for all calls, a piece at a time: several busy threads would be no faster, and would keep the
 interpreter's lock from the heartbeats. An answer counts in the `AnswerBudget` with what it has in memory at a time.
-While room is short, further answers wait. They take little memory then, since they only refer to their records.
+While room is short and the spare room is used up, further answers wait. They take little memory then, since they only
+refer to their records.
 """
 
 from __future__ import annotations
@@ -14,12 +15,12 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.api.etcd.admission import finish
-from raftkv.protocol.protobuf import field_head
+from raftkv.protocol.protobuf import MAX_MESSAGE_BYTES, field_head
 from raftkv.rpc import messages
 from raftkv.rpc.call import Call, at_end
 from raftkv.rpc.methods import Run
 from raftkv.server.budgets import AnswerBudget
-from raftkv.server.failures import TOO_MANY_KEYS, response_too_large, too_large_for_grpcio
+from raftkv.server.failures import TOO_MANY_KEYS, Failure, applied_without_response, response_too_large
 from raftkv.state.etcd.responses import LargeResponse
 from raftkv.state.pauses import let_others_run
 
@@ -27,8 +28,6 @@ AT_ONCE_BYTES: Final = 2 << 20
 """An answer up to this size, such as the usual page of a list, is encoded in one step, and need not be measured."""
 _AT_ONCE_MEMORY: Final = 32 << 10
 """The same for `LargeResponse.memory`, which grows with the number of keys."""
-_MAX_MESSAGE_BYTES: Final = (1 << 31) - 1
-"""The largest message that protobuf allows."""
 _COPIES: Final = 2
 """How often a piece is in memory while it is sent."""
 _RANGE_RESPONSE: Final = 0x0A
@@ -46,29 +45,30 @@ def stream_message(range_response: bytes) -> bytes:
 class LargeAnswers:
     """Safe from any thread."""
 
-    def __init__(self, budget: AnswerBudget, max_unsent_bytes: int, run: Run) -> None:
+    def __init__(self, budget: AnswerBudget, run: Run) -> None:
         """`run` passes work to a single thread."""
         self._budget = budget
-        self._max_whole_bytes = max_unsent_bytes // _COPIES
         self._run = run
         self._waiting: dict[_Answer, None] = {}
         """In order. Single operations on a dict are atomic."""
+        self._on_spare: set[_Answer] = set()
+        """The answers that have begun while room was short."""
 
     def respond(self, call: Any, response: LargeResponse) -> None:
         """Answer with one message."""
         size = response.size
         if response.has_too_many_keys:
-            finish(call, TOO_MANY_KEYS)
+            _fail(call, response, TOO_MANY_KEYS)
         elif hasattr(call, "json_pieces"):
             self._add(call, response, 2 * response.largest_piece, call.json_pieces(response), call.send_json)
         elif size <= AT_ONCE_BYTES and response.memory <= _AT_ONCE_MEMORY:
             self._add(call, response, size, _at_once(call, response), call.send)
         elif isinstance(call, Call):
             self._add(call, response, response.largest_piece, _in_pieces(call, response), call.send_piece)
-        elif size <= self._max_whole_bytes:
+        elif size <= MAX_MESSAGE_BYTES:
             self._add(call, response, size, _whole(call, response), call.send)
         else:
-            finish(call, too_large_for_grpcio(size, self._max_whole_bytes))
+            _fail(call, response, response_too_large(size, MAX_MESSAGE_BYTES))
 
     def stream(self, call: Any, response: LargeResponse) -> None:
         """Answer a call of RangeStream."""
@@ -76,7 +76,7 @@ class LargeAnswers:
 
     def tick(self) -> None:
         """Go on if answers of another API have left room."""
-        if self._waiting:
+        if self._waiting or self._budget.is_spare_used_up:
             self._run(self._admit)
 
     def _add(self, call: Any, response: LargeResponse, at_a_time: int, pieces: Iterator[bytes], write: Write) -> None:
@@ -87,17 +87,22 @@ class LargeAnswers:
 
     def _admit(self) -> None:
         budget = self._budget
+        spare = budget.spare_bytes - sum([answer.size for answer in self._on_spare.copy()])
         for answer in [*self._waiting]:
-            if budget.is_short:
-                return
-            if not budget.is_short_for(answer.account):
-                self._waiting.pop(answer, None)
-                budget.charge(answer.size, account=answer.account)
-                budget.watch(answer)
-                at_end(answer.call, partial(self._release, answer))
-                answer.step()
+            if budget.is_short_for(answer.account):
+                if answer.size > spare:
+                    continue
+                spare -= answer.size
+                self._on_spare.add(answer)
+            self._waiting.pop(answer, None)
+            budget.charge(answer.size, account=answer.account)
+            budget.watch(answer)
+            at_end(answer.call, partial(self._release, answer))
+            answer.step()
+        budget.is_spare_used_up = bool(self._waiting)
 
     def _release(self, answer: _Answer) -> None:
+        self._on_spare.discard(answer)
         self._budget.forget(answer)
         self._budget.release(answer.size, answer.account)
         self.tick()
@@ -139,6 +144,12 @@ class _Answer:
         self.call.cancel()
 
 
+def _fail(call: Any, response: LargeResponse, failure: Failure) -> None:
+    if response.is_of_write:
+        failure = applied_without_response(response.header.revision, getattr(response.message, "succeeded", True))
+    finish(call, failure)
+
+
 def _at_once(call: Any, response: LargeResponse) -> Iterator[bytes]:
     call.respond(response.encode())
     yield from ()
@@ -151,8 +162,8 @@ def _measure(response: LargeResponse) -> Iterator[bytes]:
 def _in_pieces(call: Call, response: LargeResponse) -> Iterator[bytes]:
     yield from _measure(response)
     size = response.encoded_size()
-    if size > _MAX_MESSAGE_BYTES:
-        finish(call, response_too_large(size, _MAX_MESSAGE_BYTES))
+    if size > MAX_MESSAGE_BYTES:
+        _fail(call, response, response_too_large(size, MAX_MESSAGE_BYTES))
         return
     yield messages.head(size)
     yield from response.pieces()

@@ -52,9 +52,7 @@ class EtcdApi:
         self._cluster = Cluster(host, backend, server.member_changes, server.directory, background, listener.has_tls)
         self._maintenance = Maintenance(host, backend, server.kv, background, lambda: list(host.state.alarms))
         self.admission = Admission(host.status, server.election_timeout, server.timeout)
-        self.large_answers = large = LargeAnswers(
-            server.answers, server.limits.max_unsent_bytes, listener.pool("answers")
-        )
+        self.large_answers = large = LargeAnswers(server.answers, listener.pool("answers"))
 
         methods, loop, admit = listener.methods, listener.client_loop, self.admission.stream
         for name, (request_type, method) in self._unary_methods().items():

@@ -21,7 +21,7 @@ the client then sent the write once more, it would be applied after them. So the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import is_not
@@ -32,7 +32,7 @@ from google.protobuf.message import DecodeError
 from raftkv.api.guard import refusal_of
 from raftkv.api.native.context import ClientContext
 from raftkv.api.native.session_ids import SessionIds
-from raftkv.api.native.stream_requests import PATH, AnswerStream, StreamRequests
+from raftkv.api.native.stream_requests import PATH, AnswerStream, Encode, StreamRequests
 from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import (
     ASK_AGAIN,
@@ -213,7 +213,7 @@ class CheckedRequests:
     def is_full(self) -> bool:
         return self._stream.is_full()
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Iterable[bytes] = ()) -> None:
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None) -> None:
         if Status.FAILED in reply.statuses and _has_outdated_write(reply):
             # The client sends this write again, so no later one may be applied now. Set this before the write leaves
             # `_open`: in between, another thread could accept the next write.
@@ -224,7 +224,7 @@ class CheckedRequests:
                 if done.read is not None:
                     done.read.check()
             except Denied as denied:
-                refusal, rest = refusal_of(PATH, denied), ()
+                refusal, encode = refusal_of(PATH, denied), None
                 if reply.found:  # the client asks again, and then each key is checked separately
                     reply = wire.ClientReply(id=reply.id, found=bytes([ASK_AGAIN]) * len(reply.found))
                 else:
@@ -234,7 +234,7 @@ class CheckedRequests:
                 reply.results[0].value = reply.session
             if done.denied:
                 _add_denied(reply, done.denied, done.is_write)
-        self._stream.answer(reply, reserved, rest)
+        self._stream.answer(reply, reserved, encode)
 
 
 def _has_outdated_write(reply: wire.ClientReply) -> bool:

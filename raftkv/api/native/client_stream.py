@@ -11,14 +11,13 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from itertools import chain
 from typing import Final
 
 from raftkv.api.native.checked_requests import CheckedRequests
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.stream_requests import StreamRequests
+from raftkv.api.native.stream_requests import Encode, StreamRequests
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, at_end
 from raftkv.rpc.messages import HEAD_BYTES
@@ -190,11 +189,9 @@ class ClientStream:
 
     # ---- answers -----------------------------------------------------------------------------------------------------
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Iterable[bytes] = ()) -> None:
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None) -> None:
         """See `AnswerStream`."""
-        data = reply.SerializeToString()
-        if rest:
-            data = join_slowly(chain([data], rest))
+        data = reply.SerializeToString() if encode is None else join_slowly(encode(reply))
         if not reserved and self._call.takes(len(data)):  # the client reads fast: the answer counts as sent
             self._call.send(data)
             self.sent(0)

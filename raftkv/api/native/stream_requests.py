@@ -12,9 +12,8 @@ member does not lead, that an earlier write of the stream has failed, or that ri
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain
 from typing import Any, Final, Protocol
 
 from google.protobuf.empty_pb2 import Empty
@@ -37,7 +36,7 @@ from raftkv.protocol.operations import (
     decode_batch,
     encode_operations,
 )
-from raftkv.protocol.protobuf import field_head
+from raftkv.protocol.protobuf import MAX_MESSAGE_BYTES, field_head
 from raftkv.replica.inputs import Applied, FollowerWaits, NotLeader, Outcome, Served, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Refusal
@@ -53,7 +52,7 @@ from raftkv.server.methods import Method
 from raftkv.server.server import Server
 from raftkv.state.etcd.responses import LargeResponse
 from raftkv.state.machine import StateMachine
-from raftkv.state.pauses import join_slowly, let_others_run
+from raftkv.state.pauses import let_others_run
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -68,15 +67,17 @@ _INCREMENT: Final = int(Code.INCREMENT)
 _REQUEST: Final = int(Code.REQUEST)
 _RESULTS: Final = wire.ClientReply.RESULTS_FIELD_NUMBER << 3 | 2
 _RESPONSE: Final = wire.OperationResult.RESPONSE_FIELD_NUMBER << 3 | 2
-_MAX_TRANSACTION_RESPONSE: Final = 32 << 20
-"""protobuf copies it twice, and holds the interpreter's lock meanwhile."""
+_LARGE: Final = b"\0"
+"""Stands for a `LargeResponse` in a reply. No message is encoded like this."""
+_MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
+"""Leaves room for the other results of a batch."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
 PATH: Final = "/RaftNode/ServeClientStream"
 _NOT_LEADER: Final = "does not lead any more"
 CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
-    "Range": (rpc.RangeRequest, lambda server: server.kv.encoded_range),
+    "Range": (rpc.RangeRequest, lambda server: partial(server.kv.encoded_range, is_sent_whole=True)),
     "LeaseGrant": (rpc.LeaseGrantRequest, lambda server: server.leases.grant),
     "LeaseRevoke": (rpc.LeaseRevokeRequest, lambda server: server.leases.revoke),
     "LeaseKeepAlive": (rpc.LeaseKeepAliveRequest, lambda server: server.leases.keep_alive),
@@ -90,14 +91,17 @@ _CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive")
 refusal would wrongly say that nothing has been done."""
 
 
+Encode = Callable[[wire.ClientReply], Iterable[bytes]]
+"""Encodes a reply and its large parts, in pieces: protobuf would hold the interpreter's lock for too long."""
+
+
 class AnswerStream(Protocol):
     """Sends the answers (client_stream.py)."""
 
     account: Account
 
-    def answer(self, reply: wire.ClientReply, reserved: int = 0, rest: Iterable[bytes] = ()) -> None:
-        """Send an answer. `reserved` is the number of bytes that were reserved for it. `rest` has the pieces of further
-        fields, already encoded: protobuf would hold the interpreter's lock for too long if they are large."""
+    def answer(self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None) -> None:
+        """Send an answer. `reserved` is the number of bytes that were reserved for it."""
 
     @property
     def may_be_member(self) -> bool:
@@ -221,24 +225,34 @@ class StreamRequests:
             self._stream.answer(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
 
     def _answer_large(self, id: int, response: LargeResponse) -> None:
-        size = _measure(response)
-        inner = field_head(_RESPONSE, size)
-        heads = field_head(_RESULTS, len(inner) + size) + inner
-        self._stream.answer(wire.ClientReply(id=id), response.size, chain([heads], response.pieces()))
-
-    def _encoded(self, result: Result) -> Result:
-        """Encode a large response to a transaction. If there is no room for it, leave it out: the client then reads the
-        ranges again, at the transaction's revision."""
-        response, context = result.response, self._context
-        if not isinstance(response, LargeResponse):
-            return result
-        if response.has_copies:
-            response.read_copies()
-        largest = MAX_UNSENT_OF_STREAM if context.answers.is_short else _MAX_TRANSACTION_RESPONSE
-        if response.size > largest or response.has_too_many_keys:
-            return result.without_response()
         _measure(response)
-        return Result(result.status, result.value, join_slowly(response.pieces()))
+        reply = wire.ClientReply(id=id, results=[wire.OperationResult(response=_LARGE)])
+        self._stream.answer(reply, response.size, partial(_with_responses, [response]))
+
+    def _answer_large_writes(self, results: list[Result], reply_of: Callable[[list[Result]], wire.ClientReply]) -> None:
+        """A response is left out only if it can't be sent at all. The client then tries to read its keys again, but
+        the history lacks what a transaction has read between its writes."""
+        large: list[LargeResponse] = []
+        size = 0
+        for position, result in enumerate(results):
+            response = result.response
+            if isinstance(response, LargeResponse):
+                if response.has_copies:
+                    response.read_copies()
+                if response.has_too_many_keys or size + _measure(response) > _MAX_RESPONSES_BYTES:
+                    results[position] = result.without_response()
+                else:
+                    results[position] = Result(result.status, result.value, _LARGE)
+                    large.append(response)
+                    size += response.encoded_size()
+
+        def answer() -> None:
+            self._stream.answer(reply_of(results), 0, partial(_with_responses, large))
+
+        if size > MAX_UNSENT_OF_STREAM:
+            self._context.run_with_room(answer)
+        else:
+            answer()
 
     def _write(self, id: int, batch: bytes, statuses_only: bool, revision: int) -> None:
         """`statuses_only`: another member has checked and forwarded the batch, and needs only the statuses.
@@ -256,12 +270,12 @@ class StreamRequests:
                 self.is_broken = True  # authentication may be disabled again, and then later writes would be applied
                 results = [_NOT_APPLIED if result == _UNCHECKED else result for result in results]
             if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
-                self._context.run_long(lambda: answer([*map(self._encoded, results)]))
+                self._context.run_long(partial(self._answer_large_writes, [*results], reply_of))
             else:
-                answer(results)
+                self._stream.answer(reply_of(results))
 
-        def answer(results: Sequence[Result]) -> None:
-            self._stream.answer(_results(id, results, refused, statuses_only, has_increments))
+        def reply_of(results: Sequence[Result]) -> wire.ClientReply:
+            return _results(id, results, refused, statuses_only, has_increments)
 
         if batch:
             waiter = _Waiter(self, id, self._context.requests.reserve(len(batch), self.account), finish, is_write=True)
@@ -292,7 +306,7 @@ class StreamRequests:
             keys = keys_with_prefix(all_keys, prefix)
             size = size_of_list(keys)
             self._context.answers.reserve(size, self.account)
-            self._stream.answer(wire.ClientReply(id=id), size, encode_keys(wire.ClientReply, keys))
+            self._stream.answer(wire.ClientReply(id=id), size, partial(_with_keys, keys))
 
         # Another thread filters and sorts the keys. Otherwise, with many keys and clients, the replica's lock would be
         # held for too long.
@@ -371,6 +385,27 @@ def _measure(response: LargeResponse) -> int:
     for _ in response.measure():
         let_others_run()
     return response.encoded_size()
+
+
+def _with_keys(keys: Sequence[bytes], reply: wire.ClientReply) -> Iterator[bytes]:
+    yield reply.SerializeToString()
+    yield from encode_keys(wire.ClientReply, keys)
+
+
+def _with_responses(large: list[LargeResponse], reply: wire.ClientReply) -> Iterator[bytes]:
+    """Encode a reply, with these measured responses in the places of `_LARGE`."""
+    responses = iter(large)
+    for result in reply.results:
+        if result.response == _LARGE:
+            response, result.response = next(responses), b""
+            size = response.encoded_size()
+            head = result.SerializeToString() + field_head(_RESPONSE, size)
+            yield field_head(_RESULTS, len(head) + size) + head
+            yield from response.pieces()
+        else:
+            yield field_head(_RESULTS, result.ByteSize()) + result.SerializeToString()
+    del reply.results[:]
+    yield reply.SerializeToString()
 
 
 def _without(batch: bytes, refused: Mapping[int, str]) -> bytes:

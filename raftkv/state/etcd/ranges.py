@@ -19,6 +19,7 @@ from raftkv.state.etcd.creation_order import CreationOrder
 from raftkv.state.etcd.key_values import KVS, KeyValues, encoded_key_value
 from raftkv.state.history import History
 from raftkv.state.key_index import SortedKeys
+from raftkv.state.pauses import in_pieces
 from raftkv.state.record import (
     LEASED,
     VALUE_AT,
@@ -78,7 +79,7 @@ class RangeCopy:
     index: SortedKeys
     find: Callable[[bytes], bytes | None]
     key_count: int
-    """The number of records that were copied."""
+    """The number of keys that the requests may read."""
 
 
 def bounds_of(request: RangeRequest) -> tuple[bytes, bytes | None]:
@@ -160,8 +161,8 @@ def bounds_of_all(requests: Iterable[RangeRequest]) -> tuple[bytes, bytes | None
     return min(starts), None if None in ends else max(ends)
 
 
-def copy_ranges(store: Store, *requests: RangeRequest) -> RangeCopy:
-    """Copy what the requests need. The caller holds the replica's lock."""
+def copy_ranges(store: Store, *requests: RangeRequest, is_one_of_many: bool = False) -> RangeCopy:
+    """Copy what the requests need. The caller holds the replica's lock. `is_one_of_many`: save memory, not time."""
     bounds = bounds_of_all(requests)
     index = store.index.frozen(*bounds)
     records: ShardedDict | dict[bytes, bytes | None]
@@ -169,13 +170,14 @@ def copy_ranges(store: Store, *requests: RangeRequest) -> RangeCopy:
     if len(requests) == 1 and first.range_end and (first.count_only or _stops_at_limit(first)):
         # A page ends within these keys: at most one for each change did not exist at its revision.
         count = min(count, keys_to_read(store, first))
-    if count * _COPY_ALL_FROM > len(store):
+    if count * (2 if is_one_of_many else _COPY_ALL_FROM) > len(store):
         records = store.copy_records()
     else:
-        records = {key: store.find(key) for key in islice(store.index.keys(*bounds), count)}
+        keys = [*islice(store.index.keys(*bounds), count)]
+        records = {key: store.find(key) for some in in_pieces(keys, store.pause) for key in some}
     is_past = any(request.revision for request in requests)
     history = store.history.copy() if is_past else store.history  # only reads of old revisions use it
-    return RangeCopy(store.revision, history, index, records.get, len(records))
+    return RangeCopy(store.revision, history, index, records.get, count)
 
 
 def _stops_at_limit(request: RangeRequest) -> bool:

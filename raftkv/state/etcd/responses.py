@@ -50,9 +50,9 @@ class RangeReader:
             self.has_too_many_keys = True
             return rpc.RangeResponse()
         if request.range_end and isinstance(store, Store) and takes_long(store, request):
-            # Only a transaction with writes gets here. It holds the replica's lock, so it just copies the range.
+            # A transaction holds the replica's lock, so it just copies the range.
             require_sort_target(request)
-            copy = copy_ranges(store, request)
+            copy = copy_ranges(store, request, is_one_of_many=bool(self.put_off))
             self.put_off[number] = copy, request
             self._keys += copy.key_count
             return rpc.RangeResponse()
@@ -114,6 +114,10 @@ class LargeResponse:
             found = KeyValues(items, not request.keys_only)
             if len(found):
                 self._left_out[number] = found
+
+    @property
+    def is_of_write(self) -> bool:
+        return _has_write(self.message)
 
     def left_out(self) -> list[tuple[Any, KeyValues]]:
         """The ranges in `message` that lack their keys, and these keys, in order."""
@@ -204,6 +208,12 @@ def _as_it_is(found: KeyValues) -> list[Any]:
 
 def _header_of(message: Any) -> bytes:
     return only_header(message.header.SerializeToString()) if message.HasField("header") else b""
+
+
+def _has_write(message: Any) -> bool:
+    if not isinstance(message, rpc.TxnResponse):
+        return isinstance(message, rpc.PutResponse | rpc.DeleteRangeResponse)
+    return any(_has_write(getattr(op, op.WhichOneof("response"))) for op in message.responses)
 
 
 def _ranges_in(message: Any) -> list[Any]:

@@ -402,7 +402,7 @@ def test_only_methods_that_change_nothing_are_refused_for_lack_of_room(host: Fak
     """The refusal says that nothing has been done, but the method has been carried out by then."""
     stream = Wire(host, max_unsent_bytes=4 * MIB)
     methods = dict.fromkeys(
-        ("encoded_range", "grant", "revoke", "keep_alive"), lambda *given: given[2](LeaseGrantResponse(ID=1))
+        ("encoded_range", "grant", "revoke", "keep_alive"), lambda *given, **_: given[2](LeaseGrantResponse(ID=1))
     )
     stream.clients.server.kv = stream.clients.server.leases = SimpleNamespace(**methods)
     for _ in range(4 * MIB // SMALL_ANSWER_BYTES):

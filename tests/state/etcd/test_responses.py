@@ -90,6 +90,15 @@ def test_transaction_with_too_many_keys_to_read_still_writes(monkeypatch):
     assert machine.get(b"k") == b"v"
 
 
+@plain_only
+def test_only_the_keys_of_its_ranges_count_towards_the_limit_of_a_transaction(monkeypatch):
+    monkeypatch.setattr(responses, "MAX_KEYS_OF_TRANSACTION", 4000)
+    put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"k", value=b"v"))
+    large = transact(filled(5000, 10), rpc.TxnRequest(success=[put, *[get(key=b"0000", range_end=b"1100")] * 3]))
+    _, *ranges = rpc.TxnResponse.FromString(encoded(large)).responses
+    assert [len(each.response_range.kvs) for each in ranges] == [1100] * 3
+
+
 @pytest.mark.parametrize("target", ["KEY", "VALUE"])
 def test_response_that_is_not_read_takes_little_memory(target):
     machine = Machine()
