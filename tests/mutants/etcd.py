@@ -157,6 +157,7 @@ _OF_LEASES = [
         "a renewal is acknowledged before the log has it",
         *(_LEASES, "Leases.renew", "is_recorded or not self._renewals.is_used", "True"),
         _TEST_LEASES,
+        (8,),
     ),
     _mutant(
         "renewals from before the upgrade are forgotten",

@@ -314,6 +314,8 @@ class Member:
             SimulatedSaver(self, storage, plan.save_pace) if plan.snapshots else NoSaver(),
         )
         self.checks.started(self.id, self.replica)
+        if plan.has_long_work:
+            machine.pause = self._work_long
         if self.comparer is not None:
             self.comparer.begin()
         if self.serve is not None:
@@ -525,6 +527,8 @@ class Member:
         assert self.replica is not None
         world = self._world
         inputs, self._inbox = self._inbox, []
+        if self._plan.has_long_work and len(inputs) > 1 and self.replica.raft.is_heartbeat(inputs[-1]):
+            self._inbox.append(inputs.pop())  # it arrives during the round
         self._latency = 0.0
         self._in_round = True
         more = self.replica.run_round(inputs, self.clock.read())
@@ -544,6 +548,22 @@ class Member:
             raise Violation(f"{self.name} does not reply to {describe(next(iter(self._unanswered.values())))}")
         lateness = self._plan.timer_lateness * self._rng.random()
         self._schedule(self.clock.true_time(self.replica.deadline()) + lateness)
+
+    def _work_long(self) -> None:
+        """Now and then an input or an entry takes long, and the member stays in touch as `RaftNode` does."""
+        assert self.replica is not None
+        raft = self.replica.raft
+        heartbeats: list[Any] = [item for item in self._inbox if raft.is_heartbeat(item)]
+        if not self._in_round or self._rng.random() > (0.5 if heartbeats else 0.01):
+            return
+        self._inbox = [item for item in self._inbox if not raft.is_heartbeat(item)]
+        self._spend(self.config.heartbeat_interval * self._rng.random())
+        self.replica.has_paused = True
+        self.count("messages", "pauses for heartbeats")
+        for message in raft.stay_in_touch(
+            heartbeats, self.clock.read() + self._latency * self._plan.clock_rates[self.id]
+        ):
+            self._send(message)
 
     def _remember_cluster(self) -> None:
         assert self.replica is not None

@@ -78,6 +78,8 @@ ETCD_CLIENTS_EVERY: Final = 8
 STOP_HINTS_EVERY, STOP_HINTS_FROM = 3, 210
 """Seeds that are a multiple of the first, and at least the second, have hints that a leader has stopped. Earlier seeds
 do not, because the mutants name them for what they find."""
+LONG_WORK_EVERY, LONG_WORK_FROM = 5, 900
+"""Likewise for inputs and entries that take so long that a member pauses for heartbeats."""
 BAD_DIRECTORIES_FROM: Final = 210
 """Half of the seeds from this one on have faults of directories, if they have three founding members or more."""
 PROGRAMS_EVERY: Final = 16
@@ -144,6 +146,7 @@ class Plan:
     has_etcd_clients: bool
     programs: tuple[str, ...]
     """The names of processes that use locks and elections."""
+    has_long_work: bool = False
     is_upgraded: bool = False
     """The founding members begin with logs of the earlier release, which name no disks."""
     late_founder: int = 0
@@ -309,6 +312,7 @@ def _draw_with_founders(seed: int) -> Plan:
         founders=members,
         has_etcd_clients=has_etcd_clients,
         programs=programs,
+        has_long_work=seed >= LONG_WORK_FROM and seed % LONG_WORK_EVERY == 0,
     )
 
 

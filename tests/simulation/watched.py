@@ -85,6 +85,7 @@ class WatchedMachine(StateMachine):
 
     def apply(self, entry: Entry) -> list[Result]:
         self._member.cross(Boundary.APPLY)
+        self.pause()
         revision = self.revision
         results = super().apply(entry)
         self._member.checks.applied(self._member.id, entry, self, revision)
@@ -104,13 +105,15 @@ class WatchedMachine(StateMachine):
 class WatchedReplica(Replica):
     had_work = False
     """Whether the last round had anything to carry out."""
+    has_paused = False
+    """Whether the last round has paused for heartbeats. Then a node runs another one."""
     rounds = 0
     """How many rounds there were."""
 
     def run_round(self, inputs: Iterable[Input], now: float) -> bool:
-        self.had_work = False
+        self.had_work = self.has_paused = False
         self.rounds += 1
-        more = super().run_round(inputs, now)
+        more = super().run_round(inputs, now) or self.has_paused
         if not more and self.raft.ready() is not None:
             raise Violation("a round says that nothing is left to be done, and something is")
         if self.raft.lease != lease_due(self.raft):
@@ -127,6 +130,7 @@ class WatchedReplica(Replica):
             if isinstance(item, Query) and isinstance(item.caller, WatchedCaller):
                 item.caller.path = WITH_LOCK if lease is not None and lease.is_valid(now) else READ_INDEX
             super().step([item], now)
+            self.machine.pause()  # as in a long read
 
 
 @dataclass(eq=False, slots=True)

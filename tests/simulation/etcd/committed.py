@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 
 from raftkv.protocol.operations import Code, Fields, Result
-from raftkv.raft.types import Entry
+from raftkv.raft.types import Entry, EntryKind
+from raftkv.state.etcd.leases import decode_renewals
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import Record
 from tests.simulation.world import Violation, World
@@ -27,6 +28,8 @@ class CommittedChanges(StateMachine):
         """By revision. None: the key was deleted."""
         self.ended_leases: dict[int, float] = {}
         """When each was revoked."""
+        self.renewed_leases: dict[int, float] = {}
+        """When the last renewal of each was committed."""
         self.compactions: list[int] = []
         """Every revision that was the oldest one that can be read."""
         self.revisions_of: dict[bytes, list[int]] = {}
@@ -41,6 +44,8 @@ class CommittedChanges(StateMachine):
     def apply(self, entry: Entry) -> list[Result]:
         results = super().apply(entry)
         self._compare()
+        if entry.kind is EntryKind.RENEWALS:
+            self.renewed_leases |= dict.fromkeys(decode_renewals(entry.payload), self._world.now)
         if not self.compactions or self.compactions[-1] != self.history.compacted:
             self.compactions.append(self.history.compacted)
         return results

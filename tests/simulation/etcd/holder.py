@@ -110,6 +110,8 @@ class Holder(Client):
             return
         self.tell(f"lease {response.ID} has {response.TTL} s")
         if response.TTL:
+            if self._committed.renewed_leases.get(response.ID, -1.0) < asked_at:
+                raise Violation(f"lease {response.ID} is kept alive, and no committed entry has the renewal")
             self._since = max(self._since, asked_at)
             self.count("leases kept alive")
             self._check()
