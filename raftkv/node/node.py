@@ -88,6 +88,10 @@ chunk."""
 _LONG_ROUND: Final = 0.02
 _BETWEEN_PAUSES: Final = 0.005
 """Seconds after which a round of the replica pauses for heartbeats, and between two such pauses."""
+_VERY_LONG_ROUND: Final = 1.0
+_PATIENCE: Final = 1.0
+"""Once a round has taken so many seconds, no call times out until so many seconds after its last pause. The round makes
+progress, unlike one that waits for a disk, and its callers should learn the outcome."""
 _MISDIRECTED_INTERVAL: Final = 60.0
 """Seconds before the same refusal of the same peer is logged again."""
 
@@ -172,6 +176,7 @@ class RaftNode:
         self._checks = ChecksThread(self, self._replica, storage, config, fail)
         self.compare_state, self.raise_corrupt_alarm = self._checks.answer, self.server.raise_corrupt_alarm
         machine.auth_changed = self.apis.follow_auth
+        self._round_began_at = self._patient_until = 0.0
         self._pause_at = 0.0
         """From when on the current round of the replica pauses for heartbeats."""
         machine.pause = self._stay_in_touch
@@ -259,8 +264,12 @@ class RaftNode:
 
     def _run_ticks(self) -> None:
         while not self._stopping.wait(TICK_S):
-            self.propose_settings()
-            self.apis.tick()
+            self._tick()
+
+    def _tick(self) -> None:
+        self.propose_settings()
+        self.apis.tick()
+        if self.now() >= self._patient_until:
             self.server.tick()
 
     # ---- the interface for the server and the APIs (server.host.Host) ------------------------------------------------
@@ -372,6 +381,7 @@ class RaftNode:
     # ---- with the replica's lock held (replica_lock.Worker) ----------------------------------------------------------
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
+        self._round_began_at = now
         self._pause_at = first_pause = now + _LONG_ROUND
         peers = self._peers
         if peers.new_addresses:
@@ -401,6 +411,8 @@ class RaftNode:
         for message in raft.stay_in_touch(heartbeats, self.now()):
             self._replica.send(message)
         self._pause_at = self.now() + _BETWEEN_PAUSES
+        if self._pause_at > self._round_began_at + _VERY_LONG_ROUND:
+            self._patient_until = self._pause_at + _PATIENCE
 
     def step(self, inputs: list[Input], now: float) -> None:
         self._replica.step(filter(self._peers.accepts, inputs), now)

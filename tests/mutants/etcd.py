@@ -170,6 +170,17 @@ _OF_LEASES = [
         _TEST_LEASES,
     ),
     _mutant(
+        "a new leader measures leases before it has applied their renewals",
+        *("server/server.py", "Server._read_leases", " or machine.applied_term != status.term", ""),
+        "tests/node/test_long_entries.py",
+    ),
+    _mutant(
+        "a busy member acknowledges what is not durable",
+        *("raft/core.py", "Raft.stay_in_touch", "is_durable or is_urgent", "True"),
+        "tests/raft/test_busy_driver.py",
+        (900,),
+    ),
+    _mutant(
         "a lease ends while its renewal waits for the leader",
         *(_LESSOR, "Lessor._find_overdue", "now - self._checked_at > _STALL_S", "False"),
         _TEST_LEASES,

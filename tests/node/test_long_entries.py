@@ -1,6 +1,7 @@
 """While members apply a long entry or many entries, heartbeats go on, and no reader sees a part of the work."""
 
 import threading
+from collections import deque
 from dataclasses import replace
 from functools import partial
 
@@ -90,3 +91,29 @@ def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_s
     finally:
         members.close()
     assert not any(members.failures.values())
+
+
+@slow_test
+def test_call_does_not_time_out_while_its_long_entry_is_applied(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftkv.node.node._PATIENCE", 60.0)
+    monkeypatch.setattr("raftkv.node.node._VERY_LONG_ROUND", 0.0)
+    monkeypatch.setattr("raftkv.node.node._LONG_ROUND", 0.0)
+    monkeypatch.setattr("raftkv.node.node.TICK_S", 3600.0)  # the test ticks
+    members = Members(tmp_path, 1, STEADY)
+
+    def take_long():
+        pause()
+        backend = leader.server.backend
+        backend._deadlines = deque((0.0, number) for _, number in backend._deadlines.copy())
+        leader._tick()
+
+    try:
+        members.start()
+        leader = members.leader()
+        wait_until(lambda: leader._tick() or leader.serves_requests, "the leader has written its settings")
+        with Calls(members.addresses[1]) as calls:
+            calls.KV.Put(key=b"k", value=b"v")
+            pause, leader.state.pause = leader.state.pause, take_long
+            assert calls.KV.DeleteRange(key=b"k").deleted == 1
+    finally:
+        members.close()
