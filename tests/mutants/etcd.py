@@ -151,7 +151,7 @@ _OF_LEASES = [
         "a lease has less than its time at a new leader",
         *(_LESSOR, "Lessor._find_overdue", "_rest_of(lease, table.time_ms)", "0.0"),
         _TEST_LEASES,
-        (48,),
+        (8,),
     ),
     _mutant(
         "a renewal is acknowledged before the log has it",
