@@ -277,7 +277,7 @@ class WatchHub:
         """Send changes to the watchers that have not received them. Returns those whose clients do not read: they
         get these changes later, from the history."""
         waiting: set[Watcher] = set()
-        sinks: set[Sink] = set()
+        sinks: dict[Sink, None] = {}  # in order, so that a simulation can be replayed
         now = time.monotonic()
         for group, changes in watchers.divide(found.changes):
             first = mod_revision_of(changes[0].record)
@@ -299,7 +299,7 @@ class WatchHub:
                     responses = shared[begin, watcher.form] = self._encoder.encode(watcher, changes[begin:])
                 for response in responses:
                     watcher.sink.send(response + watcher.encoded_id)
-                sinks.add(watcher.sink)
+                sinks[watcher.sink] = None
                 watcher.next_revision = found.revision + 1
                 watcher.notified_at = now
         for sink in sinks:

@@ -83,7 +83,7 @@ class WatcherIndex:
         self._prefixes: dict[bytes, _Range] = {}
         self._lengths: dict[int, int] = {}
         """Length -> number of prefixes with this length."""
-        self._others: set[_Range] = set()
+        self._others: dict[_Range, None] = {}
         self._count = 0
 
     def __len__(self) -> int:
@@ -99,7 +99,7 @@ class WatcherIndex:
                 self._prefixes[prefix] = keys
                 self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
             elif watcher.end:
-                self._others.add(keys)
+                self._others[keys] = None
         self._groups[keys][watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
@@ -109,7 +109,7 @@ class WatcherIndex:
         if self._groups[keys]:
             return
         del self._groups[keys]
-        self._others.discard(keys)
+        self._others.pop(keys, None)
         prefix = prefix_of(watcher.start, watcher.end)
         if prefix is not None:
             del self._prefixes[prefix]
