@@ -44,7 +44,7 @@ def test_second_ctrl_c_leaves_a_client_that_works(cluster, monkeypatch):
 
 
 def test_ctrl_c_at_the_end_of_a_backup_does_not_claim_that_nothing_was_done(cluster, monkeypatch):
-    def backup(client, path, progress):
+    def backup(client, path, progress, saving):
         press_ctrl_c()
         return BackupInfo(1, 1, 1, 1, b"")
 

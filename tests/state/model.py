@@ -37,7 +37,7 @@ class Model:
                 self.settings = decode_settings(entry.payload)
         self.end_sessions()
         try:
-            if entry.kind in (EntryKind.NO_OP, EntryKind.CONFIGURATION, EntryKind.SETTINGS):
+            if entry.kind in (EntryKind.NO_OP, EntryKind.CONFIGURATION, EntryKind.SETTINGS, EntryKind.RENEWALS):
                 return []
             if entry.kind is EntryKind.TEXT:
                 return [self.change(parse_text(entry.payload.decode()))]
