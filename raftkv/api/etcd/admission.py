@@ -52,8 +52,13 @@ class Admission:
         self._is_stopped = False
         self._streams: dict[AnyCall, bool] = {}
         """Open stream -> whether it requires a leader. Needs no lock, since single operations on a dict are atomic."""
-        self.refusal = self._find_refusal()
-        """The reason why this member refuses calls; None if it serves them."""
+        self._refusal = self._find_refusal()
+
+    @property
+    def refusal(self) -> Failure | None:
+        """The reason why this member refuses calls; None if it serves them. The last tick's refusal is checked again,
+        since a node says that it is ready as soon as it has its vote."""
+        return None if self._refusal is None else self._find_refusal()
 
     def _find_refusal(self) -> Failure | None:
         status = self._status()
@@ -74,7 +79,7 @@ class Admission:
     def stop(self) -> None:
         """Refuse all further calls."""
         self._is_stopped = True
-        self.refusal = SERVER_STOPPED
+        self._refusal = SERVER_STOPPED
 
     def refusal_of(self, request: object, call: AnyCall) -> Failure | None:
         """Return why this member can't serve a unary call; None if it can."""
@@ -90,8 +95,8 @@ class Admission:
         `tick` ends the call."""
 
         def begin_if_served(call: Any) -> Receiver:
-            if self.refusal is not None:
-                raise refusal_with(self.refusal)
+            if (refusal := self.refusal) is not None:
+                raise refusal_with(refusal)
             if self._lacks_leader(call):
                 raise refusal_with(NO_LEADER)
             self._streams[call] = _requires_leader(call)
@@ -107,17 +112,17 @@ class Admission:
         """Update the refusal, and end streams that can't be served any more. Called several times a second."""
         now = time.monotonic()
         since_last_tick, self._ticked_at = now - self._ticked_at, now
-        self.refusal = self._find_refusal()
+        refusal = self._refusal = self._find_refusal()
         status = self._status()
         if status.leader_id:
             self._leaderless_s, self._led_term = 0.0, status.term
         else:
             self._leaderless_s += min(since_last_tick, _LONGEST_TICK_S)
-        if self.refusal is None and (self._leaderless_s < self._patience_s or self._expects_leader(status)):
+        if refusal is None and (self._leaderless_s < self._patience_s or self._expects_leader(status)):
             return
         for call, requires_leader in list(self._streams.items()):
-            if self.refusal is not None or requires_leader:
-                finish(call, self.refusal or NO_LEADER)
+            if refusal is not None or requires_leader:
+                finish(call, refusal or NO_LEADER)
 
 
 def _requires_leader(call: AnyCall) -> bool:

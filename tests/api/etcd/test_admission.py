@@ -42,8 +42,7 @@ def test_learner_serves_only_its_own_state_until_it_has_a_vote(request_, learner
     admission = Admission(status, 1.0)
     assert answer() == [learners_answer]
     configuration = Configuration(frozenset({1, MEMBER}))
-    admission.tick()
-    assert answer() == ["served"]
+    assert answer() == ["served"], "at once, not only after the next tick"
 
 
 class OpenCall:
