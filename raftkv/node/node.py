@@ -82,6 +82,7 @@ _TRANSFER_PAUSE: Final = 0.05
 """Seconds between two attempts to transfer the leadership."""
 _REPAIR_WAIT: Final = 1.5
 """For how many seconds a new member's start waits for its vote, after the leader must have tried to reach it."""
+_SOLE_ELECTION_WAIT: Final = 10.0
 _CHUNK_TIMEOUTS: Final = 5
 """The timeout of a snapshot's chunk, relative to other requests. It is longer, since the follower may have to sync the
 chunk."""
@@ -207,6 +208,12 @@ class RaftNode:
         """If this voter has an empty directory and its cluster runs, wait a little until the leader has given it its
         vote. Otherwise an operator could take the node for ready, and stop a member that the cluster still needs."""
         raft, began = self._replica.raft, time.monotonic()
+        # The only voter elects itself at once. Until then it would forward requests to its own address, where it need
+        # not listen: launchers of etcd change the members' port, but not the advertised one.
+        while raft.configuration.voters == {raft.id} and raft.has_vote and not raft.leader_id:
+            if time.monotonic() - began > _SOLE_ELECTION_WAIT:
+                break
+            time.sleep(0.002)
         while self._was_empty and (waited := time.monotonic() - began) < self._config.peer_backoff + _REPAIR_WAIT:
             configuration = raft.configuration
             # If there has been an election, the answers to this member's first requests have its term.

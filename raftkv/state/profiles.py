@@ -9,8 +9,8 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from raftkv.protocol.json_fields import MALFORMED, number, text
 from raftkv.raft.configuration import MalformedConfiguration, decode_configuration
-from raftkv.storage.json_fields import MALFORMED, number, text
 
 _MARK: Final = b"\0member "
 

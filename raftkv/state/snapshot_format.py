@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import google_crc32c
 
+from raftkv.protocol.json_fields import MALFORMED, number
 from raftkv.protocol.operations import Result, Status
 from raftkv.raft.types import LogPosition, SnapshotMeta
 from raftkv.state.auth.auth import NO_AUTH
@@ -36,7 +37,6 @@ from raftkv.state.store import count_state_bytes
 from raftkv.state.term_settings import decode_settings, encode_settings
 from raftkv.state.term_starts import TermStart
 from raftkv.storage.interface import OtherVersion, SnapshotContent
-from raftkv.storage.json_fields import MALFORMED, number
 from raftkv.storage.segment_format import damaged
 
 FORMAT_VERSION: Final = 4

@@ -19,9 +19,9 @@ from typing import Any, Final, TypeVar
 
 import google_crc32c
 
+from raftkv.protocol.json_fields import MALFORMED, number, text
 from raftkv.raft.types import ORIGIN, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.interface import Damaged, Identity, OtherVersion
-from raftkv.storage.json_fields import MALFORMED, number, text
 
 T = TypeVar("T")
 

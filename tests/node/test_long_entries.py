@@ -10,6 +10,7 @@ from raftkv.raft.messages import AppendEntries
 from raftkv.replica.inputs import LocalQuery, TransferRequest
 from raftkv.server.host import BlockingCaller
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.compiled import plain_only
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
@@ -56,6 +57,7 @@ def test_heartbeats_are_answered_and_reads_wait_while_all_members_delete_a_range
 
 
 @slow_test
+@plain_only
 def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_serve(tmp_path):
     members, checks = Members(tmp_path, 3, STEADY), []
 

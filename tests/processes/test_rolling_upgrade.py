@@ -228,6 +228,9 @@ def test_leases_keep_their_time_once_all_members_record_renewals(tmp_path):
         client.put("k", "")
         last = cluster.followers()[0]
         restart(last, old)
+        with Calls(last.address) as calls:  # the leader takes the member for a new one until it has answered
+            calls.KV.Put(key=b"k")
+            calls.KV.Put(key=b"k")
         client.put("k", "", ttl=600)
         assert leaves_a_lease()
         restart(last, now)

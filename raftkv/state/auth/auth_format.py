@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
+from raftkv.protocol.json_fields import number, text
 from raftkv.state.auth.auth import Auth, Role, User
-from raftkv.storage.json_fields import number, text
 
 
 def encode_auth(auth: Auth) -> bytes:
