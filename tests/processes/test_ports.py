@@ -93,7 +93,7 @@ def test_member_with_its_own_port_works_with_members_of_the_last_release(tmp_pat
         cluster[1].stop()
         cluster.program = present
         launch(cluster[1], CLIENT_LISTEN=address, **tls)
-        assert client.transfer_leadership(1) == 1
+        wait_until(lambda: takes_over(cluster[1], client), "the new member leads")
         client.set("key", "value")
         assert client.get("key") == b"value"
 
@@ -122,7 +122,7 @@ def test_member_is_repaired_and_serves_users_through_the_members_ports(tmp_path,
         client.users.add("root", "secret")
         client.users.enable()
         with Client(clients, 30, ca=ca, user="root", password="secret") as root:
-            root.transfer_leadership(1)
+            wait_until(lambda: takes_over(cluster[1], root), "node 1 leads")
             cluster[3].stop()
             shutil.rmtree(cluster[3].data_dir)
             cluster[3].joins = True
