@@ -91,9 +91,11 @@ class Backend:
     def wants_commits(self) -> bool:
         """Whether there has been a read in the last `timeout` seconds. A write tells the leader itself that this member
         waits for it, but a leader of an earlier version ignores that."""
-        if self.host.state.cluster_version < LIFETIMES_VERSION:
-            return bool(self._deadlines)
-        return bool(self._deadlines) and self._deadlines[0][1] <= self._last_read
+        try:
+            oldest = self._deadlines[0][1]
+        except IndexError:  # a test before would not do: `tick` may remove the last one in between
+            return False
+        return oldest <= self._last_read or self.host.state.cluster_version < LIFETIMES_VERSION
 
     def header(self, revision: int | None = None) -> ResponseHeader:
         """`revision` is the state machine's, which counts from 0; etcd's counts from 1. None: the current one."""
