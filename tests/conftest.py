@@ -10,12 +10,16 @@ from collections.abc import Iterator
 import hypothesis
 import pytest
 
+from raftkv.cli.commands.programs import disable_fork_handlers
 from tests.support.compiled import IS_COMPILED, Patches
 from tests.support.long_tests import IS_QUICK, LONG
 from tests.support.ports import free_addresses
 
 # A client without an address must not reach a cluster that the developer runs at the default address.
 [os.environ["RAFTKV_ADDRESSES"]] = free_addresses(1)
+
+# Some tests use grpcio in this process, and later ones call the program's `main` in it.
+disable_fork_handlers()
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell ignores it for background processes, and the programs that get a Ctrl-C from tests would inherit that.

@@ -18,7 +18,7 @@ from typing import Final, TextIO
 from raftkv.cli import words
 from raftkv.cli.arguments import Parser, WrongUsage, access_in, add_access, program_name, seconds, version
 from raftkv.cli.commands.options import is_option, split_program
-from raftkv.cli.commands.programs import Terminated
+from raftkv.cli.commands.programs import Terminated, disable_fork_handlers
 from raftkv.cli.commands.users import ask_password
 from raftkv.cli.shell.command_table import advice, can_begin, find, help_by_task, help_on, is_command, pasted, unknown
 from raftkv.cli.shell.runner import Shell
@@ -52,6 +52,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     program = program_name()
     if sys.stdout is None:  # closed by the caller; the commands are run all the same
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115 (open to the end)
+    disable_fork_handlers()
     try:
         arguments = _parse_arguments(program, sys.argv[1:] if argv is None else argv)
         access = access_in(arguments, os.environ, _password_of)

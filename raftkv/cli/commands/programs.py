@@ -84,6 +84,12 @@ def status_of(error: Error) -> int:
     return _NOT_FREE_STATUS if isinstance(error, NotFree) else _OTHER_STATUS
 
 
+def disable_fork_handlers() -> None:
+    """Call this before grpcio is imported. Its handlers write to standard error when `run_program` forks, and the fork
+    does not need them. The program does not inherit the setting, since `os.environ` stays as it is."""
+    os.putenv("GRPC_ENABLE_FORK_SUPPORT", "0")
+
+
 def environment_of(client: Client) -> dict[str, str | bytes]:
     """Environment variables with which the program can run `raftkv` without an address."""
     given = client._cluster.access.arguments

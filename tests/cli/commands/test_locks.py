@@ -63,6 +63,12 @@ def test_json_has_the_exit_status_and_leaves_the_output_to_standard_error(run, c
     assert capfd.readouterr() == ("", "hello\n")
 
 
+def test_grpcio_adds_nothing_to_the_program_s_output_or_environment(node):
+    command = [*PROGRAM, *node.addresses, "LOCK", "nightly", *shell("echo hello$GRPC_ENABLE_FORK_SUPPORT")]
+    done = subprocess.run(command, env=os.environ | {"RAFTKV_TRANSPORT": "grpcio"}, capture_output=True)
+    assert (done.returncode, done.stdout, done.stderr) == (0, b"hello\n", b"")
+
+
 def test_program_does_not_read_the_commands_from_a_pipe(run, say):
     assert run(stdin=b"LOCK a -- cat\nSET k 1\n").out == b"OK\n"
 
