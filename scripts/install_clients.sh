@@ -69,17 +69,10 @@ etcd_service() {
     rm -rf -- "$scratch"
 }
 
-kubeadm_program() {
-    [ -x "$place/kubeadm/bin/kubeadm" ] && return
-    micromamba create -q -y -p "$place/kubeadm" -c conda-forge --no-deps 'kubernetes-node=1.34' >/dev/null 2>&1 ||
-        missing+=("kubeadm (needs micromamba)")
-}
-
-# traefik_proxy: only for the long tests. Debian has no package of it.
-traefik_proxy() {
-    [ "${RAFTKV_LONG_TESTS:-0}" != 1 ] || [ -x "$place/traefik/bin/traefik" ] && return
-    micromamba create -q -y -p "$place/traefik" -c conda-forge traefik >/dev/null 2>&1 ||
-        missing+=("traefik (needs micromamba)")
+# conda_program DIRECTORY PROGRAM ARGUMENT...: of conda-forge, for what Debian does not package.
+conda_program() {
+    [ -x "$place/$1/bin/$2" ] || micromamba create -q -y -p "$place/$1" -c conda-forge "${@:3}" >/dev/null 2>&1 ||
+        missing+=("$2 (needs micromamba)")
 }
 
 # newer_etcd: that of Debian 13, which also runs on Debian 12. It comes from the mirror that apt uses, with package lists
@@ -104,13 +97,6 @@ newer_etcd() {
     rm -rf -- "$scratch"
 }
 
-# kubernetes_servers: without the package's dependencies, which are the programs of a worker.
-kubernetes_servers() {
-    [ -x "$place/kubernetes/bin/kube-apiserver" ] && return
-    micromamba create -q -y -p "$place/kubernetes" -c conda-forge --no-deps 'kubernetes-server=1.34' >/dev/null 2>&1 ||
-        missing+=("kubernetes-server (needs micromamba)")
-}
-
 report() {
     [ ${#missing[@]} = 0 ] || { IFS=, && echo "these clients could not be installed: ${missing[*]}"; }
 }
@@ -123,7 +109,7 @@ fi
 if [ "$purpose" = benchmarks ]; then
     [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || missing+=(golang-etcd-server-dev)
     newer_etcd
-    kubernetes_servers
+    conda_program kubernetes kube-apiserver --no-deps 'kubernetes-server=1.34' # its dependencies are for workers
     report
     exit
 fi
@@ -134,8 +120,8 @@ done
 packaged_program promtool prometheus
 packaged_program etcd etcd-server
 etcd_service
-kubeadm_program
-traefik_proxy
+conda_program kubeadm kubeadm --no-deps 'kubernetes-node=1.34'
+[ "${RAFTKV_LONG_TESTS:-0}" != 1 ] || conda_program traefik traefik traefik
 python_client etcd3 'etcd3==0.12.0' 'protobuf<3.21' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'
 python_client etcd3gw 'etcd3gw>=2.7'

@@ -157,15 +157,16 @@ def test_upgrade_can_be_reverted_while_there_are_no_users(tmp_path):
             assert client.get("k") == b"v"
 
 
+def restart(cluster, node, program):
+    cluster.program = program
+    node.stop()
+    node.start()
+
+
 @slow_test
 def test_incr_works_once_all_members_know_it_and_the_earlier_program_then_refuses_the_data(tmp_path):
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, cluster.client(timeout=30) as client:
         now, old = cluster.program, [str(program_of(WITHOUT_INCREMENTS, tmp_path / "old"))]
-
-        def restart(node, program):
-            cluster.program = program
-            node.stop()
-            node.start()
 
         def increment():
             before, number, after = client.set_async("k", "1"), client.incr_async("n"), client.set_async("k", "2")
@@ -179,17 +180,17 @@ def test_incr_works_once_all_members_know_it_and_the_earlier_program_then_refuse
         cluster.start()
         client.put("k", "")
         for node in cluster.nodes:  # until the first increment, the upgrade can be reverted
-            restart(node, old)
+            restart(cluster, node, old)
         client.put("k", "")
         assert increment() is None
         first, *others = cluster.nodes
-        restart(first, now)
+        restart(cluster, first, now)
         wait_until(lambda: has_caught_up(cluster, first), "it has caught up", 30.0)
         client.transfer_leadership(first.id)
         wait_until(lambda: len({row.applied_index for row in client.status()}) == 1, "all follow it", 30.0)
         assert increment() is None
         for node in others:
-            restart(node, now)
+            restart(cluster, node, now)
         assert wait_until(increment, "all members have the new version", 30.0) == 1
 
         newcomer = Node(cluster, 4, *free_addresses(1))
@@ -212,11 +213,6 @@ def test_leases_keep_their_time_once_all_members_record_renewals(tmp_path):
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, cluster.client(timeout=30) as client:
         now, old = cluster.program, [str(program_of(WITHOUT_INCREMENTS, tmp_path / "old"))]
 
-        def restart(node, program):
-            cluster.program = program
-            node.stop()
-            node.start()
-
         def leaves_a_lease():
             with Calls(last.address) as calls:
                 before = len(calls.Lease.LeaseLeases().leases)
@@ -227,13 +223,13 @@ def test_leases_keep_their_time_once_all_members_record_renewals(tmp_path):
         cluster.start()
         client.put("k", "")
         last = cluster.followers()[0]
-        restart(last, old)
+        restart(cluster, last, old)
         with Calls(last.address) as calls:  # the leader takes the member for a new one until it has answered
             calls.KV.Put(key=b"k")
             calls.KV.Put(key=b"k")
         client.put("k", "", ttl=600)
         assert leaves_a_lease()
-        restart(last, now)
+        restart(cluster, last, now)
         wait_until(lambda: not leaves_a_lease(), "all members have the new version", 30.0)
         client.put("later", "", ttl=600)
         wait_until(lambda: client.ttl("later") < 598, "time has passed", 30.0)
