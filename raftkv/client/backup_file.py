@@ -1,18 +1,18 @@
 """Writes a backup of a running cluster to a file.
 
-The client writes the leader's data (raftkv/api/native/backup.py) to `<path>.part`. When all data has arrived, it syncs
-the file, and reads it again to check that it can be restored. Only then does it rename the file to `<path>`. So a file
-with this name is always complete, even if the client or its machine has crashed. The next backup overwrites a remaining
-`.part`.
+The client writes the leader's data (raftkv/api/native/backup.py) to `<path>.part`, and checks on the way that it can
+be restored. Only when all data is checked and synced does it rename the file to `<path>`. So a file with this name is
+always complete, even if the client or its machine has crashed. The next backup overwrites a remaining `.part`.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
+from io import BytesIO
 from typing import BinaryIO, Final, cast
 
 import google_crc32c
@@ -23,7 +23,7 @@ from raftkv.client.errors import NotApplied, OutcomeUnknown, WrongType, WrongVal
 from raftkv.client.search import Backoff
 from raftkv.client.windows_disk import WindowsDisk
 from raftkv.rpc import StatusCode
-from raftkv.state.snapshot_format import check
+from raftkv.state.snapshot_format import Contents, check
 from raftkv.storage.disk import OS_DISK, Disk, disk_errors
 from raftkv.storage.interface import StorageError
 from raftkv.storage.snapshot_file import SnapshotFile
@@ -80,9 +80,8 @@ def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress) ->
         file = SnapshotFile.create(disk, path + PART_SUFFIX, at_disks_pace=False)
         try:
             _refuse_existing(path)
-            _receive(cluster, file, progress, saving)
+            contents = _receive(cluster, file, progress, saving)
             file.finish()
-            contents = check(file)
             _move(file, path)
         except BaseException:
             file.discard()
@@ -126,15 +125,18 @@ def _locked(path: str) -> BinaryIO:
     return file
 
 
-def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress, saving: Progress) -> None:
-    """Receive a backup from the leader. After a failure, this tries again only if no data has arrived yet."""
+def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress, saving: Progress) -> Contents:
+    """Receive and check a backup from the leader. After a failure, this tries again only if no data has arrived yet."""
     deadline, backoff = time.monotonic() + cluster.timeout, Backoff()
     silence_s = max(cluster.timeout, _MIN_SILENCE_S)
     while True:
         leader = cluster.leader(deadline, _NO_BACKUP)
         try:
-            _take(cluster.listen(leader, "Backup", BackupRequest(), silence_s), file, progress, saving)
-            return
+            with closing(cluster.listen(leader, "Backup", BackupRequest(), silence_s)) as messages:
+                download = _Download(messages, file, progress, saving)
+                contents = check(download)
+                download.finish()
+                return contents
         except CallFailed as error:
             cluster.check(_NO_BACKUP)
             if error.code is StatusCode.DEADLINE_EXCEEDED:
@@ -145,19 +147,56 @@ def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress, saving: P
                 raise NotApplied(f"{leader.address}: {error.details}; {_NO_BACKUP}", error.code.name) from None
 
 
-def _take(messages: Iterable[bytes], file: SnapshotFile, progress: Progress, saving: Progress) -> None:
-    size = 0
-    for message in messages:
-        reply = BackupReply.FromString(message)
-        size = size or reply.size
-        if reply.data:
-            if reply.offset != file.size or google_crc32c.value(reply.data) != reply.data_checksum:
+class _Download:
+    """A `SnapshotContent` that can only be read in order: `read` receives the data, and writes it to the file. So
+    `check` runs while the leader sends, and the file need not be read again. The methods raise CallFailed, NotApplied
+    and StorageError."""
+
+    def __init__(self, messages: Iterator[bytes], file: SnapshotFile, progress: Progress, saving: Progress) -> None:
+        """Wait until the leader has saved its state."""
+        self._messages = messages
+        self._file = file
+        self._progress = progress
+        self._saving = saving
+        self._piece = BytesIO()
+        self.name = file.name
+        self.size = 0
+        while not self.size:
+            if not self._take():
+                raise NotApplied(f"the leader has not sent the size of the backup; {_NO_BACKUP}", "DATA_LOSS")
+
+    def read(self, offset: int, length: int) -> bytes:
+        parts = [self._piece.read(length)]
+        while self._file.size < min(offset + length, self.size):
+            missing = offset + length - self._file.size
+            if not self._take():
+                raise self._wrong_size()
+            parts.append(self._piece.read(missing))
+        return b"".join(parts)
+
+    def finish(self) -> None:
+        """Wait for the end of the call, which must bring no more data."""
+        while self._take():
+            pass
+        if self._file.size != self.size:
+            raise self._wrong_size()
+
+    def _take(self) -> bool:
+        """Process the next message. Returns False if the call has ended."""
+        message = next(self._messages, None)
+        if message is None:
+            return False
+        reply, file = BackupReply.FromString(message), self._file
+        data = reply.data  # each use of the field would copy it
+        self.size, self._piece = self.size or reply.size, BytesIO(data)
+        if data:
+            if reply.offset != file.size or google_crc32c.value(data) != reply.data_checksum:
                 raise NotApplied(f"what came at byte {file.size} is damaged; {_NO_BACKUP}", "DATA_LOSS")
-            file.write(reply.data)
-        progress(file.size, size)
+            file.write(data)
+        self._progress(file.size, self.size)
         if reply.expected_bytes:
-            saving(reply.saved_bytes, reply.expected_bytes)
-    if not size:
-        raise NotApplied(f"the leader has not sent the size of the backup; {_NO_BACKUP}", "DATA_LOSS")
-    if file.size != size:
-        raise NotApplied(f"only {file.size} of {size} bytes have come; {_NO_BACKUP}", "DATA_LOSS")
+            self._saving(reply.saved_bytes, reply.expected_bytes)
+        return True
+
+    def _wrong_size(self) -> NotApplied:
+        return NotApplied(f"only {self._file.size} of {self.size} bytes have come; {_NO_BACKUP}", "DATA_LOSS")

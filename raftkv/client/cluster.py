@@ -7,7 +7,7 @@ does no harm if an exception (Ctrl-C) interrupts it at any line.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Any, Final
@@ -119,7 +119,7 @@ class Cluster:
             raise CallFailed(code, details or code.name)
         return bytes(message)
 
-    def listen(self, member: Member, method: str, request: Any, silence_s: float) -> Iterator[bytes]:
+    def listen(self, member: Member, method: str, request: Any, silence_s: float) -> Generator[bytes, None, None]:
         """Call a server-streaming gRPC method of a member, and yield its messages. Raises CallFailed; its code is
         DEADLINE_EXCEEDED if nothing arrives for `silence_s`."""
         events: SimpleQueue[Any] = new_queue()

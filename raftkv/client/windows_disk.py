@@ -12,12 +12,8 @@ class WindowsFile:
         # Windows does not delete an open file. So this fails if another client is writing the same backup.
         with suppress(FileNotFoundError):
             os.remove(path)
-        self._file = open(path, "x+b")  # noqa: SIM115 (open until `close`)
+        self._file = open(path, "xb")  # noqa: SIM115 (open until `close`)
         self.close = self._file.close
-
-    def read(self, offset: int, length: int) -> bytes:
-        self._file.seek(offset)
-        return self._file.read(length)
 
     def write(self, offset: int, data: bytes) -> None:
         self._file.seek(offset)
@@ -32,7 +28,7 @@ class WindowsFile:
 
 
 class WindowsDisk:
-    """The methods of `Disk` that a `SnapshotFile` uses."""
+    """The methods of `Disk` that a `SnapshotFile` uses for writing."""
 
     create, replace, remove = WindowsFile, staticmethod(os.replace), staticmethod(os.remove)
 

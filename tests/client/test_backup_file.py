@@ -116,6 +116,23 @@ def test_missing_piece_of_a_backup_is_noticed_at_once(
     assert str(error).startswith(says)
 
 
+@pytest.mark.parametrize("length", [1, 7, 1 << 20])
+def test_pieces_of_a_backup_may_end_anywhere(cluster: FakeCluster, client: Client, path: Path, length: int) -> None:
+    client.set("key", "value")
+    data = content(cluster)
+    cluster.next_backup = lambda member, context: pieces(data, length)
+    assert client.backup(path).keys == 1
+    assert path.read_bytes() == data
+
+
+def test_piece_beyond_the_size_of_a_backup_is_refused(cluster: FakeCluster, client: Client, path: Path) -> None:
+    data = content(cluster)
+    replies = [*pieces(data + b"more", len(data))]
+    replies[1].size = len(data)
+    cluster.next_backup = lambda member, context: iter(replies)
+    assert failure(client, path).code == "DATA_LOSS"
+
+
 def test_backup_without_a_size_is_refused(cluster: FakeCluster, client: Client, path: Path) -> None:
     cluster.next_backup = lambda member, context: iter([BackupReply()])
     error = failure(client, path)

@@ -52,22 +52,17 @@ OPERATIONS = [
     ),
     _mutant(
         "a backup's chunk is accepted at the wrong offset",
-        *(_BACKUP_FILE, "_take", "reply.offset != file.size or", ""),
+        *(_BACKUP_FILE, "_Download._take", "reply.offset != file.size or", ""),
         _TEST_BACKUP,
     ),
     _mutant(
-        "an incomplete backup is accepted",
-        *(_BACKUP_FILE, "_take", "if file.size != size:", "if False:"),
+        "a backup with more bytes than announced is accepted",
+        *(_BACKUP_FILE, "_Download.finish", "if self._file.size != self.size:", "if False:"),
         _TEST_BACKUP,
     ),
     _mutant(
-        "a backup gets its name before it is checked",
-        *(
-            _BACKUP_FILE,
-            "_write",
-            "contents = check(file)\n_move(file, path)",
-            "_move(file, path)\ncontents = check(file)",
-        ),
+        "a backup gets its name although it has failed",
+        *(_BACKUP_FILE, "_write", "file.discard()", "file.finish(), file.move_to(path)"),
         _TEST_BACKUP,
     ),
     _mutant(
