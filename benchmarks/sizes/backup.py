@@ -1,16 +1,19 @@
-"""Reads of a whole large state: BACKUP beside the speed of the disk, etcd's snapshot and hash, and a watch of the whole
-history.
+"""Reads of a whole large state: BACKUP beside the speed of the disk, etcd's snapshot and hash, a watch of the whole
+history, and the members' comparison of their states.
 
-    python -m benchmarks.sizes.backup [--megabytes 1500] [--value-bytes 100000]
+    python -m benchmarks.sizes.backup [--megabytes 1500] [--value-bytes 100000] [--only WORK ...]
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import re
 import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 from itertools import pairwise
 from multiprocessing import get_context
 from pathlib import Path
@@ -20,6 +23,7 @@ import grpc
 
 from benchmarks.sizes.harness import fill, observed, three_nodes
 from raftkv import Client
+from raftkv.local.process import wait_until
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _PIECE_BYTES: Final = 1 << 20
@@ -81,11 +85,24 @@ def watch_history(address: str, _: Path) -> str:
                     return f"{events} events"
 
 
+def await_comparison(address: str, _: Path) -> str:
+    def agreed_index() -> int:
+        time.sleep(0.2)
+        with closing(HTTPConnection(address)) as connection:
+            connection.request("GET", "/metrics")
+            return int(re.findall(rb"\nraftkv_state_agreed_index (\d+)", connection.getresponse().read())[0])
+
+    before = agreed_index()
+    wait_until(lambda: agreed_index() > before, "the members agree", 600.0)
+    return "the members agree"
+
+
 _WORK: Final[dict[str, Callable[[str, Path], str]]] = {
     "BACKUP": back_up,
     "Snapshot": save_for_etcd,
     "HashKV": hash_keys,
     "Watch": watch_history,
+    "comparison": await_comparison,
 }
 
 
@@ -93,14 +110,18 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--megabytes", type=int, default=1500)
     parser.add_argument("--value-bytes", type=int, default=100_000)
+    parser.add_argument("--only", nargs="+", choices=_WORK, default=[*_WORK], metavar="WORK", help=", ".join(_WORK))
     given = parser.parse_args()
     size, elections = given.megabytes * 10**6, 0
     with three_nodes() as cluster, ProcessPoolExecutor(1, get_context("spawn")) as process:
         fill(cluster, b"large/", size // given.value_bytes, given.value_bytes)
         process.submit(disk_seconds, cluster.directory / "plain", 0).result()  # starts the process
-        for name, work in _WORK.items():
+        for name in given.only:
+            if name == "comparison":
+                with cluster.client() as client:
+                    client.transfer_leadership()  # the members compare their states after each change of the leader
             with observed(cluster) as seen:
-                result = process.submit(work, cluster.leader().address, cluster.directory).result()
+                result = process.submit(_WORK[name], cluster.leader().address, cluster.directory).result()
             print(f"{name}, {result}: {seen}", flush=True)
             elections += seen.elections
         print(f"the disk writes {given.megabytes} MB in {disk_seconds(cluster.directory / 'plain', size):.1f} s")

@@ -1,4 +1,6 @@
-"""Deletes a million keys in one revision, in several ways, and lets 20,000 leases expire at once.
+"""Deletes a million keys in one revision, in several ways, and lets leases expire.
+
+`expiry`: 20,000 at once. `transfers` and `kills`: one, while the leader changes every few seconds.
 
 python -m benchmarks.sizes.deletions [--keys N] [--leases N] [WORK ...]
 """
@@ -9,7 +11,7 @@ import argparse
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Any, Final
 
 import grpc
@@ -26,6 +28,8 @@ _TIMEOUT_S: Final = 120.0
 _PUTS_IN_TRANSACTION: Final = 125
 _LEASE: Final = 7
 _LOCK_TTL_S: Final = 2
+_KEY_TTL_S: Final = 8
+_CHANGE_INTERVAL_S: Final = 3
 
 
 def _connect(address: str) -> grpc.Channel:
@@ -139,8 +143,31 @@ def expire(leases: int) -> None:
     print(f"expiry, {leases:,} leases: the lock is free {late:.1f} s after its time; {seen}")
 
 
+def change_leaders(work: str) -> None:
+    def lifetime() -> float:
+        while client.get("key") is not None:
+            time.sleep(0.02)
+        return time.monotonic() - began
+
+    with three_nodes() as cluster, ThreadPoolExecutor(1) as thread, cluster.client(timeout=_TIMEOUT_S) as client:
+        client.set("key", "")  # connects
+        began, changes = time.monotonic(), 0
+        client.put("key", "", ttl=_KEY_TTL_S)
+        lived = thread.submit(lifetime)
+        while not wait([lived], began + (changes + 1) * _CHANGE_INTERVAL_S - time.monotonic()).done:
+            changes += 1
+            if work == "kills":
+                cluster.leader().kill()
+                cluster.start()
+            else:
+                client.transfer_leadership()
+    late = lived.result() - _KEY_TTL_S
+    assert late >= 0, f"the lease has ended {-late:.1f} s early"
+    print(f"{work}: with {changes} changes of the leader, a lease of {_KEY_TTL_S} s ends {late:.1f} s after its time")
+
+
 def main() -> None:
-    known = [*_DELETIONS, "expiry"]
+    known = [*_DELETIONS, "expiry", "transfers", "kills"]
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("work", nargs="*", help=f"{', '.join(known)} (default: all)")
     parser.add_argument("--keys", type=int, default=1_000_000)
@@ -151,8 +178,10 @@ def main() -> None:
     for work in arguments.work or known:
         if work == "expiry":
             expire(arguments.leases)
-        else:
+        elif work in _DELETIONS:
             delete(work, arguments.keys)
+        else:
+            change_leaders(work)
 
 
 if __name__ == "__main__":
