@@ -11,6 +11,7 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext, suppress
+from types import TracebackType
 from typing import Any, Final, TypeVar
 
 from raftkv.client.arguments import as_bytes, check_wait
@@ -45,7 +46,20 @@ def unless_failed(kind: type[BaseException] | None) -> AbstractContextManager[No
     return suppress(Error) if kind else nullcontext()
 
 
-class AsyncHolding:
+class AsyncReleasing:
+    """Something that is released at the end of an `async with` block."""
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        with unless_failed(kind):
+            await self.release()
+
+    async def release(self) -> None:
+        raise NotImplementedError
+
+
+class AsyncHolding(AsyncReleasing):
     """The base of locks and elections for the tasks of an event loop."""
 
     def __init__(
@@ -284,10 +298,19 @@ class AsyncHolding:
             self._gate.release()
 
 
+R = TypeVar("R", bound=AsyncReleasing)
 H = TypeVar("H", bound=AsyncHolding)
 
 
-class Holding(Blocking[H]):
+class Releasing(Blocking[R]):
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        with unless_failed(kind):  # the client may be closed
+            self._portal.run(self._twin.__aexit__(kind, error, traceback))
+
+
+class Holding(Releasing[H]):
     """The base of locks and elections for threads."""
 
     def __init__(self, portal: Portal, twin: H) -> None:

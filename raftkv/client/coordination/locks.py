@@ -7,10 +7,8 @@ semaphores are objects of the same classes, but use other keys (semaphores.py).
 
 from __future__ import annotations
 
-from types import TracebackType
-
 from raftkv.client.blocking import blocking, delegated
-from raftkv.client.coordination.holding import AsyncHolding, Holding, caller, unless_failed
+from raftkv.client.coordination.holding import AsyncHolding, Holding, caller
 
 
 class AsyncLock(AsyncHolding):
@@ -25,12 +23,6 @@ class AsyncLock(AsyncHolding):
     async def __aenter__(self) -> AsyncLock:
         await self.acquire()
         return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        with unless_failed(kind):
-            await self.release()
 
     async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`: at most `timeout` seconds, or for ever if that is -1.
@@ -56,12 +48,6 @@ class Lock(Holding[AsyncLock]):
     def __enter__(self) -> Lock:
         self.acquire()
         return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        with unless_failed(kind):
-            self.release()
 
     acquire = blocking(AsyncLock.acquire, undo=AsyncLock.undo)
     release = blocking(AsyncLock.release)

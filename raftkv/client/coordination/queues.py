@@ -183,12 +183,6 @@ class Job(Holding[AsyncJob[V]]):
     def __enter__(self) -> Job[V]:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        with unless_failed(kind):  # the client may be closed
-            self._portal.run(self._twin.__aexit__(kind, error, traceback))
-
     value: V = forwarded(AsyncJob.value)
     attempts: int = forwarded(AsyncJob.attempts)
     ack = blocking(AsyncJob.ack)

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from types import TracebackType
 from typing import Final
 
-from raftkv.client.blocking import Blocking, blocking
-from raftkv.client.coordination.holding import caller, unless_failed
+from raftkv.client.blocking import blocking
+from raftkv.client.coordination.holding import AsyncReleasing, Releasing, caller
 from raftkv.client.coordination.locks import AsyncLock, Lock
 from raftkv.client.coordination.wait_queue import Ticket, WaitQueues
 from raftkv.client.errors import NotHeld
@@ -103,7 +102,7 @@ def is_free(holders: Sequence[KeyValue]) -> bool:
     return not holders
 
 
-class AsyncSemaphore:
+class AsyncSemaphore(AsyncReleasing):
     """A semaphore, for the tasks of an event loop.
 
     async with client.semaphore("downloads", 5):
@@ -118,12 +117,6 @@ class AsyncSemaphore:
         """Return the permit, which has the methods of a lock."""
         await self.acquire()
         return self._permits[-1][1]
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        with unless_failed(kind):
-            await self.release()
 
     async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Wait for a permit: at most `timeout` seconds, or for ever if that is -1. Returns whether it was
@@ -150,7 +143,7 @@ class AsyncSemaphore:
             self._pop_permit().give_back()
 
 
-class Semaphore(Blocking[AsyncSemaphore]):
+class Semaphore(Releasing[AsyncSemaphore]):
     """A semaphore, for threads.
 
     with client.semaphore("downloads", 5):
@@ -160,12 +153,6 @@ class Semaphore(Blocking[AsyncSemaphore]):
     def __enter__(self) -> Lock:
         """Return the permit, which has the methods of a lock."""
         return Lock(self._portal, self._portal.run(self._twin.__aenter__(), undo=self._twin._undo))
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        with unless_failed(kind):
-            self.release()
 
     acquire = blocking(AsyncSemaphore.acquire, undo=AsyncSemaphore._undo)
     release = blocking(AsyncSemaphore.release)
