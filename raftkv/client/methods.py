@@ -194,8 +194,8 @@ class Methods(BaseClient):
         The result is true if the conditions held. `result.get("anna")` returns the value that a `Get("anna")` has read.
 
         Conditions: `Equals`, `Exists`, `Absent`, `Unchanged`. Operations: `Put`, `Delete`, `Get`. All can be imported
-        from `raftkv`. `when`, `then` and `otherwise` may have at most 128 items each. Neither `then` nor `otherwise`
-        may write a key twice.
+        from `raftkv`. `when`, `then` and `otherwise` may each have as many items as the nodes' setting MAX_TXN_OPS
+        allows, by default 128. Neither `then` nor `otherwise` may write a key twice.
         """
         request, timed = transaction_request(when, then, otherwise)
         return Outcome(request, await self._run(self._store.transact_with_ttls(request, timed)))

@@ -28,8 +28,7 @@ from raftkv.client.pipeline.answers import plain
 from raftkv.client.pipeline.calls import CALL, Call, RequestOutcome
 from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, Member
-from raftkv.protocol.checks import MAX_OPERATIONS, check_transaction
-from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.errors import RequestError
 from raftkv.protocol.member_call import MemberCall
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_TTL_S, RequestKind, put_operation, request_operation
@@ -204,14 +203,7 @@ class RemoteStore:
 
     async def transact(self, request: rpc.TxnRequest, deadline: float | None = None) -> rpc.TxnResponse:
         """Carry out a transaction at most once, even if it is sent again. `deadline` is in seconds of time.monotonic;
-        without it, the call may take `timeout`."""
-        try:
-            check_transaction(request)
-        except RequestFailed as failed:
-            reason = plain(str(failed))
-            if failed.error is RequestError.TOO_MANY_OPERATIONS:
-                reason += f": this library sends at most {MAX_OPERATIONS}, whatever MAX_TXN_OPS is, so split it"
-            raise WrongValue(f"{reason}; {NOT_DONE}", "INVALID_ARGUMENT") from None
+        without it, the call may take `timeout`. The leader checks the request, since only it knows its limits."""
         outcome = await self._write(request_operation(RequestKind.TXN, request), deadline)
         response = rpc.TxnResponse.FromString(outcome.response)
         if not outcome.response:

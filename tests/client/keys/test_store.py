@@ -7,7 +7,6 @@ from functools import partial
 import pytest
 
 from raftkv import Client, NotApplied, OutcomeUnknown
-from raftkv.client.errors import WrongValue
 from raftkv.protocol.errors import ERRORS, RequestError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.timeouts import timeout_of, times_out
@@ -89,16 +88,6 @@ def test_error_of_a_newer_cluster_is_reported_as_a_refusal(call, monkeypatch):
     with pytest.raises(NotApplied, match="error 12, which this client is too old to know; nothing was done") as refused:
         call("transact", rpc.TxnRequest(success=[put(b"store/leased", b"", lease=1)]))
     assert refused.value.code == "UNKNOWN"
-
-
-def test_transaction_that_can_never_be_carried_out_is_a_value_error(call):
-    with pytest.raises(WrongValue, match="duplicate key"):
-        call("transact", rpc.TxnRequest(success=[put(b"a", b"1"), put(b"a", b"2")]))
-
-
-def test_transaction_with_too_many_operations_names_the_limit_of_the_library(call):
-    with pytest.raises(WrongValue, match="too many operations in txn request: this library sends at most 128"):
-        call("transact", rpc.TxnRequest(success=[put(b"%d" % n, b"") for n in range(129)]))
 
 
 # ---- answers that are lost -------------------------------------------------------------------------------------------

@@ -97,6 +97,18 @@ def test_key_that_is_written_twice_is_a_value_error(client):
         client.transaction(then=[Put("a", "1"), Put("a", "2")])
 
 
+def test_node_decides_how_many_operations_a_transaction_may_have(tmp_path):
+    puts = [Put(f"{number:03}", "") for number in range(201)]
+    with Cluster(tmp_path, 1, {"MAX_TXN_OPS": 200}, is_forked=True) as node:
+        node.start()
+        with node.client(timeout=60) as client:
+            with pytest.raises(WrongValue, match="too many operations in txn request; nothing was done"):
+                client.transaction(then=puts)
+            assert client.keys() == []
+            assert client.transaction(then=puts[:200])
+            assert len(client.keys()) == 200
+
+
 def test_asyncio_client_has_transactions(addresses):
     async def use():
         async with AsyncClient(addresses) as client:
