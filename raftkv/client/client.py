@@ -312,11 +312,14 @@ class Client(BaseClient):
         return call.result()
 
     def _begin(self, code: Code | int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Future[Any]:
-        self._renew()
-        call = FutureCall(code, key, value, expected, time.monotonic() + self._timeout, self._cluster.worker)
+        pipeline = self._pipeline
+        call = FutureCall(code, key, value, expected, time.monotonic() + self._timeout, pipeline.worker)
         try:
-            self._pipeline.submit(call)
-            self._pipeline.sender.notify(call)
+            pipeline.submit(call)
+            pipeline.sender.notify(call)
         except NotApplied as error:
+            self._renew()  # an inherited pipeline refuses all calls, so the others need not pay for this check
+            if self._pipeline is not pipeline:
+                return self._begin(code, key, value, expected)
             call.fail(error)
         return call

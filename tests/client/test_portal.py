@@ -308,7 +308,7 @@ def test_outcome_of_a_write_in_flight_is_unknown_if_the_client_is_closed(cluster
     thread = threading.Thread(target=put)
     thread.start()
     wait_until(lambda: cluster.machine.get(b"key") == b"2", "the write was applied")
-    client._pipeline._worker.post(callback)
+    client._pipeline.worker.post(callback)
     assert begun.wait(10)
     if closer == "another thread":
         client.close()

@@ -191,7 +191,7 @@ def test_client_goes_on_after_an_unexpected_exception_in_its_thread(
             raise MemoryError
 
         pipeline.sender.send_waiting = fail  # type: ignore[method-assign]
-        pipeline._worker.wake()
+        pipeline.worker.wake()
         wait_until(lambda: not pipeline._outbox.session, "the client has started anew")
         client.set("key", "2")
         assert client.get("key") == b"2"

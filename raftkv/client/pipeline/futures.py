@@ -10,6 +10,7 @@ then on the outcome is also passed to the base class, by a thread that may block
 
 from __future__ import annotations
 
+import _thread
 import logging
 import os
 import time
@@ -24,7 +25,6 @@ from raftkv.client.errors import Error
 from raftkv.client.pipeline.calls import SET, Call
 from raftkv.client.threads import new_queue
 from raftkv.client.worker import Worker
-from raftkv.rpc.sockets.portable import start_thread
 
 _LOG: Final = logging.getLogger("concurrent.futures")
 _PENDING: Final = object()
@@ -46,7 +46,6 @@ class FutureCall(Future[Any], Call):
 
     def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float, worker: Worker) -> None:
         Call.__init__(self, code, key, value, expected, deadline)
-        self.has_callbacks = True
         self._callbacks: list[Callable[[Any], object]] = []
         self._is_watched = False
         self._outcome: Any = _PENDING
@@ -89,6 +88,7 @@ class FutureCall(Future[Any], Call):
 
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
         self._end_if_lost()
+        self.has_callbacks = True  # before the outcome is read: the pipeline sets that first, and then reads this
         self._callbacks.append(fn)
         if self._outcome is not _PENDING:
             self.run_callbacks(Exception)
@@ -98,6 +98,7 @@ class FutureCall(Future[Any], Call):
         if self._outcome is _PENDING:
             self._end_if_lost()
             done = new_queue()
+            self.has_callbacks = True
             self._callbacks.insert(0, done.put)
             try:
                 if self._outcome is _PENDING:
@@ -202,7 +203,7 @@ def notify_waiters() -> None:
     holds one may be in a signal handler that waits for another call, so the client's threads must not wait for it."""
     if _unpublished:
         try:
-            start_thread("notify", _supervise)
+            _thread.start_new_thread(_supervise, ())  # `Thread.start` would wait for the thread
         except RuntimeError:  # the system cannot start a thread
             _publish_all()
 
@@ -211,7 +212,7 @@ def _supervise() -> None:
     """A thread may block for ever on a future whose `wait` was interrupted. Then another one takes the rest."""
     with suppress(RuntimeError):  # the system cannot start a thread
         while len(_unpublished) > 1:
-            start_thread("notify", _publish_all)
+            _thread.start_new_thread(_publish_all, ())
             time.sleep(_STUCK_S)
     _publish_all()
 

@@ -69,11 +69,11 @@ _TOO_LARGE: Final = "larger than max"
 class Pipeline:
     def __init__(self, cluster: Cluster, delivered: Callable[[], None] | None = None) -> None:
         """`delivered` is called each time a thread has finished a group of calls, by that thread."""
-        self._worker, self._search, self._timeout = cluster.worker, cluster.search, cluster.timeout
+        self.worker, self._search, self._timeout = cluster.worker, cluster.search, cluster.timeout
         self._access = cluster.access
         self._delivered = delivered
         self._outbox = Outbox()
-        self.sender = Sender(self._outbox, self._worker.wake)
+        self.sender = Sender(self._outbox, self.worker.wake)
         self.deferred: deque[Any] | None = None
         """If set, calls of etcd's API wait here until all members support them (store.py), and an `AsyncClient`
         adds its other writes behind them."""
@@ -88,15 +88,15 @@ class Pipeline:
         self._closes_at = NEVER
         """When the client closes, even if its session is still open then. `NEVER` until closing begins."""
         self._closes_when_idle = False
-        self._worker.steps.append(self._step)
-        self._worker.failed = self._start_anew
+        self.worker.steps.append(self._step)
+        self.worker.failed = self._start_anew
 
     # ---- what callers do: from any thread, at any moment -------------------------------------------------------------
 
     def submit(self, call: Call) -> None:
         """Add the call to the queue. The caller has to call `Sender.send` or `Sender.notify` next. Another thread
         finishes the call. Raises NotApplied."""
-        refusal = self._worker.refusal()
+        refusal = self.worker.refusal()
         if refusal is not None:
             raise call.error(*refusal)
         no_room = self._outbox.add(call)
@@ -104,11 +104,11 @@ class Pipeline:
             raise call.error("RESOURCE_EXHAUSTED", no_room)
         if not self.sender.is_polling:
             try:
-                self._worker.wake()
+                self.worker.wake()
             except RuntimeError as error:  # the system cannot start a thread
                 if call.claim():
                     raise call.error("RESOURCE_EXHAUSTED", str(error)) from None
-        if self._worker.is_closed and call.claim():  # closed meanwhile: no thread reads the queues any more
+        if self.worker.is_closed and call.claim():  # closed meanwhile: no thread reads the queues any more
             raise call.error("CANCELLED", "the client is closed")
 
     def watch_deadline(self, call: Call) -> None:
@@ -123,13 +123,13 @@ class Pipeline:
         if call.claim():
             return True
         self._given_up.append(call)
-        self._worker.wake()
+        self.worker.wake()
         return False
 
     def calls_in_flight(self) -> list[Call]:
         """The calls that have not ended. Empty if no thread is left to end them, or if the calling thread is one of the
         client's own: it would wait for itself."""
-        worker, found = self._worker, new_queue()
+        worker, found = self.worker, new_queue()
         if worker.refusal() is None and worker.is_used and not worker.is_own_thread():
             with suppress(RuntimeError):  # the system cannot start a thread
                 worker.post(lambda: found.put(self._unfinished()))
@@ -139,20 +139,20 @@ class Pipeline:
     def close(self) -> None:
         """Close the session if there are no calls and the cluster answers quickly. Fail all calls, and close the
         connection."""
-        if self._worker.refusal() is None and self._worker.is_used:
+        if self.worker.refusal() is None and self.worker.is_used:
             with suppress(RuntimeError):  # the system cannot start a thread, so there is nothing to close
-                self._worker.post(self._begin_closing)
-            if not self._worker.is_own_thread():
-                self._worker.wait(new_queue(), time.monotonic() + 2 * _CLOSE_S)
-        self._worker.is_closed = True
+                self.worker.post(self._begin_closing)
+            if not self.worker.is_own_thread():
+                self.worker.wait(new_queue(), time.monotonic() + 2 * _CLOSE_S)
+        self.worker.is_closed = True
 
     def close_when_idle(self) -> bool:
         """Close the client after its last call, because the program no longer references it. Returns whether it was
         open."""
-        is_open = self._worker.refusal() is None and self._worker.is_used
+        is_open = self.worker.refusal() is None and self.worker.is_used
         if is_open:
             self._closes_when_idle = True
-            self._worker.wake()
+            self.worker.wake()
         return is_open
 
     # ---- the client's thread -----------------------------------------------------------------------------------------
@@ -161,7 +161,7 @@ class Pipeline:
         """Send waiting calls; when it is time, also check deadlines and the connection. Returns when to call this
         again."""
         finished: Finished = []
-        with self._worker.lock:
+        with self.worker.lock:
             now = time.monotonic()
             is_time = now >= min(self._next_check, self._closes_at) or not self.sender.is_polling
             if is_time or self.sender.connection is None or self._given_up or self._closes_when_idle:
@@ -194,7 +194,7 @@ class Pipeline:
         if deadline != NEVER:
             self._last_busy = now
         elif self._closes_when_idle and self._closes_at == NEVER:
-            self._worker.post(self._begin_closing)
+            self.worker.post(self._begin_closing)
         self.sender.is_polling = now < self._last_busy + _KEEP_POLLING_S
         self._next_check = min(deadline, self._closes_at, now + _TICK_S if self.sender.is_polling else NEVER)
         connection = self.sender.connection
@@ -266,7 +266,7 @@ class Pipeline:
         return chain(self.sender.connection.calls() if self.sender.connection else (), self._outbox.calls())
 
     def _unfinished(self) -> list[Call]:
-        with self._worker.lock:
+        with self.worker.lock:
             return [call for call in self._all_calls() if call.state is not ENDED]
 
     def _end(self, call: Call) -> Error:
@@ -288,13 +288,13 @@ class Pipeline:
 
     def _received(self, connection: Connection, data: bytes) -> None:
         if not connection.is_answered:
-            self._worker.enter()
+            self.worker.enter()
         try:
             finished = self._take_answer(connection, ClientReply.FromString(data))
         except DecodeError:
             self._ended(connection, StatusCode.INTERNAL, "the answer can't be understood")
         except BaseException as bug:
-            self._worker.post(partial(self._start_anew, bug))
+            self.worker.post(partial(self._start_anew, bug))
             raise
         else:
             if finished is not None:
@@ -302,7 +302,7 @@ class Pipeline:
 
     def _take_answer(self, connection: Connection, reply: ClientReply) -> Finished | None:
         """Return the calls that this reply finishes; None if it belongs to no message in flight."""
-        with self._worker.lock:
+        with self.worker.lock:
             if reply.members:
                 self._search.learn(reply.members)
             if connection is not self.sender.connection:
@@ -334,7 +334,7 @@ class Pipeline:
                     call.run_callbacks()
         finally:
             self.sender.delivering.discard(me)
-            with self._worker.lock:
+            with self.worker.lock:
                 self.sender.send_waiting()
             for call, _ in finished:
                 call.wake()
@@ -342,11 +342,11 @@ class Pipeline:
     def _ended(self, connection: Connection, code: StatusCode, details: str) -> None:
         """The stream has ended. If this happens while it is being opened, the calling thread holds the lock, and can't
         take it again. So the client's thread does the rest later."""
-        self._worker.leave()
-        self._worker.post(lambda: self._handle_end(connection, code, details))
+        self.worker.leave()
+        self.worker.post(lambda: self._handle_end(connection, code, details))
 
     def _handle_end(self, connection: Connection, code: StatusCode, details: str) -> None:
-        with self._worker.lock:
+        with self.worker.lock:
             # If a caller's thread has sent its call, this adds the call to those in flight, which are sent again.
             self.sender.revoke_permit(timeout=0.0)
             if connection is not self.sender.connection:
@@ -375,7 +375,7 @@ class Pipeline:
             call.in_doubt = call.in_doubt or not is_refused
         self._outbox.send_again(live)
         connection.cancel()
-        self._worker.wake()
+        self.worker.wake()
 
     # ---- the end -----------------------------------------------------------------------------------------------------
 
@@ -383,7 +383,7 @@ class Pipeline:
         """Ask the server to close the session if there are no calls. If this request is lost, the session expires
         later."""
         outbox = self._outbox
-        with self._worker.lock:
+        with self.worker.lock:
             if self._closes_at != NEVER:
                 return
             self._closes_at = 0.0
@@ -396,11 +396,11 @@ class Pipeline:
 
     def _session_closed(self) -> None:
         self._closes_at = 0.0
-        self._worker.wake()
+        self.worker.wake()
 
     def _finish_closing(self) -> Finished:
         """End the client's thread and all calls. The caller holds the lock. Returns the calls."""
-        self._worker.end()  # from now on `submit` fails
+        self.worker.end()  # from now on `submit` fails
         return self._end_all("CANCELLED", "the client is closed")
 
     def _end_all(self, code: str, text: str) -> Finished:
@@ -420,7 +420,7 @@ class Pipeline:
     def _start_anew(self, bug: BaseException) -> None:
         """After an unexpected exception in one of the client's threads, such as MemoryError, the state may be
         inconsistent. So fail all calls, and begin with a new connection and session."""
-        with self._worker.lock:
+        with self.worker.lock:
             finished = self._end_all("INTERNAL", f"the client has failed: {bug!r}")
             self._outbox.session = 0
             self._outbox.urgent.clear()

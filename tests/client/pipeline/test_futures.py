@@ -163,12 +163,12 @@ def test_system_exit_in_a_callback_is_only_logged(cluster: FakeCluster, caplog: 
 
     with Client(cluster.addresses) as client:
         client.set("key", "0")
-        with client._pipeline._worker.lock:  # so that none is done before it has its callbacks
+        with client._pipeline.worker.lock:  # so that none is done before it has its callbacks
             futures = [client.set_async("key", str(i)) for i in range(5)]
             for future in futures:
                 future.add_done_callback(leave)
             futures[0].add_done_callback(lambda _: called.set())
-        client._pipeline._worker.wake()
+        client._pipeline.worker.wake()
         assert [future.exception(LONG) for future in futures] == [None] * 5
         assert called.wait(LONG), "the other callback of the same future"
         assert client.get("key") == b"4"
@@ -380,8 +380,9 @@ def test_interrupted_wait_does_not_affect_other_futures(cluster: FakeCluster) ->
 
 
 def test_waiter_is_told_though_no_thread_can_be_started(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.client.pipeline.futures.start_thread", Mock(side_effect=RuntimeError))
     with Client(cluster.addresses) as client:
+        client.set("key", "")  # starts the client's own thread
+        monkeypatch.setattr("_thread.start_new_thread", Mock(side_effect=RuntimeError))
         with in_one_message(client):
             future = client.set_async("key", "")
             assert not wait([future], 0).done

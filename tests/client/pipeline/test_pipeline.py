@@ -385,7 +385,7 @@ def test_client_finds_the_leader_after_calls_timed_out(cluster: FakeCluster) -> 
 
 def test_call_submitted_while_a_thread_holds_the_lock_is_sent_afterwards(cluster: FakeCluster, client: Client) -> None:
     client.set("key", "")
-    with client._pipeline._worker.lock:
+    with client._pipeline.worker.lock:
         future = client.set_async("key", "1")
     assert future.result(LONG) is None
 

@@ -17,7 +17,7 @@ LONG = 60.0
 @contextmanager
 def in_one_message(client: Client) -> Iterator[None]:
     """What is submitted in here is sent together."""
-    worker = client._pipeline._worker
+    worker = client._pipeline.worker
     with worker.lock:
         yield
     worker.wake()
