@@ -192,9 +192,11 @@ def test_invalid_member_is_not_sent(
 def test_closed_client_refuses_calls_about_members(cluster: FakeCluster, way: type[Client]) -> None:
     client = way(cluster.addresses)
     client.close()
-    for call in (client.members, lambda: client.remove_member(3), lambda: client.add_member(4, "h:1")):
+    changes = lambda: client.remove_member(3), lambda: client.add_member(4, "h:1"), client.transfer_leadership
+    for call in (client.members, *changes):
         with pytest.raises(NotApplied, match="the client is closed"):
             call()
+    assert cluster.changes == cluster.transfers == []
 
 
 @slow_test
@@ -383,14 +385,6 @@ def test_target_of_a_transfer_must_be_an_id(client: Client, target: object) -> N
     with pytest.raises(NotApplied) as refused:
         client.transfer_leadership(target)  # type: ignore[arg-type]
     assert isinstance(refused.value, ValueError | TypeError)
-
-
-def test_closed_client_refuses_a_transfer(cluster: FakeCluster) -> None:
-    client = Client(cluster.addresses)
-    client.close()
-    with pytest.raises(NotApplied, match="closed"):
-        client.transfer_leadership()
-    assert cluster.transfers == []
 
 
 def test_close_ends_a_transfer(cluster: FakeCluster) -> None:

@@ -20,6 +20,7 @@ import pytest
 import raftkv
 from raftkv import AsyncClient, NotApplied, OutcomeUnknown
 from raftkv.protocol.operations import Code
+from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.processes import wait_until
@@ -236,9 +237,9 @@ def test_write_of_a_task_cancelled_after_it_was_sent_gives_up_its_number(cluster
     async def main() -> None:
         async with AsyncClient(cluster.addresses) as client:
             await client.set("key", "0")
-            cluster.next_calls(hang_undone)
+            has_arrived = script(cluster, hang_undone)
             task = asyncio.create_task(client.set("key", "cancelled"))
-            await until(lambda: not cluster._script, "it has been sent")
+            await until(has_arrived, "it has been sent")
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
@@ -327,9 +328,9 @@ def test_error_of_one_task_leaves_the_others_alone(cluster: FakeCluster) -> None
     async def main() -> None:
         async with AsyncClient(cluster.addresses) as client:
             await client.set("key", "0")
-            cluster.next_calls(hang_undone)
+            has_arrived = script(cluster, hang_undone)
             sibling = asyncio.create_task(client.set("sibling", ""))
-            await until(lambda: not cluster._script, "it has been sent")
+            await until(has_arrived, "it has been sent")
             refused, other = await asyncio.gather(
                 client.set("k" * 2000, ""), client.set("other", ""), return_exceptions=True
             )
@@ -366,9 +367,9 @@ def test_close_fails_the_calls_of_other_tasks(cluster: FakeCluster) -> None:
     async def main() -> None:
         client = AsyncClient(cluster.addresses)
         await client.set("key", "0")
-        cluster.next_calls(hang_undone, hang_undone)
+        has_arrived = script(cluster, hang_undone, hang_undone)
         calls = [asyncio.create_task(client.set("key", "1")), asyncio.create_task(client.get("key"))]
-        await until(lambda: not cluster._script, "both have been sent")
+        await until(has_arrived, "both have been sent")
         await client.close()
         write, read = await asyncio.gather(*calls, return_exceptions=True)
         assert isinstance(write, OutcomeUnknown)
@@ -431,9 +432,9 @@ def test_answer_after_the_loop_was_closed_is_dropped(cluster: FakeCluster, monke
     client, release, handed_over = AsyncClient(cluster.addresses), threading.Event(), threading.Event()
     loop = asyncio.new_event_loop()
     loop.run_until_complete(client.set("key", "0"))
-    cluster.next_calls(wait_for(release))
+    has_arrived = script(cluster, wait_for(release))
     task = loop.create_task(client.set("key", "1"))
-    loop.run_until_complete(until(lambda: not cluster._script, "it has been sent"))
+    loop.run_until_complete(until(has_arrived, "it has been sent"))
     loop.run_until_complete(loop.shutdown_default_executor())
     loop.close()
     hand_over, trouble = client._pipeline._delivered, []

@@ -32,7 +32,7 @@ def test_calls_of_a_global_object_are_refused_when_the_interpreter_exits(cluster
 def test_client_works_until_it_is_closed_at_exit(cluster: FakeCluster) -> None:
     run(cluster, write_at_exit("set"))
     assert cluster.machine.get(b"key") == b"the end"
-    wait_until(lambda: not cluster.machine._sessions, "the session has been closed")
+    wait_until(lambda: not cluster.machine.session_count, "the session has been closed")
 
 
 def test_process_can_exit_during_calls(cluster: FakeCluster) -> None:
@@ -266,7 +266,7 @@ def test_finalizer_that_runs_in_the_clients_thread_never_waits_for_it(cluster: F
     assert [refusals.get(timeout=10) for _ in range(5)] == ["FAILED_PRECONDITION"] * 4 + ["done"]
     client._cluster.worker.post(client.close)
     wait_until(lambda: not client._cluster.worker.is_running, "the client has ended")
-    assert not cluster.machine._sessions
+    assert not cluster.machine.session_count
 
 
 def test_close_ends_the_connection(cluster: FakeCluster) -> None:

@@ -14,29 +14,13 @@ from raftkv.client import clock as clock_module
 from raftkv.client.coordination import leases
 from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.client.real_nodes import call_lease
 from tests.support.processes import wait_until
 
 
-@pytest.fixture
-def call(client):
-    portal = client._portal
-    return lambda name, *arguments: portal.run(getattr(portal.store, name)(*arguments))
-
-
-@pytest.fixture
-def put(call):
-    """Writes a key with a lease."""
-
-    def put(key, lease):
-        request = rpc.PutRequest(key=key, value=b"v", lease=lease.id)
-        call("transact", rpc.TxnRequest(success=[rpc.RequestOp(request_put=request)]))
-
-    return put
-
-
-def test_end_of_the_block_deletes_the_keys(client, put):
+def test_end_of_the_block_deletes_the_keys(client):
     with client.lease(ttl=60) as lease:
-        put(b"leased", lease)
+        client.put("leased", "v", lease)
         assert lease.is_alive
         assert 50 < lease.remaining < 60
     assert client.get("leased") is None
@@ -44,9 +28,9 @@ def test_end_of_the_block_deletes_the_keys(client, put):
     assert not lease.lost.is_set()
 
 
-def test_lease_outlives_its_time(client, put):
+def test_lease_outlives_its_time(client):
     with client.lease(ttl=3) as lease:
-        put(b"kept", lease)
+        client.put("kept", "v", lease)
         client.set("not renewed", "", ttl=lease.ttl + 1)
         wait_until(lambda: client.get("not renewed") is None, "its whole time has passed", 30)
         assert client.get("kept") == b"v"
@@ -58,19 +42,19 @@ def test_new_id_has_too_many_digits_for_a_hexadecimal_one(client, monkeypatch):
         assert lease_id(str(lease.id)) == lease.id
 
 
-def test_revoked_lease_is_noticed_at_the_next_renewal(client, call):
+def test_revoked_lease_is_noticed_at_the_next_renewal(client):
     told = threading.Event()
     lease = client.lease(ttl=2, on_lost=told.set).grant()
-    call("revoke", lease.id)
+    call_lease(client, "LeaseRevoke", ID=lease.id)
     assert lease.lost.wait(10)
     assert told.wait(10)
     assert not lease.is_alive
 
 
-def test_callback_may_use_the_client(client, call):
+def test_callback_may_use_the_client(client):
     found = []
     lease = client.lease(ttl=2, on_lost=lambda: found.append(client.lease().grant().is_alive)).grant()
-    call("revoke", lease.id)
+    call_lease(client, "LeaseRevoke", ID=lease.id)
     wait_until(lambda: found == [True], "the callback has got a lease")
 
 

@@ -124,7 +124,7 @@ def test_range_can_be_read_as_it_was(client):
     client.set("past/a", "2")
     client.set("past/b", "2")
     assert client.range(prefix="past/", revision=before.revision) == before
-    with pytest.raises(NotApplied, match="future revision") as refused:
+    with pytest.raises(NotApplied, match="future revision; nothing was read") as refused:
         client.range(revision=1 << 40)
     assert refused.value.code == "OUT_OF_RANGE"
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from raftkv import Client, NotApplied, OutcomeUnknown
+from raftkv import Client, NotApplied, OutcomeUnknown, Put
 from raftkv.protocol.errors import ERRORS, RequestError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.timeouts import timeout_of, times_out
@@ -44,49 +44,27 @@ def has_value(key, value):
 # ---- a real cluster --------------------------------------------------------------------------------------------------
 
 
-def test_range_reads_what_the_client_wrote(client, call):
-    client.set("store/a", "1")
-    response = call("range", rpc.RangeRequest(key=b"store/a"))
-    assert [(each.key, each.value) for each in response.kvs] == [(b"store/a", b"1")]
-
-
-def test_refused_range_names_the_reason(call):
-    with pytest.raises(NotApplied, match="future revision; nothing was read") as refused:
-        call("range", rpc.RangeRequest(key=b"a", revision=1 << 40))
-    assert refused.value.code == "OUT_OF_RANGE"
-
-
-def test_transaction_reads_and_writes(client, call):
-    client.set("store/b", "1")
-    request = rpc.TxnRequest(compare=[has_value(b"store/b", b"1")], success=[get(b"store/b"), put(b"store/b", b"2")])
-    response = call("transact", request)
-    assert response.succeeded
-    assert response.responses[0].response_range.kvs[0].value == b"1"
-    assert client.get("store/b") == b"2"
-    assert response.header.revision == call("range", rpc.RangeRequest(key=b"store/b")).kvs[0].mod_revision
-
-
 def test_lease_is_granted_kept_alive_and_revoked(client, call):
     granted = call("grant", 60)
     assert granted.TTL == 60
     assert call("keep_alive", granted.ID) == 60
-    call("transact", rpc.TxnRequest(success=[put(b"store/leased", b"", lease=granted.ID)]))
+    client.put("store/leased", "", lease=granted.ID)
     call("revoke", granted.ID)
     assert client.get("store/leased") is None
     assert call("keep_alive", granted.ID) == 0
     call("revoke", granted.ID)
 
 
-def test_transaction_with_an_unknown_lease_is_refused(call):
+def test_transaction_with_an_unknown_lease_is_refused(client):
     with pytest.raises(NotApplied, match="requested lease not found; nothing was done") as refused:
-        call("transact", rpc.TxnRequest(success=[put(b"store/leased", b"", lease=1)]))
+        client.transaction(then=Put("store/leased", "", lease=1))
     assert refused.value.code == "NOT_FOUND"
 
 
-def test_error_of_a_newer_cluster_is_reported_as_a_refusal(call, monkeypatch):
+def test_error_of_a_newer_cluster_is_reported_as_a_refusal(client, monkeypatch):
     monkeypatch.delitem(ERRORS, RequestError.LEASE_NOT_FOUND.number)
     with pytest.raises(NotApplied, match="error 12, which this client is too old to know; nothing was done") as refused:
-        call("transact", rpc.TxnRequest(success=[put(b"store/leased", b"", lease=1)]))
+        client.transaction(then=Put("store/leased", "", lease=1))
     assert refused.value.code == "UNKNOWN"
 
 

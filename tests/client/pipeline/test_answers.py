@@ -13,6 +13,7 @@ from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
 from raftkv.client.pipeline.pipeline import Pipeline
 from raftkv.protocol.operations import Code
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
+from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
 from tests.support import long_tests
 from tests.support.fake_cluster import (
@@ -61,7 +62,7 @@ def version(cluster: FakeCluster, key: bytes = b"key") -> int:
 
 def test_write_is_applied_once_after_a_lost_reply_and_a_new_leader(cluster: FakeCluster, client: Client) -> None:
     client.set("key", "0")
-    cluster.next_calls(then(lambda: None, lose_reply), then(lambda: cluster.elect(2), answer))
+    cluster.next_calls(lose_reply, then(lambda: cluster.elect(2), answer))
     client.set("key", "1")
     assert version(cluster) == 2
     first, retry = writes(cluster)[-2:]
@@ -133,10 +134,10 @@ def test_writes_are_numbered_and_reads_are_not(cluster: FakeCluster, client: Cli
 def test_writes_carry_the_lowest_unanswered_number(cluster: FakeCluster, client: Client) -> None:
     client.set("key", "")
     release = threading.Event()
-    cluster.next_calls(wait_for(release))
+    has_arrived = script(cluster, wait_for(release))
     slow = threading.Thread(target=client.set, args=("slow", ""))
     slow.start()
-    wait_until(lambda: not cluster._script, "the slow write has arrived")
+    wait_until(has_arrived, "the slow write has arrived")
     for _ in range(3):
         client.set("key", "")
     assert [(sequence, mark) for _, sequence, mark in writes(cluster)[1:]] == [(3, 2), (4, 2), (5, 2)]
@@ -154,7 +155,7 @@ def test_write_that_was_given_up_no_longer_counts_as_unanswered(
     with Client(cluster.addresses, timeout=1) as client:
         with timeout_of(client):
             client.set("key", "0")
-        cluster.next_calls(*[hang_undone])
+        cluster.next_calls(hang_undone)
         with pytest.raises(OutcomeUnknown):
             client.set("key", "1")
         with timeout_of(client):
@@ -185,10 +186,10 @@ def test_write_waits_while_the_session_is_full(way: type[Client]) -> None:
     with FakeCluster(driver=Driver(SETTINGS)) as cluster, way(cluster.addresses, timeout=5) as client:
         client.set("key", "")
         release = threading.Event()
-        cluster.next_calls(wait_for(release))
+        has_arrived = script(cluster, wait_for(release))
         with ThreadPoolExecutor(2) as pool:
             slow = pool.submit(client.set, "slow", "")
-            wait_until(lambda: not cluster._script, "the slow write has arrived")
+            wait_until(has_arrived, "the slow write has arrived")
             others = pool.submit(lambda: [client.set_if_absent(f"other{i}", "") for i in range(8)])
             wait_until(lambda: len(writes(cluster)) > 4, "a write is refused")
             assert len(cluster.machine) == 4
@@ -220,7 +221,7 @@ def test_close_ends_the_session(cluster: FakeCluster, way: type[Client]) -> None
     with way(cluster.addresses) as client:
         client.set("key", "")
     assert codes(cluster)[-1] is Code.CLOSE_SESSION
-    assert not cluster.machine._sessions
+    assert not cluster.machine.session_count
 
 
 def test_write_after_the_session_expired_opens_a_new_one(cluster: FakeCluster, client: Client) -> None:
@@ -309,14 +310,10 @@ def test_write_is_retried_after_an_ambiguous_status_and_then_unknown(cluster: Fa
     assert error.code in (code, "DEADLINE_EXCEEDED", "UNAVAILABLE")
 
 
-def test_overloaded_server_is_retried_and_the_failure_is_definite(cluster: FakeCluster) -> None:
+def test_write_refused_by_an_overloaded_server_is_definitely_not_applied(cluster: FakeCluster) -> None:
     error = failure_of_a_write(cluster, *[refuse(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls")] * 100)
     assert isinstance(error, NotApplied)
     assert error.code in ("RESOURCE_EXHAUSTED", "UNAVAILABLE")
-    cluster._script.clear()
-    with Client(cluster.addresses) as client:
-        cluster.next_calls(*[refuse(grpc.StatusCode.RESOURCE_EXHAUSTED)] * 3)
-        client.set("key", "2")
 
 
 def test_outcome_is_unknown_if_a_proxy_ends_the_stream(cluster: FakeCluster) -> None:

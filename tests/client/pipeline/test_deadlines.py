@@ -12,6 +12,7 @@ import pytest
 
 import raftkv.client.search
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
+from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang, hang_undone
 from tests.support.processes import wait_until
@@ -79,11 +80,11 @@ def test_call_in_flight_does_not_wait_for_the_other_members(cluster: FakeCluster
     with way(cluster.addresses, timeout=1.0) as client:
         with timeout_of(client):
             client.set("key", "")
-        cluster.next_calls(hang_undone)
+        has_arrived = script(cluster, hang_undone)
 
         def begin() -> Future[None]:
             future = client.set_async("key", "")
-            wait_until(lambda: not cluster._script, "it has been sent")
+            wait_until(has_arrived, "it has been sent")
             pause_all(cluster)
             return future
 
@@ -96,13 +97,13 @@ def test_read_times_out_after_the_whole_cluster_was_lost(cluster: FakeCluster, w
     """Though another message's reads, which have more time, are lost with it."""
     with way(cluster.addresses, timeout=2 * ENDLESS) as client:
         client.set("key", "")
-        cluster.next_calls(hang_undone, hang_undone)
+        has_first, has_second = script(cluster, hang_undone), script(cluster, hang_undone)
         start = time.monotonic()
         with timeout_of(client, 2.0):
             short = client.get_async("key")
-            wait_until(lambda: len(cluster._script) == 1, "it has been sent")
+            wait_until(has_first, "it has been sent")
         long = client.get_async("key")
-        wait_until(lambda: not cluster._script, "the other one has been sent")
+        wait_until(has_second, "the other one has been sent")
         cluster.elect(0)
         for member in cluster.members.values():
             member.kill()

@@ -17,7 +17,7 @@ import pytest
 import raftkv.client.pipeline.outbox
 from raftkv.client.client import Client, NotApplied, OutcomeUnknown
 from raftkv.protocol.operations import Code
-from tests.client.pipeline.together import in_one_message
+from tests.client.pipeline.together import in_one_message, script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.interrupts import Interrupted, at_line, interrupt
@@ -32,17 +32,6 @@ LONG = 20.0
 def way(request: pytest.FixtureRequest) -> type[Client]:
     taken: type[Client] = request.param
     return taken
-
-
-def test_future_has_the_result_of_each_kind_of_call(client: Client) -> None:
-    assert client.set_async("key", "old").result(LONG) is None
-    assert client.get_async("key").result(LONG) == b"old"
-    assert client.get_async("missing").result(LONG) is None
-    assert client.set_if_absent_async("key", "other").result(LONG) is False
-    assert client.compare_and_set_async("key", "old", "new").result(LONG) is True
-    assert client.keys_async("k").result(LONG) == [b"key"]
-    assert client.delete_async("key").result(LONG) is True
-    assert client.delete_async("key").result(LONG) is False
 
 
 def test_waiting_futures_are_sent_together_and_in_order(cluster: FakeCluster, client: Client) -> None:
@@ -97,9 +86,9 @@ def test_future_cancelled_before_it_is_sent_is_never_applied(cluster: FakeCluste
 def test_future_that_was_sent_can_not_be_cancelled(cluster: FakeCluster, client: Client) -> None:
     client.set("key", "")
     release = threading.Event()
-    cluster.next_calls(wait_for(release))
+    has_arrived = script(cluster, wait_for(release))
     future = client.set_async("key", "1")
-    wait_until(lambda: not cluster._script, "it has been sent")
+    wait_until(has_arrived, "it has been sent")
     assert not future.cancel()
     release.set()
     assert future.result(LONG) is None
@@ -142,16 +131,13 @@ def test_callback_may_make_calls_but_not_wait_for_them(client: Client) -> None:
             errors.append(error)
         called.set()
 
-    release = threading.Event()
     client.set("other", "")
-    future = client.set_async("key", "1")
-    future.add_done_callback(callback)
+    with in_one_message(client):  # so that it is not done before it has its callback
+        client.set_async("key", "1").add_done_callback(callback)
     assert called.wait(LONG)
     assert further[0].result(LONG) is None
     assert client.get("key") == b"2"
-    if errors:  # else the future was done before the callback was added, and this thread ran it
-        assert "must not wait" in str(errors[0])
-    release.set()
+    assert "must not wait" in str(errors[0])
 
 
 def test_system_exit_in_a_callback_is_only_logged(cluster: FakeCluster, caplog: pytest.LogCaptureFixture) -> None:
@@ -163,12 +149,11 @@ def test_system_exit_in_a_callback_is_only_logged(cluster: FakeCluster, caplog: 
 
     with Client(cluster.addresses) as client:
         client.set("key", "0")
-        with client._pipeline.worker.lock:  # so that none is done before it has its callbacks
+        with in_one_message(client):  # so that none is done before it has its callbacks
             futures = [client.set_async("key", str(i)) for i in range(5)]
             for future in futures:
                 future.add_done_callback(leave)
             futures[0].add_done_callback(lambda _: called.set())
-        client._pipeline.worker.wake()
         assert [future.exception(LONG) for future in futures] == [None] * 5
         assert called.wait(LONG), "the other callback of the same future"
         assert client.get("key") == b"4"
@@ -264,10 +249,11 @@ def test_finished_calls_make_room_for_others(cluster: FakeCluster, way: type[Cli
 def test_close_fails_the_calls_under_way(cluster: FakeCluster, way: type[Client]) -> None:
     client = way(cluster.addresses)
     client.set("key", "")
-    cluster.next_calls(*[hang_undone] * 10)
+    has_arrived = script(cluster, hang_undone, hang_undone)
+    cluster.next_calls(*[hang_undone] * 8)
     futures = [client.set_async("key", "") for _ in range(5)]
     read = client.get_async("key")
-    wait_until(lambda: len(cluster._script) <= 8, "some have been sent")
+    wait_until(has_arrived, "some have been sent")
     client.close()
     assert isinstance(futures[0].exception(LONG), OutcomeUnknown)
     assert isinstance(read.exception(LONG), NotApplied)

@@ -13,9 +13,9 @@ import pytest
 import raftkv.client.client
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client, OutcomeUnknown
-from raftkv.client.pipeline.calls import GET, BlockingCall
-from raftkv.protocol.operations import Code
-from tests.client.pipeline.together import LONG, in_one_message, submit
+from raftkv.client.pipeline.calls import BlockingCall
+from tests.client.pipeline.together import LONG, in_one_message, script
+from tests.client.timeouts import timeout_of
 from tests.support.compiled import plain_only
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.processes import wait_until
@@ -29,11 +29,8 @@ class Network:
 
     def __init__(self, cluster: FakeCluster) -> None:
         self._cluster = cluster
-        self._release = threading.Event()
-        cluster.next_calls(wait_for(self._release))
-
-    def has_taken_it(self) -> bool:
-        return not self._cluster._script
+        self.release = threading.Event()
+        self.has_taken_it = script(cluster, wait_for(self.release))
 
     def cut(self) -> None:
         """The stream ends."""
@@ -43,7 +40,7 @@ class Network:
 
     def let_it_arrive(self) -> None:
         before = len(self._cluster.arrived)
-        self._release.set()
+        self.release.set()
         wait_until(lambda: len(self._cluster.arrived) > before, "what was held back has arrived")
 
 
@@ -89,7 +86,7 @@ def test_interrupted_write_is_not_applied_late(
     network = Network(cluster)
     with in_one_message(client), monkeypatch.context() as patched:
         patched.setattr(raftkv.client.client, "BlockingCall", Interrupted)
-        first = submit(client, Code.SET, b"other")
+        first = client.set_async("other", "")
         writer = threading.Thread(target=write)
         writer.start()
         wait_until(lambda: len(client._pipeline._outbox.writes) == 2, "both are submitted")
@@ -107,11 +104,13 @@ def test_timed_out_write_is_not_applied_late(cluster: FakeCluster, client: Clien
     client.set("key", "start")
     network = Network(cluster)
     with in_one_message(client):
-        first = submit(client, Code.SET, b"other")
-        old = submit(client, Code.SET, b"key", b"old", seconds=0.5)
+        first = client.set_async("other", "")
+        with timeout_of(client, 0.5):
+            old = client.set_async("key", "old")
     wait_until(network.has_taken_it, "both are on their way")
     cluster.next_calls(hang_undone)
-    submit(client, GET, b"key", seconds=0.5)  # whose end makes the client look whose time is over, too
+    with timeout_of(client, 0.5):
+        client.get_async("key")  # its end makes the client check all deadlines
 
     assert isinstance(old.exception(LONG), OutcomeUnknown)
     network.cut()
@@ -126,8 +125,8 @@ def test_write_refused_by_a_new_leader_is_not_applied_late(cluster: FakeCluster,
     client.set("key", "start")
     network = Network(cluster)
     with in_one_message(client):
-        first = submit(client, Code.SET, b"other")
-        old = submit(client, Code.SET, b"key", b"older")
+        first = client.set_async("other", "")
+        old = client.set_async("key", "older")
     wait_until(network.has_taken_it, "both are on their way")
     client._pipeline._outbox.max_calls = 1
     held = Network(cluster)
@@ -136,12 +135,12 @@ def test_write_refused_by_a_new_leader_is_not_applied_late(cluster: FakeCluster,
     error = old.exception(LONG)
     assert isinstance(error, OutcomeUnknown)
     assert "5 bytes" in str(error)
-    new = submit(client, Code.SET, b"key", b"new")
+    new = client.set_async("key", "new")
 
     with pytest.raises(TimeoutError):  # the first one is not answered yet
         new.result(0.2)
     cluster.limits = limits
-    held._release.set()
+    held.release.set()
     assert first.result(LONG) is None
     assert new.result(LONG) is None
     network.let_it_arrive()

@@ -16,10 +16,10 @@ from raftkv.client.pipeline.outbox import MAX_CALLS
 from raftkv.client.search import Backoff
 from raftkv.client.worker import NEVER
 from raftkv.protocol.errors import RequestError
-from raftkv.protocol.operations import ASK_AGAIN, Code, Result, Status, decode_batch
+from raftkv.protocol.operations import ASK_AGAIN, Result, Status, decode_batch
 from raftkv.rpc.call import Refusal
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
-from tests.client.pipeline.together import LONG, in_one_message, read_together, submit
+from tests.client.pipeline.together import LONG, in_one_message, read_together, script
 from tests.client.timeouts import timeout_of
 from tests.support import long_tests
 from tests.support.fake_cluster import (
@@ -121,12 +121,12 @@ def test_random_cancellations_keep_the_other_writes_in_order(
 def test_calls_in_doubt_of_an_expired_session_are_unknown(cluster: FakeCluster, client: Client) -> None:
     client.set("0", "")
     release = threading.Event()
-    cluster.next_calls(wait_for(release))
+    has_arrived = script(cluster, wait_for(release))
     held = client.set_async("1", "")
-    wait_until(lambda: not cluster._script, "the first is under way")
-    cluster.next_calls(then(cluster.expire_sessions, lose_reply))
+    wait_until(has_arrived, "the first is under way")
+    has_arrived = script(cluster, then(cluster.expire_sessions, lose_reply))
     lost = client.set_async("2", "")
-    wait_until(lambda: not cluster._script, "the second, too")
+    wait_until(has_arrived, "the second, too")
     others = [client.set_async(str(i), "") for i in range(3, 6)]
     for future in (held, lost):
         assert isinstance(future.exception(LONG), OutcomeUnknown)
@@ -185,7 +185,7 @@ def test_batch_with_too_many_bytes_does_not_limit_the_number_of_calls(cluster: F
     client.set("first", "")
     cluster.next_calls(*[check] * 20)
     with in_one_message(client):
-        calls = [submit(client, Code.SET, b"%d" % i, bytes(30_000)) for i in range(6)]
+        calls = [client.set_async(b"%d" % i, bytes(30_000)) for i in range(6)]
     assert [call.exception(LONG) for call in calls] == [None] * 6
     assert applied(cluster)[1:] == [b"%d" % i for i in range(6)]
     outbox = client._pipeline._outbox
@@ -223,10 +223,10 @@ def test_no_write_overtakes_those_refused_for_a_full_session() -> None:
     ):
         client.set("0", "")
         pipeline = client._pipeline
-        cluster.next_calls(answer_late)
+        has_arrived = script(cluster, answer_late)
         with in_one_message(client):
-            calls = [submit(client, Code.SET, b"%d" % i) for i in range(1, 7)]
-        wait_until(lambda: not cluster._script, "the six have been carried out, as far as they are")
+            calls = [client.set_async(b"%d" % i, "") for i in range(1, 7)]
+        wait_until(has_arrived, "the six have been carried out, as far as they are")
         connection, arrived = pipeline.sender.connection, len(cluster.arrived)
         assert connection is not None
         for call in calls[:4]:
@@ -251,7 +251,7 @@ def test_writes_refused_for_old_rights_are_applied_in_order(cluster: FakeCluster
     client.set("key", "0")
     cluster.next_calls(refuse_for_old_rights)
     with in_one_message(client):
-        writes = [submit(client, Code.SET, b"key", value) for value in (b"1", b"2")]
+        writes = [client.set_async("key", value) for value in (b"1", b"2")]
     assert [write.exception(LONG) for write in writes] == [None] * 2
     assert client.get("key") == b"2"
 
@@ -268,11 +268,11 @@ def test_write_refused_for_old_rights_is_not_applied_after_a_later_one(
         later.append(client.set_async("key", "2"))
 
     if is_in_same_message:
-        cluster.next_calls(then(write_later, refuse_for_old_rights))
+        has_arrived = script(cluster, then(write_later, refuse_for_old_rights))
     else:
-        cluster.next_calls(refuse_for_old_rights, wait_for(release))
+        has_arrived = script(cluster, refuse_for_old_rights, wait_for(release))
     first = client.set_async("key", "1")
-    wait_until(lambda: not cluster._script, "the first write is refused, or sent again")
+    wait_until(has_arrived, "the first write is refused, or sent again")
     if not is_in_same_message:
         write_later()
         assert later[0].exception(LONG) is None
@@ -319,9 +319,9 @@ def test_read_without_room_for_its_answer_is_delayed_and_writes_go_on(
     client.set("a", "1")
     streams, calls = cluster.leader.streams, cluster.leader.calls
     monkeypatch.setattr(Backoff, "next_seconds", lambda self: LONG)
-    cluster.next_calls(no_room)
+    has_arrived = script(cluster, no_room)
     (read,) = read_together(client, b"a")
-    wait_until(lambda: not cluster._script, "it has been refused")
+    wait_until(has_arrived, "it has been refused")
     for i in range(20):
         client.set_async(f"{i}", "").result(LONG)
     assert not read.done()
@@ -358,9 +358,9 @@ def test_answer_to_reads_that_were_given_up_is_dropped(cluster: FakeCluster, cli
     for key in ("a", "b"):
         client.set(key, bytes(5 << 20))
     release = threading.Event()
-    cluster.next_calls(wait_for(release))
+    has_arrived = script(cluster, wait_for(release))
     reads = read_together(client, b"a", b"b")
-    wait_until(lambda: not cluster._script, "they are under way")
+    wait_until(has_arrived, "they are under way")
     for read in reads:
         assert not client._pipeline.give_up(read)
     asked = cluster.leader.calls
@@ -410,7 +410,7 @@ def test_call_times_out_though_a_callback_holds_up_the_client() -> None:
             begun.set()
             go_on.wait(LONG)
 
-        with timeout_of(client), in_one_message(client):  # so that it is not done before it has its callback
+        with in_one_message(client):  # so that it is not done before it has its callback
             client.set_async("b", "1").add_done_callback(callback)
         assert begun.wait(LONG)
         wait_until(lambda: not client._pipeline.sender.is_polling, "the client has nothing to do")

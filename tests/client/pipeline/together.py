@@ -1,14 +1,15 @@
-"""Makes calls that the client sends in one message."""
+"""Decides which calls the client sends in one message, and tells when a message has arrived."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 
 from raftkv.client.client import Client
-from raftkv.client.pipeline.calls import GET
-from raftkv.client.pipeline.futures import FutureCall
+from tests.client.timeouts import timeout_of
+from tests.support.fake_cluster import FakeCluster, Step, then
 
 LONG = 60.0
 """Seconds; nothing takes so long."""
@@ -16,22 +17,20 @@ LONG = 60.0
 
 @contextmanager
 def in_one_message(client: Client) -> Iterator[None]:
-    """What is submitted in here is sent together."""
+    """What is submitted in here is sent together, and does not time out."""
     worker = client._pipeline.worker
-    with worker.lock:
+    with timeout_of(client, LONG), worker.lock:
         yield
     worker.wake()
 
 
-def submit(client: Client, code: int, key: bytes, value: bytes = b"", seconds: float = LONG) -> FutureCall:
-    """A call that has so much time."""
-    pipeline = client._pipeline
-    call = FutureCall(code, key, value, b"", time.monotonic() + seconds, client._cluster.worker)
-    pipeline.submit(call)
-    pipeline.sender.notify(call)
-    return call
-
-
-def read_together(client: Client, *keys: bytes) -> list[FutureCall]:
+def read_together(client: Client, *keys: bytes) -> list[Future[bytes | None]]:
     with in_one_message(client):
-        return [submit(client, GET, key) for key in keys]
+        return [client.get_async(key) for key in keys]
+
+
+def script(cluster: FakeCluster, *steps: Step) -> Callable[[], bool]:
+    """Like `next_calls`. Returns a function that tells whether the request for the last step has arrived."""
+    arrived = threading.Event()
+    cluster.next_calls(*steps[:-1], then(arrived.set, steps[-1]))
+    return arrived.is_set

@@ -8,10 +8,9 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftkv import AsyncClient, NotApplied, OutcomeUnknown
+from raftkv import AsyncClient, Delete, NotApplied, OutcomeUnknown, Put
 from raftkv.client.clock import now
 from raftkv.client.watches.hub import hub_of
-from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.watches.compaction import compact
 from tests.support.long_tests import LONG
 from tests.support.processes import wait_until
@@ -107,34 +106,19 @@ def test_async_mirror_calls_functions_and_coroutine_functions(addresses):
     asyncio.run(asyncio.wait_for(follow(), 30))
 
 
-class Changes(threading.Thread):
-    """Random changes of ten keys, some of them in transactions."""
-
-    def __init__(self, nodes, seed):
-        super().__init__()
-        self._nodes = nodes
-        self._rng = random.Random(seed)
-
-    def run(self):
-        with self._nodes.client(timeout=30) as client:
-            for number in range(200):
-                if self._rng.random() < 0.3:
-                    client.delete(self._key())
-                elif self._rng.random() < 0.3:
-                    with suppress(OutcomeUnknown):  # applied, but a compaction came before its answer was sent again
-                        client._portal.run(client._portal.store.transact(self._transaction(number)))
-                else:
-                    client.set(self._key(), str(number))
-
-    def _key(self):
-        return f"r/{self._rng.randrange(10)}"
-
-    def _transaction(self, number):
-        """Gives two keys the same value, and deletes the others."""
-        delete = rpc.DeleteRangeRequest(key=b"r/2", range_end=b"r0")
-        puts = [rpc.PutRequest(key=b"r/%d" % key, value=b"%d" % number) for key in range(2)]
-        operations = [rpc.RequestOp(request_delete_range=delete), *[rpc.RequestOp(request_put=put) for put in puts]]
-        return rpc.TxnRequest(success=operations)
+def change_at_random(nodes, seed):
+    """Change ten keys. A transaction gives two of them the same value, and deletes the others."""
+    rng = random.Random(seed)
+    with nodes.client(timeout=30) as client:
+        for number in map(str, range(200)):
+            key = f"r/{rng.choice([0, 1, *range(20, 28)])}"
+            if rng.random() < 0.3:
+                client.delete(key)
+            elif rng.random() < 0.3:
+                with suppress(OutcomeUnknown):  # applied, but a compaction came before its answer was sent again
+                    client.transaction(then=[Delete(prefix="r/2"), Put("r/0", number), Put("r/1", number)])
+            else:
+                client.set(key, number)
 
 
 @pytest.mark.parametrize("seed", range(50 if LONG else 2))
@@ -144,7 +128,7 @@ def test_mirror_equals_the_store_after_random_changes_reconnects_and_compactions
     with client.mirror("r/", lambda key, value: told.update({key: value})) as mirror:
         told.update(mirror)
         hub = hub_of(client._portal.store)
-        changes = Changes(nodes, seed)
+        changes = threading.Thread(target=change_at_random, args=(nodes, seed))
         changes.start()
         while changes.is_alive():
             changes.join(rng.random() / 10)

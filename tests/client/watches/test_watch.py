@@ -9,7 +9,6 @@ import pytest
 from raftkv import AsyncClient, Client, Compacted, Put, WrongType
 from raftkv.client.watches import feed, hub
 from raftkv.client.watches.change import next_change
-from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.watches.compaction import compact
 from tests.support.processes import wait_until
 
@@ -126,7 +125,7 @@ def test_many_tasks_can_wait_for_deletions_on_one_connection(addresses):
         async with AsyncClient(addresses) as client:
             keys = [b"gone/%d" % number for number in range(100)]
             await asyncio.gather(*[client.set(key, "") for key in keys])
-            revision = (await client._store.range(rpc.RangeRequest(key=b"gone/0"))).header.revision
+            revision = (await client.range(prefix="gone/")).revision
             waiting = [asyncio.create_task(await_deletion(client, key, revision)) for key in keys]
             await asyncio.gather(*[client.set(key, "changed") for key in keys])
             for key, task in zip(keys, waiting, strict=True):
@@ -140,8 +139,7 @@ def test_many_tasks_can_wait_for_deletions_on_one_connection(addresses):
 def test_deletion_before_the_wait_is_noticed(addresses):
     async def wait():
         async with AsyncClient(addresses) as client:
-            await client.set("early", "")
-            revision = (await client._store.range(rpc.RangeRequest(key=b"early"))).header.revision
+            revision = await client.put("early", "")
             await client.delete("early")
             await client.set("early", "anew")
             await asyncio.wait_for(await_deletion(client, b"early", revision), 20)
