@@ -2,12 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 from collections.abc import Iterator
 
 import pytest
 
 from raftkv.client.client import Client
 from tests.support.fake_cluster import FakeCluster
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):
+    """Run a test that is a coroutine function in an event loop of its own."""
+    test, values = pyfuncitem.obj, pyfuncitem.funcargs
+    if not inspect.iscoroutinefunction(test):
+        return None
+    values["run_in_loop"](test(**{name: values[name] for name in inspect.signature(test).parameters}))
+    return True
+
+
+@pytest.fixture(autouse=True)
+def run_in_loop():
+    return asyncio.run
 
 
 @pytest.fixture

@@ -42,6 +42,11 @@ def run(main: Coroutine[Any, Any, None]) -> None:
     assert not trouble
 
 
+@pytest.fixture(autouse=True)
+def run_in_loop():
+    return run
+
+
 async def until(condition: Callable[[], object], what: str) -> None:
     await asyncio.to_thread(wait_until, condition, what)
 
@@ -56,26 +61,23 @@ def written(cluster: FakeCluster) -> list[tuple[bytes, int, int]]:
     ]
 
 
-def test_each_call_has_its_result(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            assert await client.set("key", "old") is None  # type: ignore[func-returns-value]
-            assert await client.get("key") == b"old"
-            assert await client.get("missing") is None
-            assert await client.set_if_absent("key", "other") is False
-            assert await client.set_if_absent("another", "") is True
-            assert await client.compare_and_set("key", "other", "new") is False
-            assert await client.compare_and_set("key", "old", "new") is True
-            assert await client.get("key") == b"new"
-            assert await client.keys() == [b"another", b"key"]
-            assert await client.keys("k") == [b"key"]
-            assert await client.delete("key") is True
-            assert await client.delete("key") is False
-            assert [row.role for row in await client.status()] == ["leader", "follower", "follower"]
-            assert [member.is_leader for member in await client.members()] == [True, False, False]
-            assert await client.transfer_leadership(2) == 2
-
-    run(main())
+async def test_each_call_has_its_result(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.addresses) as client:
+        assert await client.set("key", "old") is None  # type: ignore[func-returns-value]
+        assert await client.get("key") == b"old"
+        assert await client.get("missing") is None
+        assert await client.set_if_absent("key", "other") is False
+        assert await client.set_if_absent("another", "") is True
+        assert await client.compare_and_set("key", "other", "new") is False
+        assert await client.compare_and_set("key", "old", "new") is True
+        assert await client.get("key") == b"new"
+        assert await client.keys() == [b"another", b"key"]
+        assert await client.keys("k") == [b"key"]
+        assert await client.delete("key") is True
+        assert await client.delete("key") is False
+        assert [row.role for row in await client.status()] == ["leader", "follower", "follower"]
+        assert [member.is_leader for member in await client.members()] == [True, False, False]
+        assert await client.transfer_leadership(2) == 2
 
 
 @pytest.mark.parametrize("name", ["Client", "Election", "Job", "Lease", "Lock", "Queue", "Semaphore", "Users", "Watch"])
@@ -96,46 +98,39 @@ def test_blocking_class_shows_the_parameters_and_docstrings_of_its_asyncio_twin(
 # ---- order, and what goes out together -------------------------------------------------------------------------------
 
 
-def test_calls_of_one_round_are_sent_together_and_each_answer_is_one_wake_up(
+async def test_calls_of_one_round_are_sent_together_and_each_answer_is_one_wake_up(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("first", "")
-            loop, wake_ups, requests = asyncio.get_running_loop(), [], cluster.leader.calls
-            wake_up, sender, sends = loop.call_soon_threadsafe, client._pipeline.sender, []
-            send = sender.send
-            monkeypatch.setattr(sender, "send", lambda first: sends.append(send(first)))
-            monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *words: wake_ups.append(wake_up(*words)))
-            await asyncio.gather(*(client.set(f"{i:03}", "") for i in range(400)))
-            assert await asyncio.gather(*(client.get(f"{i:03}") for i in range(400))) == [b""] * 400
-            assert len(sends) < 10
-            # The client's thread may have sent some of them before the round was over.
-            assert len(wake_ups) <= cluster.leader.calls - requests < 10
-            monkeypatch.undo()
-
-    run(main())
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("first", "")
+        loop, wake_ups, requests = asyncio.get_running_loop(), [], cluster.leader.calls
+        wake_up, sender, sends = loop.call_soon_threadsafe, client._pipeline.sender, []
+        send = sender.send
+        monkeypatch.setattr(sender, "send", lambda first: sends.append(send(first)))
+        monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *words: wake_ups.append(wake_up(*words)))
+        await asyncio.gather(*(client.set(f"{i:03}", "") for i in range(400)))
+        assert await asyncio.gather(*(client.get(f"{i:03}") for i in range(400))) == [b""] * 400
+        assert len(sends) < 10
+        # The client's thread may have sent some of them before the round was over.
+        assert len(wake_ups) <= cluster.leader.calls - requests < 10
+        monkeypatch.undo()
     assert [key for key, _, _ in written(cluster)] == [b"first", *(f"{i:03}".encode() for i in range(400))]
 
 
-def test_writes_of_tasks_are_applied_in_the_order_of_their_calls(cluster: FakeCluster) -> None:
+async def test_writes_of_tasks_are_applied_in_the_order_of_their_calls(cluster: FakeCluster) -> None:
     """Also those that wait while others are under way, and whichever round of the loop they come from."""
     release = threading.Event()
-
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("first", "")
-            cluster.next_calls(wait_for(release), wait_for(release))
-            tasks = [asyncio.create_task(client.set("held", ""))]
-            for i in range(200):
-                tasks.append(asyncio.create_task(client.set("key", str(i))))
-                if i % 7 == 0:
-                    await asyncio.sleep(0)
-            release.set()
-            await asyncio.gather(*tasks)
-            assert await client.get("key") == b"199"
-
-    run(main())
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("first", "")
+        cluster.next_calls(wait_for(release), wait_for(release))
+        tasks = [asyncio.create_task(client.set("held", ""))]
+        for i in range(200):
+            tasks.append(asyncio.create_task(client.set("key", str(i))))
+            if i % 7 == 0:
+                await asyncio.sleep(0)
+        release.set()
+        await asyncio.gather(*tasks)
+        assert await client.get("key") == b"199"
     written_to_key = [op.value for a in cluster.arrived for op in a.batch.operations if op.key == b"key"]
     assert written_to_key == [b"%d" % i for i in range(200)]
 
@@ -148,264 +143,213 @@ def new_cluster() -> Iterator[FakeCluster]:
         yield cluster
 
 
-def test_first_writes_of_tasks_are_applied_in_the_order_of_their_calls(new_cluster: FakeCluster) -> None:
+async def test_first_writes_of_tasks_are_applied_in_the_order_of_their_calls(new_cluster: FakeCluster) -> None:
     """Although a `put` first has to ask whether the cluster knows it. Some calls begin just after the answer."""
-
-    async def main() -> None:
-        async with AsyncClient(new_cluster.addresses) as client:
-            tasks, rest = list[asyncio.Task[Any]](), 20
-            while rest:
-                write = client.set if len(tasks) % 3 else client.put
-                tasks.append(asyncio.create_task(write("key", str(len(tasks)))))
-                await asyncio.sleep(0.001)  # else there are thousands before the cluster answers
-                rest -= client._store.is_served
-            await asyncio.gather(*tasks)
-            values = [op.value for a in new_cluster.arrived for op in a.batch.operations if op.key == b"key"]
-            assert values == [b"%d" % i for i in range(len(tasks))]
-
-    run(main())
+    async with AsyncClient(new_cluster.addresses) as client:
+        tasks, rest = list[asyncio.Task[Any]](), 20
+        while rest:
+            write = client.set if len(tasks) % 3 else client.put
+            tasks.append(asyncio.create_task(write("key", str(len(tasks)))))
+            await asyncio.sleep(0.001)  # else there are thousands before the cluster answers
+            rest -= client._store.is_served
+        await asyncio.gather(*tasks)
+        values = [op.value for a in new_cluster.arrived for op in a.batch.operations if op.key == b"key"]
+        assert values == [b"%d" % i for i in range(len(tasks))]
 
 
-def test_end_of_the_block_waits_for_writes_after_the_first_put(new_cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with AsyncClient(new_cluster.addresses) as client:
-            put = asyncio.create_task(client.put("key", "1"))
-            tasks = [asyncio.create_task(client.set(f"key{i}", "")) for i in range(2000)]
-        assert await asyncio.gather(*tasks, return_exceptions=True) == [None] * len(tasks)
-        await put
-
-    run(main())
+async def test_end_of_the_block_waits_for_writes_after_the_first_put(new_cluster: FakeCluster) -> None:
+    async with AsyncClient(new_cluster.addresses) as client:
+        put = asyncio.create_task(client.put("key", "1"))
+        tasks = [asyncio.create_task(client.set(f"key{i}", "")) for i in range(2000)]
+    assert await asyncio.gather(*tasks, return_exceptions=True) == [None] * len(tasks)
+    await put
 
 
-def test_writes_do_not_wait_for_the_upgrade_of_the_cluster(
+async def test_writes_do_not_wait_for_the_upgrade_of_the_cluster(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftkv.client.store._PATIENCE_S", 0.0)
-
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            put = asyncio.create_task(client.put("key", "1"))
-            await asyncio.sleep(0)
-            await client.set("key", "2")
-            assert not put.done()
-            put.cancel()
-
-    run(main())
+    async with AsyncClient(cluster.addresses) as client:
+        put = asyncio.create_task(client.put("key", "1"))
+        await asyncio.sleep(0)
+        await client.set("key", "2")
+        assert not put.done()
+        put.cancel()
 
 
-def test_writes_do_not_wait_for_a_cancelled_one(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            cluster.elect(0)
-            put = asyncio.create_task(client.put("key", "1"))
-            await asyncio.sleep(0)
-            later = asyncio.create_task(client.set("key", "2"))
-            await asyncio.sleep(0)
-            put.cancel()
-            await asyncio.wait([put])
-            assert client._pipeline.deferred is None
-            cluster.elect(1)
-            await later
-
-    run(main())
+async def test_writes_do_not_wait_for_a_cancelled_one(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.addresses) as client:
+        cluster.elect(0)
+        put = asyncio.create_task(client.put("key", "1"))
+        await asyncio.sleep(0)
+        later = asyncio.create_task(client.set("key", "2"))
+        await asyncio.sleep(0)
+        put.cancel()
+        await asyncio.wait([put])
+        assert client._pipeline.deferred is None
+        cluster.elect(1)
+        await later
     assert [key for key, _, _ in written(cluster)] == [b"key"]
 
 
 # ---- cancellation ----------------------------------------------------------------------------------------------------
 
 
-def test_write_of_a_task_cancelled_before_it_was_sent_is_never_applied(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            cluster.elect(0)
-            tasks = [asyncio.create_task(client.set(f"key{i}", "")) for i in range(3)]
-            await asyncio.sleep(0)
-            tasks[1].cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await tasks[1]
-            cluster.elect(1)
-            await asyncio.gather(tasks[0], tasks[2])
-            assert await client.keys() == [b"key0", b"key2"]
-
-    run(main())
+async def test_write_of_a_task_cancelled_before_it_was_sent_is_never_applied(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.addresses) as client:
+        cluster.elect(0)
+        tasks = [asyncio.create_task(client.set(f"key{i}", "")) for i in range(3)]
+        await asyncio.sleep(0)
+        tasks[1].cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await tasks[1]
+        cluster.elect(1)
+        await asyncio.gather(tasks[0], tasks[2])
+        assert await client.keys() == [b"key0", b"key2"]
     assert [(key, sequence) for key, sequence, _ in written(cluster)] == [(b"key0", 1), (b"key2", 2)]
 
 
-def test_write_of_a_task_cancelled_after_it_was_sent_gives_up_its_number(cluster: FakeCluster) -> None:
+async def test_write_of_a_task_cancelled_after_it_was_sent_gives_up_its_number(cluster: FakeCluster) -> None:
     """Or the session's mark would stay there, and the window run full, until the client's own time is over."""
-
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("key", "0")
-            has_arrived = script(cluster, hang_undone)
-            task = asyncio.create_task(client.set("key", "cancelled"))
-            await until(has_arrived, "it has been sent")
-            task.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await task
-            await client.set("key", "2")
-            assert await client.get("key") == b"2"
-
-    run(main())
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("key", "0")
+        has_arrived = script(cluster, hang_undone)
+        task = asyncio.create_task(client.set("key", "cancelled"))
+        await until(has_arrived, "it has been sent")
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        await client.set("key", "2")
+        assert await client.get("key") == b"2"
     assert written(cluster) == [(b"key", 1, 1), (b"key", 3, 3)]
 
 
-def test_call_that_gets_no_thread_fails_and_is_not_carried_out_later(
+async def test_call_that_gets_no_thread_fails_and_is_not_carried_out_later(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def start(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            before = await client.members()
-            with monkeypatch.context() as patched:
-                patched.setattr(threading.Thread, "start", start)
-                with pytest.raises(NotApplied, match="can't start new thread; nothing was done"):
-                    await client.remove_member(3)
-            assert await client.members() == before
-
-    run(main())
+    async with AsyncClient(cluster.addresses) as client:
+        before = await client.members()
+        with monkeypatch.context() as patched:
+            patched.setattr(threading.Thread, "start", start)
+            with pytest.raises(NotApplied, match="can't start new thread; nothing was done"):
+                await client.remove_member(3)
+        assert await client.members() == before
 
 
-def test_close_does_not_wait_for_cancelled_calls(cluster: FakeCluster) -> None:
+async def test_close_does_not_wait_for_cancelled_calls(cluster: FakeCluster) -> None:
     """They keep all threads of the loop busy, since they look for a leader until their time is over."""
     cluster.elect(0)
-
-    async def main() -> None:
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-        client = AsyncClient(cluster.addresses, timeout=LONG)
-        task = asyncio.create_task(client.members())
-        await asyncio.sleep(0)
-        wait_until(lambda: client._cluster._searchers, "the only thread looks for a leader")
-        task.cancel()
-        await asyncio.wait_for(client.close(), LONG / 3)
-
-    run(main())
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    client = AsyncClient(cluster.addresses, timeout=LONG)
+    task = asyncio.create_task(client.members())
+    await asyncio.sleep(0)
+    wait_until(lambda: client._cluster._searchers, "the only thread looks for a leader")
+    task.cancel()
+    await asyncio.wait_for(client.close(), LONG / 3)
 
 
-def test_call_is_given_up_when_wait_for_times_out(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("key", "0")
-            cluster.next_calls(hang_undone, hang_undone)
-            calls: list[Callable[[], Awaitable[object]]] = [lambda: client.get("key"), lambda: client.set("key", "1")]
-            for call in calls:
-                with pytest.raises(asyncio.TimeoutError):
-                    await asyncio.wait_for(call(), 0.2)
-            connection = client._pipeline.sender.connection
-            assert connection is not None
-            await until(lambda: not [*connection.oldest_calls()], "the client has given them up")
-            assert await client.get("key") == b"0"
-
-    run(main())
+async def test_call_is_given_up_when_wait_for_times_out(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("key", "0")
+        cluster.next_calls(hang_undone, hang_undone)
+        calls: list[Callable[[], Awaitable[object]]] = [lambda: client.get("key"), lambda: client.set("key", "1")]
+        for call in calls:
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(call(), 0.2)
+        connection = client._pipeline.sender.connection
+        assert connection is not None
+        await until(lambda: not [*connection.oldest_calls()], "the client has given them up")
+        assert await client.get("key") == b"0"
 
 
-def test_cancelled_task_does_not_lose_the_answers_of_others(cluster: FakeCluster) -> None:
+async def test_cancelled_task_does_not_lose_the_answers_of_others(cluster: FakeCluster) -> None:
     """The loop learns of all of them at once; one is cancelled when it has been told so and has not looked yet."""
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("key", "0")
+        tasks = [asyncio.create_task(client.set_if_absent(f"key{i}", "")) for i in range(5)]
+        settle = client._outcomes._settle
 
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("key", "0")
-            tasks = [asyncio.create_task(client.set_if_absent(f"key{i}", "")) for i in range(5)]
-            settle = client._outcomes._settle
+        def cancel_and_settle() -> None:
+            tasks[2].cancel()
+            settle()
 
-            def cancel_and_settle() -> None:
-                tasks[2].cancel()
-                settle()
-
-            client._outcomes._settle = cancel_and_settle  # type: ignore[method-assign]
-            done = await asyncio.gather(*tasks, return_exceptions=True)
-            assert [result is True for result in done] == [True, True, False, True, True]
-            assert isinstance(done[2], asyncio.CancelledError)
-
-    run(main())
+        client._outcomes._settle = cancel_and_settle  # type: ignore[method-assign]
+        done = await asyncio.gather(*tasks, return_exceptions=True)
+        assert [result is True for result in done] == [True, True, False, True, True]
+        assert isinstance(done[2], asyncio.CancelledError)
 
 
-def test_error_of_one_task_leaves_the_others_alone(cluster: FakeCluster) -> None:
+async def test_error_of_one_task_leaves_the_others_alone(cluster: FakeCluster) -> None:
     """Its sibling is cancelled in the middle of a call by who looks after both, and the client goes on."""
-
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("key", "0")
-            has_arrived = script(cluster, hang_undone)
-            sibling = asyncio.create_task(client.set("sibling", ""))
-            await until(has_arrived, "it has been sent")
-            refused, other = await asyncio.gather(
-                client.set("k" * 2000, ""), client.set("other", ""), return_exceptions=True
-            )
-            assert isinstance(refused, ValueError)
-            assert isinstance(refused, NotApplied)
-            assert other is None
-            sibling.cancel()
-            await asyncio.wait([sibling])
-            assert await client.keys() == [b"key", b"other"]
-
-    run(main())
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("key", "0")
+        has_arrived = script(cluster, hang_undone)
+        sibling = asyncio.create_task(client.set("sibling", ""))
+        await until(has_arrived, "it has been sent")
+        refused, other = await asyncio.gather(
+            client.set("k" * 2000, ""), client.set("other", ""), return_exceptions=True
+        )
+        assert isinstance(refused, ValueError)
+        assert isinstance(refused, NotApplied)
+        assert other is None
+        sibling.cancel()
+        await asyncio.wait([sibling])
+        assert await client.keys() == [b"key", b"other"]
 
 
 # ---- time, and the end -----------------------------------------------------------------------------------------------
 
 
-def test_call_of_a_task_ends_after_the_clients_timeout(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses, timeout=0.5) as client:
-            with timeout_of(client):
-                await client.set("key", "0")
-            cluster.next_calls(hang_undone, hang_undone)
-            write, read = await asyncio.wait_for(
-                asyncio.gather(client.set("key", "1"), client.get("key"), return_exceptions=True), LONG
-            )
-            assert isinstance(write, OutcomeUnknown)
-            assert isinstance(read, NotApplied)
-            assert (write.code, read.code) == ("DEADLINE_EXCEEDED",) * 2
-
-    run(main())
-
-
-def test_close_fails_the_calls_of_other_tasks(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        client = AsyncClient(cluster.addresses)
-        await client.set("key", "0")
-        has_arrived = script(cluster, hang_undone, hang_undone)
-        calls = [asyncio.create_task(client.set("key", "1")), asyncio.create_task(client.get("key"))]
-        await until(has_arrived, "both have been sent")
-        await client.close()
-        write, read = await asyncio.gather(*calls, return_exceptions=True)
+async def test_call_of_a_task_ends_after_the_clients_timeout(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.addresses, timeout=0.5) as client:
+        with timeout_of(client):
+            await client.set("key", "0")
+        cluster.next_calls(hang_undone, hang_undone)
+        write, read = await asyncio.wait_for(
+            asyncio.gather(client.set("key", "1"), client.get("key"), return_exceptions=True), LONG
+        )
         assert isinstance(write, OutcomeUnknown)
         assert isinstance(read, NotApplied)
-        assert (write.code, read.code) == ("CANCELLED",) * 2
-        with pytest.raises(NotApplied, match="closed"):
-            await client.get("key")
-        await client.close()
-
-    run(main())
+        assert (write.code, read.code) == ("DEADLINE_EXCEEDED",) * 2
 
 
-def test_end_of_the_block_waits_for_calls_of_other_tasks(cluster: FakeCluster) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            tasks = [asyncio.create_task(client.set(f"key{i}", "")) for i in range(2000)]
-        assert await asyncio.gather(*tasks, return_exceptions=True) == [None] * len(tasks)
+async def test_close_fails_the_calls_of_other_tasks(cluster: FakeCluster) -> None:
+    client = AsyncClient(cluster.addresses)
+    await client.set("key", "0")
+    has_arrived = script(cluster, hang_undone, hang_undone)
+    calls = [asyncio.create_task(client.set("key", "1")), asyncio.create_task(client.get("key"))]
+    await until(has_arrived, "both have been sent")
+    await client.close()
+    write, read = await asyncio.gather(*calls, return_exceptions=True)
+    assert isinstance(write, OutcomeUnknown)
+    assert isinstance(read, NotApplied)
+    assert (write.code, read.code) == ("CANCELLED",) * 2
+    with pytest.raises(NotApplied, match="closed"):
+        await client.get("key")
+    await client.close()
 
-    run(main())
+
+async def test_end_of_the_block_waits_for_calls_of_other_tasks(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.addresses) as client:
+        tasks = [asyncio.create_task(client.set(f"key{i}", "")) for i in range(2000)]
+    assert await asyncio.gather(*tasks, return_exceptions=True) == [None] * len(tasks)
 
 
 @pytest.mark.parametrize("call", [AsyncClient.status, AsyncClient.members, AsyncClient.close])
-def test_loop_goes_on_while_a_hanging_member_is_asked(
+async def test_loop_goes_on_while_a_hanging_member_is_asked(
     cluster: FakeCluster, call: Callable[[AsyncClient], Coroutine[Any, Any, object]]
 ) -> None:
-    async def main() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("key", "")
-            cluster.leader.pause()
-            task = asyncio.create_task(call(client))
-            await asyncio.sleep(0)
-            assert not task.done()
-            cluster.leader.resume()
-            await task
-
-    run(main())
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("key", "")
+        cluster.leader.pause()
+        task = asyncio.create_task(call(client))
+        await asyncio.sleep(0)
+        assert not task.done()
+        cluster.leader.resume()
+        await task
 
 
 def test_second_event_loop_is_refused(cluster: FakeCluster) -> None:

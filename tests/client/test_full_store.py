@@ -3,7 +3,6 @@ applied."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -62,11 +61,8 @@ def test_only_writes_without_room_fail(cluster: FakeCluster, client: Client) -> 
     assert outcomes == [type(None), type(None), NotApplied, type(None)]
 
 
-def test_asyncio_client_reports_a_full_store(cluster: FakeCluster) -> None:
-    async def run() -> None:
-        async with AsyncClient(cluster.addresses) as client:
-            await client.set("one", "1" * 5)
-            with pytest.raises(NotApplied, match="MAX_STATE_BYTES"):
-                await client.set("two", "2")
-
-    asyncio.run(run())
+async def test_asyncio_client_reports_a_full_store(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.addresses) as client:
+        await client.set("one", "1" * 5)
+        with pytest.raises(NotApplied, match="MAX_STATE_BYTES"):
+            await client.set("two", "2")

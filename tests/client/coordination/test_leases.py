@@ -58,16 +58,12 @@ def test_callback_may_use_the_client(client):
     wait_until(lambda: found == [True], "the callback has got a lease")
 
 
-def test_closed_client_asks_for_no_lease():
+async def test_closed_client_asks_for_no_lease():
     """A task that waits for a lock would create a new key with it, while the client is being closed."""
-
-    async def main():
-        renewer = LeaseRenewer(None)
-        await renewer.close()
-        with pytest.raises(NotApplied, match="the client is closed"):
-            await renewer.grant(AsyncLease(renewer, 5))
-
-    asyncio.run(main())
+    renewer = LeaseRenewer(None)
+    await renewer.close()
+    with pytest.raises(NotApplied, match="the client is closed"):
+        await renewer.grant(AsyncLease(renewer, 5))
 
 
 # ---- time, with a store that answers as the test wants ---------------------------------------------------------------
@@ -132,31 +128,25 @@ def test_lease_is_renewed_three_times_in_its_time(clock, store):
     assert 7 <= len(store.renewed) <= 10
 
 
-def test_lease_counts_from_the_sending_of_the_last_renewal(clock, store):
-    async def main():
-        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
-        granted = clock.now
-        store.fails = True
-        clock.now = granted + 9.7
-        assert lease.is_alive
-        clock.now = granted + 9.9  # the cluster ends it at 10 s, if both clocks are right
-        assert not lease.is_alive
-        assert lease.lost.is_set()
-
-    asyncio.run(main())
+async def test_lease_counts_from_the_sending_of_the_last_renewal(clock, store):
+    lease = await AsyncLease(LeaseRenewer(store), 10).grant()
+    granted = clock.now
+    store.fails = True
+    clock.now = granted + 9.7
+    assert lease.is_alive
+    clock.now = granted + 9.9  # the cluster ends it at 10 s, if both clocks are right
+    assert not lease.is_alive
+    assert lease.lost.is_set()
 
 
-def test_slow_renewal_gives_less_than_the_full_time(clock, store):
-    async def main():
-        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
-        store.delay = 2.0
-        clock.now += 3.4
-        while lease.remaining < 7:
-            await asyncio.sleep(0)
-        assert lease.remaining < 8
-        await lease.revoke()
-
-    asyncio.run(main())
+async def test_slow_renewal_gives_less_than_the_full_time(clock, store):
+    lease = await AsyncLease(LeaseRenewer(store), 10).grant()
+    store.delay = 2.0
+    clock.now += 3.4
+    while lease.remaining < 7:
+        await asyncio.sleep(0)
+    assert lease.remaining < 8
+    await lease.revoke()
 
 
 def test_slow_grant_is_followed_by_a_renewal(clock, store):
@@ -183,60 +173,50 @@ def test_time_goes_on_during_suspend_on_macos(monkeypatch):
     assert runpy.run_path(clock_module.__file__)["now"]() == 1234.5
 
 
-def test_late_renewal_does_not_restore_a_lost_lease(clock, store):
+async def test_late_renewal_does_not_restore_a_lost_lease(clock, store):
     """Even if the answer to a renewal that was sent in time arrives after a pause."""
-
-    async def main():
-        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
-        sent = clock.now + 5
-        clock.now += 11
-        assert not lease.is_alive
-        lease.extend(10, sent)
-        assert not lease.is_alive
-
-    asyncio.run(main())
+    lease = await AsyncLease(LeaseRenewer(store), 10).grant()
+    sent = clock.now + 5
+    clock.now += 11
+    assert not lease.is_alive
+    lease.extend(10, sent)
+    assert not lease.is_alive
 
 
-def test_loss_of_a_lease_is_reported_once_to_waiting_tasks_and_the_callback(clock, store):
-    async def main():
-        calls = []
+async def test_loss_of_a_lease_is_reported_once_to_waiting_tasks_and_the_callback(clock, store):
+    calls = []
 
-        async def on_lost():
-            calls.append(1)
+    async def on_lost():
+        calls.append(1)
 
-        lease = await AsyncLease(LeaseRenewer(store), 10, on_lost).grant()
-        waiting = asyncio.create_task(lease.lost.wait())
-        store.fails = True
-        clock.now += 11
-        await asyncio.wait_for(waiting, 10)
-        await lease.revoke()
-        assert calls == [1]
-        await asyncio.sleep(0)
-        assert store.revoked == [lease.id]
-
-    asyncio.run(main())
+    lease = await AsyncLease(LeaseRenewer(store), 10, on_lost).grant()
+    waiting = asyncio.create_task(lease.lost.wait())
+    store.fails = True
+    clock.now += 11
+    await asyncio.wait_for(waiting, 10)
+    await lease.revoke()
+    assert calls == [1]
+    await asyncio.sleep(0)
+    assert store.revoked == [lease.id]
 
 
-def test_late_answer_to_a_renewal_does_not_end_the_next_lease(clock, store):
-    async def main():
-        answer = asyncio.get_running_loop().create_future()
+async def test_late_answer_to_a_renewal_does_not_end_the_next_lease(clock, store):
+    answer = asyncio.get_running_loop().create_future()
 
-        async def keep_alive(lease):
-            store.renewed.append(lease)
-            return await answer
+    async def keep_alive(lease):
+        store.renewed.append(lease)
+        return await answer
 
-        store.keep_alive = keep_alive
-        lease = await AsyncLease(LeaseRenewer(store), 10).grant()
-        clock.now += 4
-        while not store.renewed:
-            await asyncio.sleep(0.001)
-        await lease.revoke()
-        await lease.grant()
-        answer.set_result(0)
-        await asyncio.sleep(0.01)
-        assert lease.is_alive
-
-    asyncio.run(main())
+    store.keep_alive = keep_alive
+    lease = await AsyncLease(LeaseRenewer(store), 10).grant()
+    clock.now += 4
+    while not store.renewed:
+        await asyncio.sleep(0.001)
+    await lease.revoke()
+    await lease.grant()
+    answer.set_result(0)
+    await asyncio.sleep(0.01)
+    assert lease.is_alive
 
 
 def test_lease_that_is_granted_after_its_task_was_cancelled_is_revoked(clock, store):
@@ -259,40 +239,34 @@ def test_lease_that_is_granted_after_its_task_was_cancelled_is_revoked(clock, st
     assert store.revoked == [5]
 
 
-def test_lease_that_was_lost_while_its_key_was_deleted_is_not_kept_for_the_next_lock(clock, store):
-    async def main():
-        renewer, deleted = LeaseRenewer(store), asyncio.Event()
-        lease = await AsyncLease(renewer, 10).grant()
-        freeing = asyncio.create_task(renewer.free(lease, deleted.wait))
-        await asyncio.sleep(0)
-        store.fails = True
-        clock.now += 11
-        await asyncio.wait_for(lease.lost.wait(), 10)
-        while renewer._leases:
-            await asyncio.sleep(0.001)
-        deleted.set()
-        await freeing
-        await asyncio.gather(*renewer._jobs)
-        assert renewer._idle == []
-
-    asyncio.run(main())
+async def test_lease_that_was_lost_while_its_key_was_deleted_is_not_kept_for_the_next_lock(clock, store):
+    renewer, deleted = LeaseRenewer(store), asyncio.Event()
+    lease = await AsyncLease(renewer, 10).grant()
+    freeing = asyncio.create_task(renewer.free(lease, deleted.wait))
+    await asyncio.sleep(0)
+    store.fails = True
+    clock.now += 11
+    await asyncio.wait_for(lease.lost.wait(), 10)
+    while renewer._leases:
+        await asyncio.sleep(0.001)
+    deleted.set()
+    await freeing
+    await asyncio.gather(*renewer._jobs)
+    assert renewer._idle == []
 
 
-def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, store):
-    async def main():
-        renewer, renew = LeaseRenewer(store), store.keep_alive
+async def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, store):
+    renewer, renew = LeaseRenewer(store), store.keep_alive
 
-        async def keep_alive(lease):
-            await renewer.close()
-            return await renew(lease)
+    async def keep_alive(lease):
+        await renewer.close()
+        return await renew(lease)
 
-        store.keep_alive, store.delay = keep_alive, 4.0
-        lease = AsyncLease(renewer, 10)
-        with pytest.raises(NotApplied, match="the client is closed"):
-            await lease.grant()
-        assert not lease.is_alive
-
-    asyncio.run(main())
+    store.keep_alive, store.delay = keep_alive, 4.0
+    lease = AsyncLease(renewer, 10)
+    with pytest.raises(NotApplied, match="the client is closed"):
+        await lease.grant()
+    assert not lease.is_alive
 
 
 @pytest.mark.parametrize("is_key_deleted_first", [False, True])

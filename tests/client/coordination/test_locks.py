@@ -244,27 +244,24 @@ def test_write_through_a_lost_lock_is_refused(client, other):
     assert lock.lost.is_set()
 
 
-def test_loss_of_a_lock_is_reported_once_and_not_to_the_next_holder(addresses, other):
-    async def main():
-        calls = []
-        async with AsyncClient(addresses) as client:
-            lock = client.lock("lost-once", on_lost=lambda: calls.append(1))
-            await lock.acquire()
-            lost = lock.holder()
-            await asyncio.to_thread(other.transaction, then=Delete(prefix="lost-once/"))
-            for _ in range(2):
-                with pytest.raises(NotHeld):
-                    await lock.set("written", "1")
-            assert calls == [1]
-            await lock.acquire()
+async def test_loss_of_a_lock_is_reported_once_and_not_to_the_next_holder(addresses, other):
+    calls = []
+    async with AsyncClient(addresses) as client:
+        lock = client.lock("lost-once", on_lost=lambda: calls.append(1))
+        await lock.acquire()
+        lost = lock.holder()
+        await asyncio.to_thread(other.transaction, then=Delete(prefix="lost-once/"))
+        for _ in range(2):
             with pytest.raises(NotHeld):
-                await lost.transact()  # a write through the lost lock that is answered late
-            assert lock.locked()
-            assert not lock.lost.is_set()
-            assert calls == [1]
-            await lock.release()
-
-    asyncio.run(main())
+                await lock.set("written", "1")
+        assert calls == [1]
+        await lock.acquire()
+        with pytest.raises(NotHeld):
+            await lost.transact()  # a write through the lost lock that is answered late
+        assert lock.locked()
+        assert not lock.lost.is_set()
+        assert calls == [1]
+        await lock.release()
 
 
 def test_release_tells_that_the_key_was_deleted(client):
@@ -359,37 +356,33 @@ def test_closed_client_releases_its_locks(addresses, other):
     assert other.lock("closed").acquire(timeout=5)
 
 
-def test_release_wakes_one_of_many_waiters(addresses):
+async def test_release_wakes_one_of_many_waiters(addresses):
     """It costs the same number of requests, however many wait."""
+    async with AsyncClient(addresses) as client:
+        held, locks = client.lock("herd", ttl=60), [client.lock("herd", ttl=60) for _ in range(300)]
+        await held.acquire()
+        tasks = [asyncio.create_task(lock.acquire()) for lock in locks]
+        requests = []
+        read = client._store.range
 
-    async def main():
-        async with AsyncClient(addresses) as client:
-            held, locks = client.lock("herd", ttl=60), [client.lock("herd", ttl=60) for _ in range(300)]
-            await held.acquire()
-            tasks = [asyncio.create_task(lock.acquire()) for lock in locks]
-            requests = []
-            read = client._store.range
+        async def count(request):
+            if request.key == b"herd/":
+                requests.append(request)
+            return await read(request)
 
-            async def count(request):
-                if request.key == b"herd/":
-                    requests.append(request)
-                return await read(request)
-
-            client._store.range = count
-            while len(requests) < len(locks):  # each looks who is before it
-                await asyncio.sleep(0.01)
-            for _ in range(3):
-                requests.clear()
-                await held.release()
-                done, tasks = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-                assert len(done) == 1
-                assert len(requests) == 1
-                (held,) = (lock for lock in locks if lock.locked())
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
-
-    asyncio.run(main())
+        client._store.range = count
+        while len(requests) < len(locks):  # each looks who is before it
+            await asyncio.sleep(0.01)
+        for _ in range(3):
+            requests.clear()
+            await held.release()
+            done, tasks = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            assert len(done) == 1
+            assert len(requests) == 1
+            (held,) = (lock for lock in locks if lock.locked())
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
 
 
 def test_lock_is_a_condition_of_a_transaction(client):
@@ -449,39 +442,33 @@ def test_reentrant_lock_is_released_only_by_the_thread_that_holds_it(client):
     assert not lock.locked()
 
 
-def test_reentrant_lock_refuses_its_last_owner_as_soon_as_another_task_has_it(addresses):
-    async def main():
-        async with AsyncClient(addresses) as client:
-            lock = client.lock("owners", reentrant=True)
-            async with lock:
-                pass
-            other = asyncio.create_task(lock.acquire(timeout=20))
-            while not lock.locked():
-                await asyncio.sleep(0)
-            assert not await lock.acquire(blocking=False)
-            assert await other
-            await lock.release()
-
-    asyncio.run(main())
-
-
-def test_acquire_without_blocking_does_not_wait_for_a_task_that_is_about_to_get_the_lock(addresses):
-    async def main():
-        async with AsyncClient(addresses) as client:
-            lock = client.lock("handed over")
-
-            async def release_and_try():
-                await lock.release()
-                return await lock.acquire(blocking=False)
-
-            await lock.acquire()
-            following = asyncio.create_task(lock.acquire())
+async def test_reentrant_lock_refuses_its_last_owner_as_soon_as_another_task_has_it(addresses):
+    async with AsyncClient(addresses) as client:
+        lock = client.lock("owners", reentrant=True)
+        async with lock:
+            pass
+        other = asyncio.create_task(lock.acquire(timeout=20))
+        while not lock.locked():
             await asyncio.sleep(0)
-            assert not await asyncio.wait_for(release_and_try(), 10)
-            assert await following
-            await lock.release()
+        assert not await lock.acquire(blocking=False)
+        assert await other
+        await lock.release()
 
-    asyncio.run(main())
+
+async def test_acquire_without_blocking_does_not_wait_for_a_task_that_is_about_to_get_the_lock(addresses):
+    async with AsyncClient(addresses) as client:
+        lock = client.lock("handed over")
+
+        async def release_and_try():
+            await lock.release()
+            return await lock.acquire(blocking=False)
+
+        await lock.acquire()
+        following = asyncio.create_task(lock.acquire())
+        await asyncio.sleep(0)
+        assert not await asyncio.wait_for(release_and_try(), 10)
+        assert await following
+        await lock.release()
 
 
 def test_readers_share_a_lock_that_writers_have_alone(client, other):
@@ -519,19 +506,16 @@ def test_lock_is_free_after_an_interrupt_at_any_line(client, other, tickets):
     assert number > 20
 
 
-def test_task_that_is_cancelled_at_any_step_leaves_the_queue(addresses):
-    async def main():
-        async with AsyncClient(addresses) as client:
-            for steps in range(60):
-                lock = client.lock("cancelled-anywhere", ttl=60)
-                task = asyncio.create_task(lock.acquire())
-                for _ in range(steps):
-                    await asyncio.sleep(0)
-                task.cancel()
-                await asyncio.wait([task])
-                if not task.cancelled():
-                    await lock.release()
-            while await client.keys("cancelled-anywhere/"):
-                await asyncio.sleep(0.002)
-
-    asyncio.run(main())
+async def test_task_that_is_cancelled_at_any_step_leaves_the_queue(addresses):
+    async with AsyncClient(addresses) as client:
+        for steps in range(60):
+            lock = client.lock("cancelled-anywhere", ttl=60)
+            task = asyncio.create_task(lock.acquire())
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.wait([task])
+            if not task.cancelled():
+                await lock.release()
+        while await client.keys("cancelled-anywhere/"):
+            await asyncio.sleep(0.002)

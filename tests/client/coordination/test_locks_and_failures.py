@@ -52,19 +52,16 @@ def test_timed_attempt_gives_up_on_a_cluster_that_hangs(nodes, take):
         assert client.lock("late").acquire(timeout=30)
 
 
-def test_lock_that_another_task_has_only_asked_for_does_not_count_as_held():
-    async def main():
-        async with AsyncClient([f"127.0.0.1:{free_port()}"], timeout=0.5) as client:
-            lock = client.lock("down")
-            first = asyncio.create_task(lock.acquire())
-            await asyncio.sleep(0)
-            for wait in ({"blocking": False}, {"timeout": 0.1}):
-                with pytest.raises(NotApplied):
-                    await lock.acquire(**wait)
+async def test_lock_that_another_task_has_only_asked_for_does_not_count_as_held():
+    async with AsyncClient([f"127.0.0.1:{free_port()}"], timeout=0.5) as client:
+        lock = client.lock("down")
+        first = asyncio.create_task(lock.acquire())
+        await asyncio.sleep(0)
+        for wait in ({"blocking": False}, {"timeout": 0.1}):
             with pytest.raises(NotApplied):
-                await first
-
-    asyncio.run(main())
+                await lock.acquire(**wait)
+        with pytest.raises(NotApplied):
+            await first
 
 
 def test_holder_keeps_its_lock_when_the_leader_dies(nodes):

@@ -197,18 +197,15 @@ def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch)
     assert client.queue(name).take(1e-6).attempts == 1
 
 
-def test_asyncio_has_the_same(addresses, name):
-    async def main():
-        async with AsyncClient(addresses, timeout=30) as client:
-            queue = client.queue(name)
-            waiting = asyncio.create_task(queue.take())
-            assert await asyncio.gather(*(client.run_once(name, lambda: queue.put(7)) for _ in "ab")) in (
-                [True, False],
-                [False, True],
-            )
-            await (await waiting).release()
-            async with await queue.take() as job:
-                assert (job.value, job.attempts) == (7, 2)
-            assert (await queue.take(0), await queue.count()) == (None, 0)
-
-    asyncio.run(main())
+async def test_asyncio_has_the_same(addresses, name):
+    async with AsyncClient(addresses, timeout=30) as client:
+        queue = client.queue(name)
+        waiting = asyncio.create_task(queue.take())
+        assert await asyncio.gather(*(client.run_once(name, lambda: queue.put(7)) for _ in "ab")) in (
+            [True, False],
+            [False, True],
+        )
+        await (await waiting).release()
+        async with await queue.take() as job:
+            assert (job.value, job.attempts) == (7, 2)
+        assert (await queue.take(0), await queue.count()) == (None, 0)

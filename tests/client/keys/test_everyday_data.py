@@ -137,17 +137,14 @@ def test_mirror_of_a_view_decodes_and_a_bad_value_fails_only_its_key(client):
             mirror.get("bad")
 
 
-def test_asyncio_has_the_same(addresses):
-    async def main():
-        async with AsyncClient(addresses, timeout=30) as client:
-            assert await asyncio.gather(*(client.incr("async/n", 2) for _ in range(3))) == [2, 4, 6]
-            assert await client.set_if_absent("async/t", "1", ttl=600)
-            assert (await client.ttl("async/t") > 500, await client.get("async/none", 0)) == (True, 0)
-            view = client.view("async/")
-            async with view.mirror() as mirror:
-                await view.set("d", {"a": 1}, ttl=600)
-                assert (await view.delete("t"), await view.get("t", 0), await view.get("n")) == (True, 0, 6)
-                await mirror.refresh()
-                assert dict(mirror) == dict(await view.items()) == {"d": {"a": 1}, "n": 6}
-
-    asyncio.run(main())
+async def test_asyncio_has_the_same(addresses):
+    async with AsyncClient(addresses, timeout=30) as client:
+        assert await asyncio.gather(*(client.incr("async/n", 2) for _ in range(3))) == [2, 4, 6]
+        assert await client.set_if_absent("async/t", "1", ttl=600)
+        assert (await client.ttl("async/t") > 500, await client.get("async/none", 0)) == (True, 0)
+        view = client.view("async/")
+        async with view.mirror() as mirror:
+            await view.set("d", {"a": 1}, ttl=600)
+            assert (await view.delete("t"), await view.get("t", 0), await view.get("n")) == (True, 0, 6)
+            await mirror.refresh()
+            assert dict(mirror) == dict(await view.items()) == {"d": {"a": 1}, "n": 6}

@@ -178,25 +178,19 @@ def test_exception_in_a_change_leaves_the_key_as_it_was(client):
     assert client.get("kept") == b"x"
 
 
-def test_end_of_the_block_waits_for_calls_of_other_tasks(addresses):
-    async def use():
-        async with AsyncClient(addresses) as client:
-            tasks = [asyncio.create_task(client.update("late", lambda value: (value or b"") + b"x")) for _ in range(5)]
-        assert sorted(await asyncio.gather(*tasks)) == [b"x" * length for length in range(1, 6)]
-
-    asyncio.run(use())
+async def test_end_of_the_block_waits_for_calls_of_other_tasks(addresses):
+    async with AsyncClient(addresses) as client:
+        tasks = [asyncio.create_task(client.update("late", lambda value: (value or b"") + b"x")) for _ in range(5)]
+    assert sorted(await asyncio.gather(*tasks)) == [b"x" * length for length in range(1, 6)]
 
 
-def test_asyncio_client_has_the_same_methods(addresses):
-    async def use():
-        async with AsyncClient(addresses) as client:
-            revision = await client.put("async/a", "1")
-            assert (await client.entry("async/a")).revision == revision
-            await client.put("expires", "1", ttl=100)
-            assert (await client.entry("expires")).lease
-            changes = [client.update("async/a", lambda value: str(int(value) + 1)) for _ in range(10)]
-            await asyncio.gather(*changes)
-            assert await client.items("async/") == [(b"async/a", b"11")]
-            assert [entry.version for entry in await client.range(prefix="async/")] == [11]
-
-    asyncio.run(use())
+async def test_asyncio_client_has_the_same_methods(addresses):
+    async with AsyncClient(addresses) as client:
+        revision = await client.put("async/a", "1")
+        assert (await client.entry("async/a")).revision == revision
+        await client.put("expires", "1", ttl=100)
+        assert (await client.entry("expires")).lease
+        changes = [client.update("async/a", lambda value: str(int(value) + 1)) for _ in range(10)]
+        await asyncio.gather(*changes)
+        assert await client.items("async/") == [(b"async/a", b"11")]
+        assert [entry.version for entry in await client.range(prefix="async/")] == [11]

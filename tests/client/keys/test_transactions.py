@@ -1,6 +1,5 @@
 """Transactions: their conditions, and the operations for both results."""
 
-import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -109,13 +108,10 @@ def test_node_decides_how_many_operations_a_transaction_may_have(tmp_path):
             assert len(client.keys()) == 200
 
 
-def test_asyncio_client_has_transactions(addresses):
-    async def use():
-        async with AsyncClient(addresses) as client:
-            done = [await client.transaction(when=Absent("async/t"), then=Put("async/t", "1")) for _ in range(2)]
-            assert [outcome.succeeded for outcome in done] == [True, False]
-
-    asyncio.run(use())
+async def test_asyncio_client_has_transactions(addresses):
+    async with AsyncClient(addresses) as client:
+        done = [await client.transaction(when=Absent("async/t"), then=Put("async/t", "1")) for _ in range(2)]
+        assert [outcome.succeeded for outcome in done] == [True, False]
 
 
 @slow_test

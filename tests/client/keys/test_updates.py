@@ -53,22 +53,19 @@ def test_concurrent_updates_by_threads_lose_nothing(client):
     assert not client._portal.store.turns
 
 
-def test_tasks_take_turns_and_a_cancelled_one_gives_up_its_own(addresses):
-    async def change():
-        count = Counter()
-        async with AsyncClient(addresses) as client:
-            tasks = [asyncio.create_task(client.update("tasks", count)) for _ in range(50)]
-            await tasks[0]
-            for task in tasks[1::2]:
-                task.cancel()
-            results = await asyncio.gather(*tasks, return_exceptions=True)
-            done = [result for result in results if not isinstance(result, asyncio.CancelledError)]
-            assert len(done) >= 25
-            assert int(await client.get("tasks")) in (len(done), len(done) + 1)  # one may have been sent
-            assert count.calls <= len(done) + 1
-            assert not client._store.turns
-
-    asyncio.run(change())
+async def test_tasks_take_turns_and_a_cancelled_one_gives_up_its_own(addresses):
+    count = Counter()
+    async with AsyncClient(addresses) as client:
+        tasks = [asyncio.create_task(client.update("tasks", count)) for _ in range(50)]
+        await tasks[0]
+        for task in tasks[1::2]:
+            task.cancel()
+        results = await asyncio.gather(*tasks, return_exceptions=True)
+        done = [result for result in results if not isinstance(result, asyncio.CancelledError)]
+        assert len(done) >= 25
+        assert int(await client.get("tasks")) in (len(done), len(done) + 1)  # one may have been sent
+        assert count.calls <= len(done) + 1
+        assert not client._store.turns
 
 
 def test_turn_of_a_thread_that_never_ends_it_times_out(client, monkeypatch):

@@ -85,21 +85,18 @@ def test_interrupts_lose_and_repeat_no_event(client):
     assert [int(event.value) for event in events] == list(range(200))
 
 
-def test_cancelled_task_loses_no_event(addresses):
-    async def cancel():
-        async with AsyncClient(addresses) as client, client.watch("cancelled") as watch:
-            waiting = asyncio.create_task(watch.next())
-            await asyncio.sleep(0)
-            waiting.cancel()
-            await asyncio.wait([waiting])
-            assert waiting.cancelled()
-            await client.set("cancelled", "1")
-            assert (await watch.next(20)).value == b"1"
-            waiting = asyncio.create_task(watch.next())
-        with pytest.raises(NotApplied):
-            await waiting
-
-    asyncio.run(cancel())
+async def test_cancelled_task_loses_no_event(addresses):
+    async with AsyncClient(addresses) as client, client.watch("cancelled") as watch:
+        waiting = asyncio.create_task(watch.next())
+        await asyncio.sleep(0)
+        waiting.cancel()
+        await asyncio.wait([waiting])
+        assert waiting.cancelled()
+        await client.set("cancelled", "1")
+        assert (await watch.next(20)).value == b"1"
+        waiting = asyncio.create_task(watch.next())
+    with pytest.raises(NotApplied):
+        await waiting
 
 
 FORK = """

@@ -74,20 +74,17 @@ def test_watch_begins_with_the_keys_that_exist(client):
     assert sorted(event.revision for event in events) == [event.revision for event in events]
 
 
-def test_async_watch_returns_changes_from_its_beginning(addresses):
-    async def watch():
-        async with AsyncClient(addresses) as client:
-            async with client.watch("async") as watch:
-                await client.set("async", "1")
-                async for event in watch:
-                    assert event.value == b"1"
-                    break
-                assert await watch.next(0) is None
-            watch = await client.watch("async")
-            await client.set("async", "2")
-            assert (await watch.next(20)).value == b"2"
-
-    asyncio.run(watch())
+async def test_async_watch_returns_changes_from_its_beginning(addresses):
+    async with AsyncClient(addresses) as client:
+        async with client.watch("async") as watch:
+            await client.set("async", "1")
+            async for event in watch:
+                assert event.value == b"1"
+                break
+            assert await watch.next(0) is None
+        watch = await client.watch("async")
+        await client.set("async", "2")
+        assert (await watch.next(20)).value == b"2"
 
 
 def test_program_that_stops_within_a_transaction_misses_no_change_if_it_continues_at_the_last_revision(client):
@@ -120,31 +117,25 @@ async def await_deletion(client, key, revision):
         await change.outcome
 
 
-def test_many_tasks_can_wait_for_deletions_on_one_connection(addresses):
-    async def wait():
-        async with AsyncClient(addresses) as client:
-            keys = [b"gone/%d" % number for number in range(100)]
-            await asyncio.gather(*[client.set(key, "") for key in keys])
-            revision = (await client.range(prefix="gone/")).revision
-            waiting = [asyncio.create_task(await_deletion(client, key, revision)) for key in keys]
-            await asyncio.gather(*[client.set(key, "changed") for key in keys])
-            for key, task in zip(keys, waiting, strict=True):
-                assert not task.done()
-                await client.delete(key)
-                await asyncio.wait_for(task, 20)
-
-    asyncio.run(wait())
+async def test_many_tasks_can_wait_for_deletions_on_one_connection(addresses):
+    async with AsyncClient(addresses) as client:
+        keys = [b"gone/%d" % number for number in range(100)]
+        await asyncio.gather(*[client.set(key, "") for key in keys])
+        revision = (await client.range(prefix="gone/")).revision
+        waiting = [asyncio.create_task(await_deletion(client, key, revision)) for key in keys]
+        await asyncio.gather(*[client.set(key, "changed") for key in keys])
+        for key, task in zip(keys, waiting, strict=True):
+            assert not task.done()
+            await client.delete(key)
+            await asyncio.wait_for(task, 20)
 
 
-def test_deletion_before_the_wait_is_noticed(addresses):
-    async def wait():
-        async with AsyncClient(addresses) as client:
-            revision = await client.put("early", "")
-            await client.delete("early")
-            await client.set("early", "anew")
-            await asyncio.wait_for(await_deletion(client, b"early", revision), 20)
-
-    asyncio.run(wait())
+async def test_deletion_before_the_wait_is_noticed(addresses):
+    async with AsyncClient(addresses) as client:
+        revision = await client.put("early", "")
+        await client.delete("early")
+        await client.set("early", "anew")
+        await asyncio.wait_for(await_deletion(client, b"early", revision), 20)
 
 
 def read_slowly(client, nodes, monkeypatch, prefix, **options):
