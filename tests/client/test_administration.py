@@ -66,7 +66,9 @@ def test_status_asks_a_member_that_has_moved_at_its_new_address(cluster: FakeClu
         assert [row.role for row in client.status()] == ["leader", "unreachable", "follower"]
         cluster.members[2].move()
         assert [row.role for row in client.status()] == ["leader", "follower", "follower"]
-        assert {member.address for member in client._cluster.search.members} == {*cluster.addresses}
+        for member in cluster.members.values():
+            member.kill()
+        assert {row.address for row in client.status()} == {*cluster.addresses}, "the old address is forgotten"
 
 
 def test_status_of_a_cluster_that_is_down_lists_the_addresses_given(cluster: FakeCluster, way: type[Client]) -> None:

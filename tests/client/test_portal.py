@@ -19,7 +19,6 @@ from unittest import mock
 import pytest
 
 from raftkv import Absent, Client, Error, Get, NotApplied, OutcomeUnknown, Put
-from raftkv.client import portal
 from raftkv.client.pipeline import pipeline
 from tests.client.pipeline.together import in_one_message
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
@@ -41,6 +40,11 @@ def cluster():
 def client(cluster):
     with Client(cluster.addresses, timeout=30) as client:
         yield client
+
+
+@pytest.fixture
+def portal(client):
+    return client._portal
 
 
 def tasks_of(portal):
@@ -135,7 +139,7 @@ NEVER_BEGUN = pytest.mark.filterwarnings("ignore:.*never awaited", "ignore::pyte
 
 
 @NEVER_BEGUN
-def test_transactions_work_after_exceptions_at_random_lines(client):
+def test_transactions_work_after_exceptions_at_random_lines(client, portal):
     rng, interrupted = random.Random(1), 0
     calls = [
         lambda: client.put("key", "1"),
@@ -154,21 +158,21 @@ def test_transactions_work_after_exceptions_at_random_lines(client):
         if rng.random() < 0.1:
             revision = client.put("key", str(interrupted))
             assert client.entry("key")[1:3] == (str(interrupted).encode(), revision)
-    wait_until(lambda: tasks_of(client._portal) == 0, "no coroutine goes on")
+    wait_until(lambda: tasks_of(portal) == 0, "no coroutine goes on")
 
 
-def test_ctrl_c_ends_a_call_that_waits(client):
+def test_ctrl_c_ends_a_call_that_waits(portal):
     former = signal.signal(signal.SIGALRM, lambda *_: interrupt())
     signal.setitimer(signal.ITIMER_REAL, 0.2)
     try:
         with pytest.raises(Interrupted):
-            client._portal.run(asyncio.sleep(3600))
+            portal.run(asyncio.sleep(3600))
     finally:
         signal.signal(signal.SIGALRM, former)
-    wait_until(lambda: tasks_of(client._portal) == 0, "its coroutine has been cancelled")
+    wait_until(lambda: tasks_of(portal) == 0, "its coroutine has been cancelled")
 
 
-def test_ctrl_c_that_comes_just_before_the_wait_ends_it(client):
+def test_ctrl_c_that_comes_just_before_the_wait_ends_it(portal):
     """Its handler can run only when the thread goes on."""
     finished = []
 
@@ -180,15 +184,15 @@ def test_ctrl_c_that_comes_just_before_the_wait_ends_it(client):
     former = signal.signal(signal.SIGALRM, lambda *_: interrupt())
     try:
         with pytest.raises(Interrupted):
-            client._portal.run(wait())
+            portal.run(wait())
     finally:
         signal.signal(signal.SIGALRM, former)
     assert not finished
 
 
 @NEVER_BEGUN
-def test_result_that_an_interrupted_thread_does_not_get_is_undone(client):
-    undone, portal = SimpleQueue(), client._portal
+def test_result_that_an_interrupted_thread_does_not_get_is_undone(client, portal):
+    undone = SimpleQueue()
 
     async def succeed():
         return "lock"
@@ -228,12 +232,12 @@ def test_call_in_a_futures_callback_is_refused_at_once(client):
     assert refusals.get(timeout=10) == "FAILED_PRECONDITION"
 
 
-def test_call_in_the_loops_own_thread_is_refused_at_once(client):
+def test_call_in_the_loops_own_thread_is_refused_at_once(client, portal):
     async def call():
         client.entry("key")
 
     with pytest.raises(NotApplied, match="a callback must not wait for a call"):
-        client._portal.run(call())
+        portal.run(call())
 
 
 def test_transactions_work_again_after_the_system_gave_no_threads(client):
@@ -252,12 +256,12 @@ def test_transactions_work_again_after_the_system_had_no_file_descriptor(client)
     assert client.entry("key").value == b"1"
 
 
-def test_exit_in_a_coroutine_leaves_the_loop_to_the_others(client, caplog):
+def test_exit_in_a_coroutine_leaves_the_loop_to_the_others(client, portal):
     async def leave():
         raise SystemExit(3)
 
     with pytest.raises(SystemExit):
-        client._portal.run(leave())
+        portal.run(leave())
     client.put("key", "2")
 
 
@@ -288,7 +292,7 @@ def test_close_ends_the_calls_of_other_threads(cluster):
 def test_outcome_of_a_write_in_flight_is_unknown_if_the_client_is_closed(cluster, monkeypatch, closer):
     """Even if a callback still occupies the client's thread, which has to end the write."""
     monkeypatch.setattr(pipeline, "_CLOSE_S", 0.01)
-    monkeypatch.setattr(portal, "_END_S", 0.05)
+    monkeypatch.setattr("raftkv.client.portal._END_S", 0.05)
     client, outcomes, begun, closed = Client(cluster.addresses), SimpleQueue(), threading.Event(), threading.Event()
     client.put("key", "1")
     cluster.next_calls(hang)
@@ -317,21 +321,21 @@ def test_outcome_of_a_write_in_flight_is_unknown_if_the_client_is_closed(cluster
     thread.join(10)
 
 
-def test_answer_that_arrives_just_before_the_end_is_returned(client):
+def test_answer_that_arrives_just_before_the_end_is_returned(portal):
     """It may say that the outcome is unknown."""
-    tools, callbacks, is_busy, go_on = client._portal, SimpleQueue(), threading.Event(), threading.Event()
+    callbacks, is_busy, go_on = SimpleQueue(), threading.Event(), threading.Event()
 
     def be_busy():
         is_busy.set()
         go_on.wait(10)
 
     with ThreadPoolExecutor() as pool:
-        call = pool.submit(tools.run, tools.store.answer_to(callbacks.put, time.monotonic() + 10))
+        call = pool.submit(portal.run, portal.store.answer_to(callbacks.put, time.monotonic() + 10))
         callback = callbacks.get(timeout=10)
-        tools.post(lambda: asyncio.get_running_loop().call_soon(be_busy))
+        portal.post(lambda: asyncio.get_running_loop().call_soon(be_busy))
         assert is_busy.wait(10)
         callback("answer")
-        tools._loop.end()
+        portal._loop.end()
         go_on.set()
         assert call.result(10) == "answer"
 

@@ -12,7 +12,6 @@ import grpc
 import pytest
 
 from raftkv.client.client import Client, NotApplied, OutcomeUnknown
-from raftkv.client.pipeline.outbox import MAX_CALLS
 from raftkv.client.search import Backoff
 from raftkv.client.worker import NEVER
 from raftkv.protocol.errors import RequestError
@@ -173,7 +172,9 @@ def test_messages_shrink_until_the_server_takes_them(cluster: FakeCluster, clien
 
 
 def test_batch_with_too_many_bytes_does_not_limit_the_number_of_calls(cluster: FakeCluster, client: Client) -> None:
-    limits = replace(LIMITS, max_key_bytes=100, max_value_bytes=40_000, max_batch_bytes=100_000)
+    limits = replace(
+        LIMITS, max_key_bytes=100, max_value_bytes=40_000, max_batch_bytes=100_000, max_batch_operations=99
+    )
 
     def check(member: FakeMember, request: ClientRequest, stream: FakeStream) -> ClientReply | None:
         try:
@@ -188,17 +189,22 @@ def test_batch_with_too_many_bytes_does_not_limit_the_number_of_calls(cluster: F
         calls = [client.set_async(b"%d" % i, bytes(30_000)) for i in range(6)]
     assert [call.exception(LONG) for call in calls] == [None] * 6
     assert applied(cluster)[1:] == [b"%d" % i for i in range(6)]
-    outbox = client._pipeline._outbox
-    assert (outbox.max_calls, outbox.max_bytes) == (MAX_CALLS, 90_003)
+    with in_one_message(client):
+        calls = [client.set_async("small", "") for _ in range(20)]
+    assert not wait(calls, LONG).not_done
+    assert len(cluster.arrived[-1].batch.operations) == 20
 
 
-def test_client_learns_how_many_answers_the_servers_keep(way: type[Client]) -> None:
-    with FakeCluster(driver=Driver(SETTINGS)) as cluster, way(cluster.addresses) as client:
+def test_client_learns_how_many_answers_the_servers_keep() -> None:
+    with FakeCluster(driver=Driver(SETTINGS)) as cluster, Client(cluster.addresses, timeout=LONG) as client:
         client.set("first", "")
-        futures = [client.set_async(f"{i:04}", "") for i in range(200)]
-        wait(futures, LONG)
-        assert all(future.exception() is None for future in futures)
-        assert client._pipeline._outbox.max_unanswered == SETTINGS.max_unanswered
+        for numbers in range(100), range(100, 200):
+            cluster.arrived.clear()
+            with in_one_message(client):
+                futures = [client.set_async(f"{i:04}", "") for i in numbers]
+            assert [future.exception(LONG) for future in futures] == [None] * 100
+        sizes = [len(each.batch.operations) for each in cluster.arrived]
+        assert (max(sizes), sum(sizes)) == (SETTINGS.max_unanswered, 100), "none of the second hundred is refused"
         assert applied(cluster)[1:] == [f"{i:04}".encode() for i in range(200)]
 
 
