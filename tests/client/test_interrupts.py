@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import gc
 import os
 import random
 import signal
@@ -102,6 +103,7 @@ def test_client_works_after_signals_at_any_moment(cluster: FakeCluster) -> None:
     """Not only between lines of the library, but also in what it calls."""
     count, rng = 0, random.Random(1)
     former = signal.signal(signal.SIGVTALRM, lambda *_: interrupt())
+    gc.disable()  # Python ignores an exception in a finalizer, and then the inner loop would never end
     try:
         with Client(cluster.addresses) as client:
             client.set("key", "")
@@ -117,6 +119,7 @@ def test_client_works_after_signals_at_any_moment(cluster: FakeCluster) -> None:
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, former)
+        gc.enable()
 
 
 def test_asyncio_client_works_after_exceptions_at_random_lines(cluster: FakeCluster) -> None:
