@@ -86,7 +86,9 @@ class ClusterMember:
 
 
 def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
-    """The voters among those that have sent these replies whose data directories have no vote."""
+    """The voters among those that have sent these replies whose data directories have no vote. A reply does not
+    carry `Member.has_vote`, and a member's own log may lack the entry that took its vote, so the leader's view
+    decides, or else that of the longest log."""
     known = max(replies, key=lambda reply: (reply.serving, reply.last_log_index), default=wire.StatusReply())
     voters = {member.id: member for member in known.members if not member.is_learner}
     return {
