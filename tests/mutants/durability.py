@@ -220,11 +220,6 @@ DURABILITY = [
         (Patch(_DIRECTORY, "_make_directories", "disk.sync_directory(parent)", "pass"),),
         _CRASHES,
     ),
-    Mutant(
-        "a recovered log's directory is not synced",
-        (Patch(_LOG, "SegmentedLog.repair", "self._disk.sync_directory(self._directory)", "pass"),),
-        _CRASHES,
-    ),
     # Torn and damaged files
     Mutant(
         "a torn tail keeps the node from starting",

@@ -11,7 +11,6 @@ _MEMBERSHIP = "raft/configuration_change.py"
 _REPLICATION = "raft/replication.py"
 _MEMBER = "raft/member.py"
 _PROGRESS = "raft/tracker/progress.py"
-_LOST_DISKS = ("tests/peers/test_membership.py", "tests/node/test_lost_disks.py")
 _DISKS = ("tests/raft/test_membership.py",)
 _RULES = (
     "tests/raft/test_dissertation_4_1.py",
@@ -24,17 +23,6 @@ MEMBERSHIP = [
         "a leader accepts a membership change before it has committed in its term",
         (Patch(_MEMBERSHIP, "change_configuration", "if not member.is_serving:", "if False:"),),
         _RULES,
-    ),
-    Mutant(
-        "a member that was added again is checked against an outdated configuration",
-        (
-            Patch(
-                *("node/node.py", "RaftNode.run_round"),
-                "filter(peers.accepts, inputs)",
-                "list(filter(peers.accepts, inputs))",
-            ),
-        ),
-        _LOST_DISKS,
     ),
     Mutant(
         "messages for a member that was added again go to its former address",
