@@ -133,8 +133,9 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     arguments.addresses = arguments.addresses or client_arguments.default_addresses()
     strange = next((word for word in arguments.addresses if ":" not in word), None)
     if strange is not None and not arguments.commands:
-        is_first = strange == arguments.addresses[0]
-        parser.error(unknown(strange) + ("; an address has the form <host>:<port>" if is_first else ""))
+        text = unknown(strange)
+        may_be_address = strange == arguments.addresses[0] and not text.endswith("?")
+        parser.error(f"{text}; an address has the form <host>:<port>" if may_be_address else text)
     if unexpected:
         known = find(command[0]) if command else None
         hint = advice(known, [*command, *unexpected]) if known else ""

@@ -343,6 +343,7 @@ def test_error_without_a_server_says_that_nothing_was_applied(monkeypatch, slow:
         (["nonsense"], "unknown command 'nonsense': HELP lists the commands; an address has the form <host>:<port>"),
         (["FROBNICATE"], "unknown command 'FROBNICATE': HELP lists the commands"),
         (["127.0.0.1:1", "KEYZ", "a", "--limit", "5"], "unknown command 'KEYZ': do you mean KEYS [prefix]?"),
+        (["GTE", "a"], "do you mean GET key? (--help"),
         (["localhost", "GET", "a"], "'localhost' is not of the form <host>:<port>"),
         (["127.0.0.1:99999"], "a port lies between 1 and 65535"),
         (["127.0.0.1:1", "--timeout", "soon"], "'soon' is not a time"),
