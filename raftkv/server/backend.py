@@ -124,15 +124,19 @@ class Backend:
     def propose(self, batch: bytes, auth_revision: int, waiter: Waiter, text: str = "") -> None:
         """Propose an encoded batch that was allowed under this auth revision (`Caller.revision`). A client's batch has
         passed `Server.check_batch`. `text`: the batch's only write as a command, which a dump of the log shows."""
+        self.host.enqueue(Write(self.proposal_of(batch, auth_revision, text), waiter))
+
+    def propose_in_term(self, proposal: Proposal, term: int, waiting: list[Done]) -> None:
+        """Propose an entry for this member itself, if it is the leader of `term`. The entry is never forwarded. Each of
+        `waiting` gets None once it is applied, or a Failure."""
+        self.host.enqueue(Write(proposal, _Proposer(self, [self._begin(done) for done in waiting], term)))
+
+    def proposal_of(self, batch: bytes, auth_revision: int, text: str = "") -> Proposal:
         if _INCREMENT in codes_of(batch):
-            proposal = batch_with_increments(batch, auth_revision)
-        elif auth_revision and self.host.applies_checked:
-            proposal = checked_batch(batch, auth_revision)
-        elif text:
-            proposal = Proposal(EntryKind.TEXT, text.encode())
-        else:
-            proposal = Proposal(EntryKind.BATCH, batch)
-        self.host.enqueue(Write(proposal, waiter))
+            return batch_with_increments(batch, auth_revision)
+        if auth_revision and self.host.applies_checked:
+            return checked_batch(batch, auth_revision)
+        return Proposal(EntryKind.TEXT, text.encode()) if text else Proposal(EntryKind.BATCH, batch)
 
     def query(self, read: Callable[[StateMachine], Any], waiter: Waiter) -> None:
         """Read linearizably, under the replica's lock."""
@@ -143,16 +147,6 @@ class Backend:
     def write(self, operation: Operation, auth_revision: int, done: Done) -> None:
         """Apply an operation once, and call `done` with its Result."""
         self._collected.append((operation, self._begin(done), auth_revision))
-
-    def write_in_term(self, operations: list[Operation], term: int, done: Done) -> None:
-        """Propose an entry for this member itself, if it is the leader of `term`. `done` gets the first outcome."""
-        auth = self.host.state.auth
-        number, revision = self._begin(done), auth.revision if auth.enabled else 0
-        self._propose_together([(operation, number, revision) for operation in operations], term)
-
-    def propose_in_term(self, proposal: Proposal, term: int, waiting: list[Done]) -> None:
-        """Like `write_in_term`, for an entry without operations. Each of `waiting` gets None, or a Failure."""
-        self.host.enqueue(Write(proposal, _Proposer(self, [self._begin(done) for done in waiting], term)))
 
     def _pass_on(self) -> None:
         """Propose the collected writes, or forward them to the leader."""
@@ -170,27 +164,27 @@ class Backend:
 
     def _propose_collected(self) -> None:
         """Propose the collected writes, many in an entry: that costs every member less than an entry for each."""
+        writes: list[_Write] = []
+        size = 0
         while self._collected:
-            writes: list[_Write] = []
-            size = 0
-            while self._collected and size < self.entry_bytes and len(writes) < _MAX_OPERATIONS:
-                try:
-                    write = self._collected.popleft()
-                except IndexError:  # another thread has taken the last one
-                    break
-                grown = len(write[0].key) + len(write[0].value)
-                if writes and (size + grown > self.entry_bytes or write[2] != writes[0][2]):
-                    self._propose_together(writes)
-                    writes, size = [], 0
-                writes.append(write)
-                size += grown
-            if writes:
+            try:
+                write = self._collected.popleft()
+            except IndexError:  # another thread has taken the last one
+                break
+            grown = len(write[0].key) + len(write[0].value)
+            is_full = size + grown > self.entry_bytes or len(writes) >= _MAX_OPERATIONS
+            if writes and (is_full or write[2] != writes[0][2]):
                 self._propose_together(writes)
+                writes, size = [], 0
+            writes.append(write)
+            size += grown
+        if writes:
+            self._propose_together(writes)
 
-    def _propose_together(self, writes: list[_Write], term: int = 0) -> None:
+    def _propose_together(self, writes: list[_Write]) -> None:
         """All must have the same auth revision."""
         batch = encode_operations([write[0] for write in writes], 0, 0)
-        self.propose(batch, writes[0][2], _Writers(self, writes, term))
+        self.propose(batch, writes[0][2], _Writers(self, writes))
 
     def read(
         self, read: Callable[[StateMachine], T], caller: Caller | None, done: Done, serializable: bool = False
@@ -303,18 +297,14 @@ def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool = False) -> C
 class _Writers:
     """Receives the outcome of an entry that holds these writes (a `replica.inputs.Caller`)."""
 
-    __slots__ = ("_backend", "_term", "_writes")
+    __slots__ = ("_backend", "_writes")
 
-    def __init__(self, backend: Backend, writes: list[_Write], term: int) -> None:
-        """`term` is the only term in which the writes may be proposed. If it is 0, any leader may propose them in any
-        term."""
+    def __init__(self, backend: Backend, writes: list[_Write]) -> None:
         self._backend = backend
         self._writes = writes
-        self._term = term
 
     def is_waiting(self) -> bool:
-        is_open = self._backend.is_open
-        return self._term in (0, self._backend.host.term) and any(is_open(write[1]) for write in self._writes)
+        return any(self._backend.is_open(write[1]) for write in self._writes)
 
     def answer(self, outcome: Outcome) -> None:
         backend = self._backend
@@ -322,16 +312,14 @@ class _Writers:
             assert len(outcome.results) == len(self._writes), "each write has a result"
             for position, write in enumerate(self._writes):
                 backend.finish(write[1], outcome.results[position])
-        elif isinstance(outcome, NotLeader) and not self._term:
+        elif isinstance(outcome, NotLeader):
             for write in self._writes:
                 if backend.is_open(write[1]):
                     backend.forward(write)
             backend.run()
         else:
-            is_refused = isinstance(outcome, NotLeader)
-            failure = failures.LEADER_CHANGED if is_refused else failures.TIMED_OUT_LEADER_LOST
             for write in self._writes:
-                backend.finish(write[1], failure)
+                backend.finish(write[1], failures.TIMED_OUT_LEADER_LOST)
 
 
 class _Proposer:
@@ -346,8 +334,9 @@ class _Proposer:
         return self._term == self._backend.host.term
 
     def answer(self, outcome: Outcome) -> None:
+        failure = failures.LEADER_CHANGED if isinstance(outcome, NotLeader) else failures.TIMED_OUT_LEADER_LOST
         for number in self._numbers:
-            self._backend.finish(number, None if isinstance(outcome, Applied) else failures.LEADER_CHANGED)
+            self._backend.finish(number, None if isinstance(outcome, Applied) else failure)
 
 
 class _Reader:

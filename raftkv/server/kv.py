@@ -53,10 +53,6 @@ def _never(_: bool) -> bool:
     return False
 
 
-def _reply_message(reply: Reply, outcome: object) -> None:
-    reply(rpc.TxnResponse.FromString(outcome.encode()) if isinstance(outcome, LargeResponse) else outcome)
-
-
 class KV:
     """The first methods are of the type `Method`."""
 
@@ -121,12 +117,8 @@ class KV:
             request_operation(RequestKind.DELETE_RANGE, request), rpc.DeleteRangeResponse, caller.revision, reply
         )
 
-    def txn(self, request: rpc.TxnRequest, caller: Caller, reply: Reply) -> None:
-        """For transactions that read only single keys."""
-        self.encoded_txn(request, caller, partial(_reply_message, reply))
-
-    def encoded_txn(self, request: rpc.TxnRequest, caller: Caller, reply: Reply) -> Pending | None:
-        """Like `txn`, for a client: the response may also be a `LargeResponse`."""
+    def txn(self, request: rpc.TxnRequest, caller: Caller, reply: Reply) -> Pending | None:
+        """The response may be a `LargeResponse` if the transaction reads."""
         if checks.check_transaction(request, self._max_operations):
             ranges = [op.request_range for op in (*request.success, *request.failure)]
             is_serializable = all(each.serializable for each in ranges) and bool(ranges)

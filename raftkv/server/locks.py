@@ -23,6 +23,7 @@ from raftkv.server.leases.service import Leases
 from raftkv.server.methods import Pending, Reply, serve
 from raftkv.server.watches.deletion import NextChange, await_change, await_deletion
 from raftkv.server.watches.hub import WatchHub
+from raftkv.state.etcd.responses import LargeResponse
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -132,7 +133,8 @@ class Waiter(Pending):
         self._kv.txn(request, self._callers.this_member(), self._then(self._handle_written))
         self._kv.run()
 
-    def _handle_written(self, response: rpc.TxnResponse) -> None:
+    def _handle_written(self, outcome: rpc.TxnResponse | LargeResponse) -> None:
+        response = rpc.TxnResponse.FromString(outcome.encode()) if isinstance(outcome, LargeResponse) else outcome
         if response.succeeded:
             self.revision = self.revision or response.header.revision
             self._find_predecessor()

@@ -69,8 +69,7 @@ class RangeReads:
         is_sent_whole: bool = False,
     ) -> Pending:
         """Reply with the result of `read`, which may read only these ranges. Call `Backend.run` afterwards."""
-        begun = RangeRead(self, ranges, read, caller, reply)
-        begun.is_sent_whole = is_sent_whole
+        begun = RangeRead(self, ranges, read, caller, reply, is_sent_whole)
         begun.attempt(is_serializable)
         return begun
 
@@ -121,9 +120,18 @@ class RangeReads:
 
 
 class RangeRead(Pending):
-    def __init__(self, reads: RangeReads, ranges: list[RangeRequest], read: Read, caller: Caller, reply: Reply) -> None:
+    def __init__(
+        self,
+        reads: RangeReads,
+        ranges: list[RangeRequest],
+        read: Read,
+        caller: Caller,
+        reply: Reply,
+        is_sent_whole: bool,
+    ) -> None:
         self.reply = reply
-        self.needs_room = self.is_sent_whole = False
+        self.is_sent_whole = is_sent_whole
+        self.needs_room = False
         self._reads = reads
         self._ranges = ranges
         self._read = read

@@ -90,7 +90,7 @@ class Server:
             lambda term: self.leases.record_time(term),
             election_timeout,
         )
-        self.leases: Leases = Leases(self.backend, self.kv, self._link, self.lessor, election_timeout)
+        self.leases: Leases = Leases(self.backend, self.kv, self.callers, self._link, self.lessor, election_timeout)
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, self._is_corrupt)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)

@@ -90,7 +90,7 @@ ACCESS = [
     ),
     _mutant(
         "a read that began without a user is answered after users have to log in",
-        *("api/native/client_calls.py", "_unless_enabled", "caller.is_unchecked and", "False and"),
+        *("api/native/client_calls.py", "_WaitingCall._reply_to", "self._caller.needs_login", "False"),
         _TEST_GUARD,
     ),
     _mutant(

@@ -207,17 +207,14 @@ _OF_LEASES = [
     ),
     _mutant(
         "a deposed leader lets its successor revoke leases",
-        *(
-            _BACKEND,
-            "_Writers.answer",
-            "isinstance(outcome, NotLeader) and not self._term",
-            "isinstance(outcome, NotLeader)",
-        ),
+        *(_LEASES, "Leases._end"),
+        "self._backend.propose_in_term(self._backend.proposal_of(batch, revision), term, [done])",
+        "[self._backend.write(each, revision, lambda _: done(None)) for each in revocations]",
         _TEST_LEASES,
     ),
     _mutant(
         "a lease is revoked in a later term than its time was measured in",
-        *(_BACKEND, "_Writers.is_waiting", "self._term in (0, self._backend.host.term) and ", ""),
+        *(_BACKEND, "_Proposer.is_waiting", "self._term == self._backend.host.term", "True"),
         _TEST_LEASES,
     ),
     _mutant(

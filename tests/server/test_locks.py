@@ -217,3 +217,13 @@ def test_lock_is_not_granted_for_a_key_that_was_created_again(machine):
     watcher.sink.send(b"")
     assert first.answers == [failures.SESSION_EXPIRED], "the client of lock/2 holds the lock"
     assert second.answers == []
+
+
+def test_lock_with_a_long_name_is_taken_again_with_its_lease(machine):
+    """The second call reads the key, and the response is too large for an ordinary message."""
+    member = Member(machine)
+    for _ in range(2):
+        member.lock(bytes(70_000))
+        member.commit()
+    first, second = member.answers
+    assert first.key == second.key

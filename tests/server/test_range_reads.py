@@ -81,4 +81,5 @@ def test_range_is_read_although_earlier_ones_of_its_transaction_have_made_it_slo
     others = [rpc.RangeRequest(key=b"0", range_end=b"%04d" % end, **oldest) for end in range(50, 60)]
     request = rpc.TxnRequest(success=[rpc.RequestOp(request_range=each) for each in [grown, *others]])
     reader.kv.txn(request, UNCHECKED, reader.replies.append)
-    assert [len(each.response_range.kvs) for each in reader.replies[0].responses] == [1] * 11
+    response = rpc.TxnResponse.FromString(reader.replies[0].encode())
+    assert [len(each.response_range.kvs) for each in response.responses] == [1] * 11

@@ -26,7 +26,6 @@ from raftkv.server.kv import KV, Response
 from raftkv.server.methods import Reply
 from raftkv.state.etcd.leases import Lease
 from raftkv.state.machine import StateMachine
-from raftkv.state.store import Alarm
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _BLOB_BYTES: Final = 32 << 10
@@ -37,25 +36,17 @@ _EMPTY_BUCKETS: Final = (b"alarm", b"cluster", b"members", b"members_removed")
 class Maintenance:
     """Each method answers one RPC."""
 
-    def __init__(
-        self,
-        host: Host,
-        backend: Backend,
-        kv: KV,
-        run_in_background: RunInBackground,
-        alarms: Callable[[], list[Alarm]],
-    ) -> None:
-        """`alarms` returns the alarms that this member knows, without waiting for the replica's lock."""
+    def __init__(self, host: Host, backend: Backend, kv: KV, run_in_background: RunInBackground) -> None:
         self._host = host
         self._backend = backend
         self._kv = kv
         self._run_in_background = run_in_background
-        self._alarms = alarms
 
     def status(self, _: rpc.StatusRequest, caller: Caller, reply: Reply) -> None:
         status, counts = self._host.status(), self._host.count()
         errors = [] if status.leader_id else [failures.NO_LEADER.text]
-        errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in sorted(self._alarms())]
+        alarms = sorted(self._host.state.alarms.copy())  # this copy is atomic
+        errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in alarms]
         reply(
             rpc.StatusResponse(
                 header=self._backend.header(counts.revision),
@@ -68,7 +59,7 @@ class Maintenance:
                 raftTerm=status.term,
                 raftAppliedIndex=status.applied_index,
                 errors=errors,
-                isLearner=status.membership_of(self._backend.host.member_id) != "voter",
+                isLearner=status.membership_of(self._host.member_id) != "voter",
                 storageVersion="3.6.0",
             )
         )
@@ -78,13 +69,13 @@ class Maintenance:
         reply(rpc.DefragmentResponse(header=self._backend.header()))
 
     def move_leader(self, request: rpc.MoveLeaderRequest, caller: Caller, reply: Reply) -> None:
-        if not self._backend.host.is_leader:
+        if not self._host.is_leader:
             reply(failures.NOT_LEADER)
             return
         if not request.targetID:  # etcd refuses this, but for the replica it means any other member
             reply(failures.BAD_TRANSFEREE)
             return
-        if request.targetID == self._backend.host.member_id:  # the replica refuses this, but etcd does not
+        if request.targetID == self._host.member_id:  # the replica refuses this, but etcd does not
             reply(rpc.MoveLeaderResponse(header=self._backend.header()))
             return
 

@@ -50,7 +50,7 @@ class EtcdApi:
         self._listener = listener
         host, backend, background = server.host, server.backend, server.run_in_background
         self._cluster = Cluster(host, backend, server.member_changes, server.directory, background, listener.has_tls)
-        self._maintenance = Maintenance(host, backend, server.kv, background, lambda: list(host.state.alarms))
+        self._maintenance = Maintenance(host, backend, server.kv, background)
         self.admission = Admission(host.status, server.election_timeout, server.timeout)
         self.large_answers = large = LargeAnswers(server.answers, listener.pool("answers"))
 
@@ -76,7 +76,7 @@ class EtcdApi:
             "etcdserverpb.KV/RangeStream": (rpc.RangeRequest, kv.encoded_range),
             "etcdserverpb.KV/Put": (cast(type[Message], PutRequest), kv.put),
             "etcdserverpb.KV/DeleteRange": (rpc.DeleteRangeRequest, kv.delete_range),
-            "etcdserverpb.KV/Txn": (cast(type[Message], TransactionRequest), kv.encoded_txn),
+            "etcdserverpb.KV/Txn": (cast(type[Message], TransactionRequest), kv.txn),
             "etcdserverpb.KV/Compact": (rpc.CompactionRequest, kv.compact),
             "etcdserverpb.Lease/LeaseGrant": (rpc.LeaseGrantRequest, leases.grant),
             "etcdserverpb.Lease/LeaseRevoke": (rpc.LeaseRevokeRequest, leases.revoke),

@@ -67,6 +67,7 @@ PATH: Final = "/RaftNode/ServeClient"
 _FAILED: Final = Status.FAILED  # a constant, because reading a member of an Enum calls a function
 _WRITE_UNKNOWN: Final = "whether the write was or will be applied is unknown"
 _NOTHING_READ: Final = "nothing was read"
+_NEEDS_LOGIN: Final = Failure(UNAUTHENTICATED, RequestError.USER_EMPTY.text)
 
 
 class ClientCalls:
@@ -154,7 +155,7 @@ class ClientCalls:
         self._limits.check_key(key)
         found = self._host.read_under_lease([key])
         if found is not None:
-            call.reply(_unless_enabled(call.caller) or finish_found(found))
+            call.reply(_NEEDS_LOGIN if call.caller.needs_login else finish_found(found))
         else:
             self._query(lambda machine: machine.find_each([key]), call, finish_found)
 
@@ -177,7 +178,7 @@ class ClientCalls:
         self, payload_bytes: int, call: _NewCall, finish: Finish, unanswered: str, in_background: bool = False
     ) -> _WaitingCall:
         size = self.context.requests.reserve(payload_bytes, call.response.account)
-        waiting = _WaitingCall(self, self.context, size, call, finish, unanswered, in_background)
+        waiting = _WaitingCall(self, size, call, finish, unanswered, in_background)
         if not call.has_deadline:
             self.context.expire_later(waiting)
         return waiting
@@ -215,7 +216,6 @@ class _WaitingCall:
         "_answered",
         "_caller",
         "_calls",
-        "_context",
         "_finish",
         "_in_background",
         "_respond",
@@ -226,7 +226,6 @@ class _WaitingCall:
     def __init__(
         self,
         calls: ClientCalls,
-        context: ClientContext,
         size: int,
         call: _NewCall,
         finish: Finish,
@@ -235,7 +234,6 @@ class _WaitingCall:
     ) -> None:
         """`size` is the number of reserved bytes. `unanswered` tells the client what a missing answer means."""
         self._calls = calls
-        self._context = context
         self._size = size
         self._respond = call.reply
         self._account = call.response.account
@@ -251,12 +249,12 @@ class _WaitingCall:
 
     def answer(self, outcome: Outcome) -> None:
         if self._in_background:
-            self._context.run_long(lambda: self._answer(outcome))
+            self._calls.context.run_long(lambda: self._answer(outcome))
         else:
             self._answer(outcome)
 
     def _answer(self, outcome: Outcome) -> None:
-        self._context.requests.release(self._size, self._account)
+        self._calls.context.requests.release(self._size, self._account)
         if self._answered.acquire(blocking=False):
             self._respond(self._reply_to(outcome))
 
@@ -272,8 +270,8 @@ class _WaitingCall:
         if isinstance(outcome, NotLeader):
             return self._calls.redirect(outcome.leader_id)
         assert not isinstance(outcome, Refused), "only changes of the configuration are refused"
-        if isinstance(outcome, Served) and (refusal := _unless_enabled(self._caller)):
-            return refusal
+        if isinstance(outcome, Served) and self._caller.needs_login:
+            return _NEEDS_LOGIN
         if (
             isinstance(outcome, Applied)
             and outcome.results[0].status is _FAILED
@@ -333,12 +331,6 @@ class _Response:
             self._call.finish(STATUSES[outcome.status], outcome.text)
         else:
             self._call.respond(outcome if isinstance(outcome, bytes) else outcome.SerializeToString())
-
-
-def _unless_enabled(caller: Caller) -> Refusal | None:
-    """Refuse the answer to a read that began before authentication was enabled."""
-    is_late = caller.is_unchecked and caller.state.auth.enabled
-    return Refusal(StatusCode.UNAUTHENTICATED, RequestError.USER_EMPTY.text) if is_late else None
 
 
 def permissions_of_call(request: wire.ServeClientRequest) -> Iterator[Permission]:

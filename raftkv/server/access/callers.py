@@ -80,12 +80,17 @@ class Caller:
         change before a write is applied, so the state machine refuses it if any user has lost a right since."""
         return self.auth.revision if self.auth.enabled else 0
 
+    @property
+    def needs_login(self) -> bool:
+        """Whether authentication has been enabled since the call began without a user."""
+        return self.is_unchecked and self.state.auth.enabled
+
     def renewed(self) -> Caller:
         """Return the same user with its current rights. Raises Denied if the user has been deleted, if its token is no
         longer valid because its password has changed, or if an unchecked client needs a user now."""
-        auth = self.state.auth
-        if self.is_unchecked and auth.enabled:
+        if self.needs_login:
             raise Denied(AUTH_ENABLED)
+        auth = self.state.auth
         if self.is_unchecked or auth is self.auth:
             return self
         if not self.name or not auth.enabled:

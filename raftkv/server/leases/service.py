@@ -10,10 +10,11 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.protocol.errors import RequestError, RequestFailed
+from raftkv.protocol.operations import encode_operations
 from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_TTL_S, RequestKind, request_operation
 from raftkv.replica.replica import Status
 from raftkv.server import failures
-from raftkv.server.access.callers import Caller
+from raftkv.server.access.callers import Caller, Callers
 from raftkv.server.access.permissions import permissions_of
 from raftkv.server.access.revocations import with_digest
 from raftkv.server.backend import Backend
@@ -49,9 +50,12 @@ class Leader(Protocol):
 class Leases:
     """The methods with a `reply` are of the type `Method`."""
 
-    def __init__(self, backend: Backend, kv: KV, leader: Leader, lessor: Lessor, election_timeout: float) -> None:
+    def __init__(
+        self, backend: Backend, kv: KV, callers: Callers, leader: Leader, lessor: Lessor, election_timeout: float
+    ) -> None:
         self._backend = backend
         self._kv = kv
+        self._callers = callers
         self._leader = leader
         self._lessor = lessor
         self._renewals = RenewalLog(backend)
@@ -150,7 +154,7 @@ class Leases:
         def recorded(found: Lease, term: int, failure: Failure | None) -> None:
             if failure is None:
                 renew(found, term, is_recorded=True)  # again, since etcd's clients count the TTL from the answer
-            elif failure is failures.LEADER_CHANGED:
+            elif failure in (failures.LEADER_CHANGED, failures.TIMED_OUT_LEADER_LOST):  # a renewal may be repeated
                 ask_leader(lease, done)
             else:
                 done(failure)
@@ -169,7 +173,7 @@ class Leases:
         if present is None or present.grant is not expired.grant:
             done(0)
         else:
-            self._end([id], term, lambda outcome: done(outcome if isinstance(outcome, Failure) else 0))
+            self._end([id], term, lambda failure: done(failure or 0))
 
     def record_time(self, term: int) -> None:
         self._renewals.record_time(term)
@@ -213,20 +217,21 @@ class Leases:
             else:
                 go_on(None)
 
-        def go_on(outcome: object) -> None:
-            if expired and expired is self._expired and not isinstance(outcome, Failure):
+        def go_on(failure: Failure | None) -> None:
+            if expired and expired is self._expired and failure is None:
                 self._end_next(expired, term)
 
         self._backend.read_after(self._backend.host.status().last_log_index, find, end)
         self._backend.run()
 
-    def _end(self, leases: list[int], term: int, done: Callable[[object], None]) -> None:
-        """Propose to revoke the leases in `term`. `done` gets the outcome of the first one. These revocations must
+    def _end(self, leases: list[int], term: int, done: Callable[[Failure | None], None]) -> None:
+        """Propose to revoke the leases in `term`. `done` gets None, or a Failure. These revocations must
         not end a new lease with the same id. The caller holds the replica's lock, and has just found the leases in the
         state, so no client's revocation of them has been answered yet. If a client waits for that answer before it
         grants the id again, its grant enters the log after these revocations, and the new lease stays."""
         revocations = [request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=id)) for id in leases]
-        self._backend.write_in_term(revocations, term, done)
+        batch, revision = encode_operations(revocations, 0, 0), self._callers.this_member().revision
+        self._backend.propose_in_term(self._backend.proposal_of(batch, revision), term, [done])
         self._backend.run()
 
     def remaining(self, lease: int, done: Done) -> None:

@@ -11,6 +11,7 @@ from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import EntryKind
 from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Query, Served, Write
 from raftkv.server import failures
+from raftkv.server.access.callers import Callers
 from raftkv.server.backend import Backend
 from raftkv.server.kv import KV
 from raftkv.server.leases import lessor
@@ -56,7 +57,7 @@ class Member:
             lambda term: self.leases.record_time(term),
             election_timeout=1.0,
         )
-        self.leases = Leases(backend, KV(backend, None, None, 100), self, self.lessor, 1.0)
+        self.leases = Leases(backend, KV(backend, None, None, 100), Callers(self.machine, str), self, self.lessor, 1.0)
         self.lessor.check()
 
     def _read_leases(self):
