@@ -82,7 +82,6 @@ _TRANSFER_PAUSE: Final = 0.05
 """Seconds between two attempts to transfer the leadership."""
 _REPAIR_WAIT: Final = 1.5
 """For how many seconds a new member's start waits for its vote, after the leader must have tried to reach it."""
-_SOLE_ELECTION_WAIT: Final = 10.0
 _CHUNK_TIMEOUTS: Final = 5
 """The timeout of a snapshot's chunk, relative to other requests. It is longer, since the follower may have to sync the
 chunk."""
@@ -197,6 +196,10 @@ class RaftNode:
         """Begin to answer calls and to take part in the cluster."""
         self._has_started = True
         self._snapshot_thread.start()
+        if self._replica.raft.configuration.voters == {self.member_id}:
+            # The only voter elects itself in its first round. A request before that would be forwarded to the node's
+            # advertised address, where it need not listen: launchers of etcd change only the port at which it listens.
+            self.submit(LocalQuery(lambda _: None, BlockingCaller()))
         self.apis.start()
         self._replica_lock.start()
         self.server.start()
@@ -208,12 +211,6 @@ class RaftNode:
         """If this voter has an empty directory and its cluster runs, wait a little until the leader has given it its
         vote. Otherwise an operator could take the node for ready, and stop a member that the cluster still needs."""
         raft, began = self._replica.raft, time.monotonic()
-        # The only voter elects itself at once. Until then it would forward requests to its own address, where it need
-        # not listen: launchers of etcd change the members' port, but not the advertised one.
-        while raft.configuration.voters == {raft.id} and raft.has_vote and not raft.leader_id:
-            if time.monotonic() - began > _SOLE_ELECTION_WAIT:
-                break
-            time.sleep(0.002)
         while self._was_empty and (waited := time.monotonic() - began) < self._config.peer_backoff + _REPAIR_WAIT:
             configuration = raft.configuration
             # If there has been an election, the answers to this member's first requests have its term.

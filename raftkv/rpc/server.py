@@ -27,6 +27,7 @@ from raftkv.rpc.counting.limits import Arriving, Deadlines, Limits
 from raftkv.rpc.headers import Request
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import Account
+from raftkv.rpc.sockets.connecting import close_after_fork
 from raftkv.rpc.sockets.listening import bind, bind_unix, show_host
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.server import ServerTls
@@ -314,6 +315,7 @@ class _Listening:
         self, listening: socket.socket, port: Port, accept: Callable[[_Listening, float], None], path: str = ""
     ) -> None:
         """`path` is that of a Unix socket."""
+        close_after_fork(listening)  # or a child of a program with an embedded node would keep the address
         self.socket = listening
         self.port = port
         self.path = path

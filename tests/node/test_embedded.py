@@ -3,6 +3,8 @@
 import errno
 import os
 import socket
+import subprocess
+import sys
 import threading
 from contextlib import ExitStack
 
@@ -78,3 +80,22 @@ def test_failing_disk_stops_the_node_but_not_the_program(tmp_path, monkeypatch):
         node.close()
     with RaftNode(1, node.address, tmp_path) as again:
         assert again.client().get("k") in (b"v", b"w")
+
+
+def test_forked_child_does_not_keep_the_address(tmp_path):
+    program = """
+import os, sys
+from raftkv import RaftNode
+
+directory, address = sys.argv[1:]
+(has_forked, forked), (has_ended, running) = os.pipe(), os.pipe()
+with RaftNode(1, address, f"{directory}/first"):
+    if not os.fork():
+        os.close(running)
+        os.write(forked, b".")
+        os.read(has_ended, 1)
+        os._exit(0)
+    os.read(has_forked, 1)
+RaftNode(1, address, f"{directory}/second").close()
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path, *free_addresses(1)], check=True, timeout=120)

@@ -35,7 +35,7 @@ from tests.support.compiled import plain_only
 from tests.support.long_tests import slow_test
 from tests.support.memory_disk import MemoryDisk
 from tests.support.nodes import STEADY, Members
-from tests.support.processes import wait_until
+from tests.support.processes import free_addresses, wait_until
 from tests.support.request_machine import SETTINGS
 from tests.support.storages import append, entries, open_storage, save_snapshot
 
@@ -125,6 +125,28 @@ def test_cluster_of_one_serves(tmp_path: Path) -> None:
     assert members.ask_leader("SET k v").success
     assert members.ask_leader("GET k").data == "v"
     members.close()
+
+
+def test_only_voter_does_not_forward_its_first_requests_to_itself(tmp_path: Path, monkeypatch) -> None:
+    """It need not listen at its advertised address: launchers of etcd change only the port at which it listens."""
+
+    def serve_at_once() -> None:
+        serve()
+        backend.write(Operation(Code.SET, b"k", b"v"), 0, outcomes.append)
+        backend.read(lambda _: "read", None, outcomes.append)
+        backend.run()
+
+    with closing(Members(tmp_path, 1)) as members:
+        members.start()
+        wait_until(lambda: members.nodes[1].serves_requests, "it has written its settings")
+        assert members.ask_leader("SET k v").success  # makes the commit index durable
+        members.stop()
+        node, outcomes = members.open(1, listen=free_addresses(1)[0]), list[object]()
+        serve, backend = node.apis.start, node.server.backend
+        monkeypatch.setattr(node.apis, "start", serve_at_once)
+        node.start()
+        wait_until(lambda: len(outcomes) == 2, "the outcomes", 60)
+    assert not any(isinstance(outcome, Failure) for outcome in outcomes), outcomes
 
 
 def test_bug_in_the_background_work_of_an_etcd_call_is_logged_and_counted_and_the_node_goes_on(

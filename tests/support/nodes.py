@@ -37,11 +37,11 @@ class Members:
         self._directory = directory
         self._channels: dict[int, grpc.Channel] = {}
 
-    def open(self, id: int) -> RaftNode:
-        """Create a node without starting it."""
+    def open(self, id: int, listen: str = "") -> RaftNode:
+        """Create a node without starting it. `listen`: where it listens, if not at its address."""
         fail = self.failures[id].append
         server = Listener(listener_limits(self.config), len(self.addresses) - 1, fail)
-        server.listen(self.addresses[id])
+        server.listen(listen or self.addresses[id])
         storage: LogStorage = Storage(self._directory / str(id), member_id=id, members=self.addresses)
         machine = recover(storage, lambda done, total: None)
         self.nodes[id] = RaftNode(self.config, storage, machine, server, fail)

@@ -9,6 +9,7 @@ import pytest
 from raftkv.api.etcd.service import EtcdApi
 from raftkv.api.guard import Guard
 from raftkv.api.native.service import NativeApi
+from raftkv.peers.conversion import LIFETIMES_VERSION
 from raftkv.protocol.errors import RequestError
 from raftkv.protocol.operations import ASK_AGAIN, Code, Operation, Result, Status, encode_operations
 from raftkv.protocol.requests import RequestKind, request_operation
@@ -18,6 +19,7 @@ from raftkv.rpc.call import Refusal
 from raftkv.rpc.sockets.accounts import MEMBERS
 from raftkv.rpc.sockets.ports import SHARED
 from raftkv.server.access.callers import Caller, Callers, Denied, proof_of_membership
+from raftkv.server.leases.service import NEEDS_LOGIN
 from raftkv.server.server import Server
 from raftkv.state.auth.auth import Auth, Role, User
 from raftkv.state.etcd.leases import Lease
@@ -137,6 +139,16 @@ class Node:
 @pytest.fixture
 def node():
     return Node()
+
+
+@pytest.mark.parametrize(("is_anonymous", "number"), [(True, NEEDS_LOGIN), (False, 60)])
+def test_leader_renews_no_lease_for_a_follower_that_has_not_checked_its_caller(node, is_anonymous, number):
+    """The follower has not applied yet that authentication is on."""
+    node.host.cluster_version = LIFETIMES_VERSION - 1  # no entry for the renewal
+    request = wire.ClientRequest(id=1, keep_alive=7, is_anonymous=is_anonymous)
+    call = node.call(STREAM, request, call=Call(**dict(proof_of_membership(ANN))))
+    node.answer()
+    assert [(reply.code, reply.number) for reply in call.replies] == [(0, number)]
 
 
 def test_request_is_checked_if_authentication_is_enabled_after_its_headers(node):
@@ -268,20 +280,15 @@ def test_password_that_changes_while_authentication_is_off_ends_the_login(caller
 
 
 def test_new_password_does_not_end_what_a_certificate_allows(callers, state):
-    call = Call()
-    call.common_name = "ann"
-    caller = callers.identify(call)
+    caller = callers.identify(Call("ann"))
     state.auth = replace(ANN, revision=6, users={"ann": User(b"new hash", frozenset("r"))})
     assert caller.renewed().auth is state.auth
 
 
 def test_certificate_names_the_user_only_without_a_token(callers):
-    call = Call()
-    call.common_name = "ann"
-    assert callers.identify(call).name == "ann"
-    call._metadata["token"] = "nobody"
+    assert callers.identify(Call("ann")).name == "ann"
     with pytest.raises(Denied, match="invalid auth token"):
-        callers.identify(call)
+        callers.identify(Call("ann", token="nobody"))
 
 
 def test_only_a_certificate_proves_a_member_if_members_have_certificates(callers):

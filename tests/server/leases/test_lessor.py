@@ -19,6 +19,7 @@ from raftkv.server.leases.lessor import LeaseTable, Lessor
 from raftkv.server.leases.service import NEEDS_LOGIN, Leases
 from raftkv.state.etcd.leases import Lease
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.server.test_leader_link import Leader
 from tests.support.fake_host import UNCHECKED
 from tests.support.request_machine import Machine
 
@@ -299,6 +300,13 @@ def test_leader_refuses_an_anonymous_caller_of_a_follower_that_has_not_enabled_a
     member.leases.remaining(LEASE, outcomes.append)
     member.work()
     assert outcomes == [NEEDS_LOGIN, failures.AUTH_ENABLED, 1]
+
+
+def test_follower_tells_the_leader_that_it_has_not_checked_its_caller(member):
+    leader = Leader()
+    member.is_leader, member.keep_alive = False, leader.link.keep_alive
+    member.leases.keep_alive(rpc.LeaseKeepAliveRequest(ID=LEASE), UNCHECKED, lambda _: None)
+    assert [(request.keep_alive, request.is_anonymous) for request in leader.requests] == [(LEASE, True)]
 
 
 def test_one_check_ends_thousands_of_leases_in_small_entries(member):
