@@ -46,16 +46,16 @@ class RequestBudget:
         """`share` is the limit for one address."""
         self._limit = limit
         self._share = limit if share is None else share
-        self._used = 0
+        self.used = 0
         self._lock = threading.Lock()
 
     def reserve(self, payload_bytes: int, account: Account = MEMBERS) -> int:
         """Reserve room for a request. Returns the amount to release later. Raises Refusal if there is no room."""
         amount = max(payload_bytes, _LEAST_BYTES)
         with self._lock:
-            has_room = self._used + amount <= self._limit
+            has_room = self.used + amount <= self._limit
             if has_room and (account.waiting + amount <= self._share or not account.is_limited):
-                self._used += amount
+                self.used += amount
                 account.waiting += amount
                 return amount
         what = "there are too many waiting requests"
@@ -66,7 +66,7 @@ class RequestBudget:
 
     def release(self, amount: int, account: Account = MEMBERS) -> None:
         with self._lock:
-            self._used -= amount
+            self.used -= amount
             account.waiting -= amount
 
 

@@ -87,27 +87,28 @@ class HeldWrites:
             write.caller.answer(NotLeader(2))
 
 
+def say_nothing(until: threading.Event) -> Iterator[bytes]:
+    until.wait(30)
+    yield from ()
+
+
 def begin_writes(node: FakeNode, count: int) -> list[Any]:
     return [node.begin("ServeClient", WRITE, wire.ServeClientReply, timeout=20) for _ in range(count)]
 
 
 @contextmanager
-def all_client_threads_taken(node: FakeNode) -> Iterator[None]:
+def all_client_threads_taken(node: FakeNode, threads: int) -> Iterator[None]:
     """As by many who list a great number of keys at once."""
-    done, pool = threading.Event(), node.server._pools["client"]
-
-    def wait() -> None:
-        done.wait(30)
-
-    for _ in range(pool._max_workers):
-        node.server.run_in_background(wait)
-    wait_until(lambda: pool._work_queue.empty(), "the clients' threads are taken")
+    done, busy = threading.Event(), []
+    for _ in range(threads):
+        node.server.run_in_background(lambda: busy.append(True) or done.wait(30))
+    wait_until(lambda: len(busy) == threads, "the clients' threads are taken")
     yield
     done.set()
 
 
 def test_calls_are_answered_while_all_client_threads_are_busy() -> None:
-    with fake_node(ROOMY, client_threads=4) as node, all_client_threads_taken(node):
+    with fake_node(ROOMY, client_threads=4) as node, all_client_threads_taken(node, 4):
         node.host.has_lease = True
         assert max(vote_round_trip(node) for _ in range(20)) < 1.0
         assert max(heartbeat_round_trip(node) for _ in range(20)) < 1.0
@@ -149,13 +150,8 @@ def test_calls_without_a_message_need_no_thread() -> None:
         node.host.has_lease = True
         node.host.machine.apply(Entry(1, 1, EntryKind.TEXT, b"SET k v"))
         silence = threading.Event()
-
-        def say_nothing() -> Iterator[bytes]:
-            silence.wait(30)
-            yield from ()
-
         begin: Any = node.channel.stream_unary("/RaftNode/ServeClient")
-        silent = [begin.future(say_nothing()) for _ in range(10)]
+        silent = [begin.future(say_nothing(silence)) for _ in range(10)]
         wait_until(lambda: node.server.calls.count == 10, "the calls are there")
         assert node.serve(request="GET k").data == "v"
         silent.pop().cancel()
@@ -374,7 +370,7 @@ def test_cluster_changes_count_as_waiting_calls(method: str, request_type: Calla
 @pytest.mark.usefixtures("none_waits")
 def test_call_cancelled_in_the_queue_is_not_executed() -> None:
     with fake_node(ROOMY, client_threads=1, max_waiting_calls=3) as node:
-        with all_client_threads_taken(node):
+        with all_client_threads_taken(node, 1):
             request = wire.TransferLeadershipRequest(target=2)
             calls = [node.begin("TransferLeadership", request, wire.TransferLeadershipReply) for _ in range(3)]
             wait_until(lambda: node.server.calls.count == 3, "the queue is full")
@@ -384,7 +380,7 @@ def test_call_cancelled_in_the_queue_is_not_executed() -> None:
                 call.cancel()
             wait_until(lambda: node.server.calls.count == 0, "nobody waits any more")
         assert node.serve(request="SET k v").success
-        with all_client_threads_taken(node):
+        with all_client_threads_taken(node, 1):
             pass  # they have had their turn
         assert [type(item) for item in node.host.submitted] == [Write]
 
@@ -402,7 +398,7 @@ def test_cancelled_call_is_not_counted() -> None:
         assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert "MAX_WAITING_BYTES" in details
         held.release()
-        assert node.clients.requests._used == 0
+        assert node.clients.requests.used == 0
         assert node.serve(request="SET k v").success
         assert not node.bugs
 
@@ -541,14 +537,9 @@ def test_waiting_transfers_are_limited(method: str) -> None:
     """Each may have some megabytes of requests here."""
     with fake_node() as node:
         silence = threading.Event()
-
-        def say_nothing() -> Iterator[bytes]:
-            silence.wait(30)
-            yield from ()
-
         begin: Any = node.channel.stream_stream(f"/RaftNode/{method}")
         limit = node.server._transfers
-        calls = [begin(say_nothing()) for _ in range(limit + 3)]
+        calls = [begin(say_nothing(silence)) for _ in range(limit + 3)]
         wait_until(lambda: sum(call.done() for call in calls) == 3, "the refusals")
         refused = [call for call in calls if call.done()]
         assert {call.code() for call in refused} == {grpc.StatusCode.RESOURCE_EXHAUSTED}
@@ -562,13 +553,8 @@ def test_a_node_that_stops_ends_client_streams_with_unavailable() -> None:
     """CANCELLED would look like the client's own doing."""
     with fake_node() as node:
         silence = threading.Event()
-
-        def say_nothing() -> Iterator[bytes]:
-            silence.wait(30)
-            yield from ()
-
         begin: Any = node.channel.stream_stream("/RaftNode/ServeClientStream")
-        call = begin(say_nothing())
+        call = begin(say_nothing(silence))
         wait_until(lambda: node.server.streams.count, "the stream is there")
         node.server.drain(1, node.native.close_streams)
         assert (call.code(), call.details()) == (grpc.StatusCode.UNAVAILABLE, "the node is stopping")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -24,13 +24,6 @@ from tests.support.ports import free_port
 from tests.support.processes import wait_until
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
-
-
-@pytest.fixture
-def node() -> Iterator[FakeNode]:
-    with fake_node() as node:
-        yield node
-        assert not node.bugs
 
 
 SENDER = Membership(2, {1: "one:1", 2: "two:2", 3: "three:3"}, b"c" * 16)

@@ -3,22 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
 
 from raftkv.replica.inputs import NotLeader, TransferOutcome, TransferRequest
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
-
-
-@pytest.fixture
-def steady(tmp_path: Path) -> Iterator[Members]:
-    members = Members(tmp_path, 3, STEADY)
-    yield members
-    members.close()
-    assert not any(members.failures.values())
 
 
 def test_leader_hands_over_before_it_stops(steady: Members) -> None:
@@ -41,25 +29,23 @@ def test_follower_has_nothing_to_hand_over(steady: Members) -> None:
     assert time.monotonic() - began < STEADY.election_timeout
 
 
-def test_node_without_peers_does_not_try_to_hand_over(tmp_path: Path) -> None:
-    lone = Members(tmp_path, 1, STEADY)
+def test_node_without_peers_does_not_try_to_hand_over(new_members) -> None:
+    lone = new_members(1, STEADY)
     lone.start()
     leader = lone.leader()
     began = time.monotonic()
     assert not leader.hand_over()
     assert time.monotonic() - began < STEADY.election_timeout
-    lone.close()
 
 
-def test_hand_over_without_followers_ends_in_time(tmp_path: Path) -> None:
-    three = Members(tmp_path, 3)
+def test_hand_over_without_followers_ends_in_time(new_members) -> None:
+    three = new_members(3)
     three.start()
     leader = three.leader()
     three.stop(*(node.membership.me for node in three.followers()))
     began = time.monotonic()
     assert not leader.hand_over()
     assert time.monotonic() - began < 2 * three.config.election_timeout + 2.0
-    three.close()
 
 
 def test_stopped_node_answers_not_leader(steady: Members) -> None:

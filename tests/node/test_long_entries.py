@@ -13,13 +13,13 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.compiled import plain_only
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
-from tests.support.nodes import STEADY, Members
+from tests.support.nodes import STEADY
 from tests.support.processes import wait_until
 
 
 @slow_test
-def test_heartbeats_are_answered_and_reads_wait_while_all_members_delete_a_range(tmp_path):
-    members, may_go_on, busy = Members(tmp_path, 3, STEADY), threading.Event(), set()
+def test_heartbeats_are_answered_and_reads_wait_while_all_members_delete_a_range(new_members):
+    members, may_go_on, busy = new_members(3, STEADY), threading.Event(), set()
 
     def take_long(node, pause):
         while 0 < len(node.state) < 1500 and not may_go_on.wait(0.005):
@@ -52,14 +52,12 @@ def test_heartbeats_are_answered_and_reads_wait_while_all_members_delete_a_range
         assert [reader.wait(60).value for reader in readers] == [0, 0, 0]
     finally:
         may_go_on.set()
-        members.close()
-    assert not any(members.failures.values())
 
 
 @slow_test
 @plain_only
-def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_serve(tmp_path):
-    members, checks = Members(tmp_path, 3, STEADY), []
+def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_serve(new_members):
+    members, checks = new_members(3, STEADY), []
 
     def run_round(inputs, now):
         """The successor learns of no commit, and checks the leases as soon as it serves."""
@@ -73,35 +71,31 @@ def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_s
             wait_until(lambda: any(isinstance(each, LocalQuery) for each in queue.copy()), "the check waits")
         return more
 
-    try:
-        members.start()
-        leader, successor = members.elect(1), members.nodes[2]
-        members.wait_until_settled()
-        with Calls(members.addresses[1]) as calls:
-            calls.Lease.LeaseGrant(ID=7, TTL=1000)
-            wait_until(lambda: successor.state.has_renewals, "the successor knows the time of the lease")
-            run_usual_round, successor.run_round = successor.run_round, run_round
-            for _ in range(20):
-                calls.KV.Put(key=b"k", value=bytes(300_000))
-            leader._replica.raft.role.log_time_ms += 900_000
-            assert next(calls.Lease.LeaseKeepAlive(iter([rpc.LeaseKeepAliveRequest(ID=7)]))).TTL == 1000
-            calls.KV.Put(key=b"k", value=b"")
-        leader.submit(TransferRequest(2, lambda _: None))
-        wait_until(lambda: checks, "the check begins")[0].join()
-        with Calls(members.addresses[2]) as calls:
-            assert calls.Lease.LeaseTimeToLive(ID=7).TTL > 500
-    finally:
-        members.close()
-    assert not any(members.failures.values())
+    members.start()
+    leader, successor = members.elect(1), members.nodes[2]
+    members.wait_until_settled()
+    with Calls(members.addresses[1]) as calls:
+        calls.Lease.LeaseGrant(ID=7, TTL=1000)
+        wait_until(lambda: successor.state.has_renewals, "the successor knows the time of the lease")
+        run_usual_round, successor.run_round = successor.run_round, run_round
+        for _ in range(20):
+            calls.KV.Put(key=b"k", value=bytes(300_000))
+        leader._replica.raft.role.log_time_ms += 900_000
+        assert next(calls.Lease.LeaseKeepAlive(iter([rpc.LeaseKeepAliveRequest(ID=7)]))).TTL == 1000
+        calls.KV.Put(key=b"k", value=b"")
+    leader.submit(TransferRequest(2, lambda _: None))
+    wait_until(lambda: checks, "the check begins")[0].join()
+    with Calls(members.addresses[2]) as calls:
+        assert calls.Lease.LeaseTimeToLive(ID=7).TTL > 500
 
 
 @slow_test
-def test_call_does_not_time_out_while_its_long_entry_is_applied(tmp_path, monkeypatch):
+def test_call_does_not_time_out_while_its_long_entry_is_applied(new_members, monkeypatch):
     monkeypatch.setattr("raftkv.node.node._PATIENCE", 60.0)
     monkeypatch.setattr("raftkv.node.node._VERY_LONG_ROUND", 0.0)
     monkeypatch.setattr("raftkv.node.node._LONG_ROUND", 0.0)
     monkeypatch.setattr("raftkv.node.node.TICK_S", 3600.0)  # the test ticks
-    members = Members(tmp_path, 1, STEADY)
+    members = new_members(1, STEADY)
 
     def take_long():
         pause()
@@ -109,13 +103,10 @@ def test_call_does_not_time_out_while_its_long_entry_is_applied(tmp_path, monkey
         backend._deadlines = deque((0.0, number) for _, number in backend._deadlines.copy())
         leader._tick()
 
-    try:
-        members.start()
-        leader = members.leader()
-        wait_until(lambda: leader._tick() or leader.serves_requests, "the leader has written its settings")
-        with Calls(members.addresses[1]) as calls:
-            calls.KV.Put(key=b"k", value=b"v")
-            pause, leader.state.pause = leader.state.pause, take_long
-            assert calls.KV.DeleteRange(key=b"k").deleted == 1
-    finally:
-        members.close()
+    members.start()
+    leader = members.leader()
+    wait_until(lambda: leader._tick() or leader.serves_requests, "the leader has written its settings")
+    with Calls(members.addresses[1]) as calls:
+        calls.KV.Put(key=b"k", value=b"v")
+        pause, leader.state.pause = leader.state.pause, take_long
+        assert calls.KV.DeleteRange(key=b"k").deleted == 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -20,24 +19,17 @@ from raftkv.raft.types import EntryKind
 from raftkv.replica.inputs import Unreachable
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
-from tests.support.nodes import STEADY, Members
+from tests.support.nodes import Members
 from tests.support.processes import wait_until
 
 OLD, NEW = b"o" * 16, b"n" * 16
 
 
-@pytest.fixture
-def members(tmp_path: Path) -> Iterator[Members]:
-    members = Members(tmp_path, 3, STEADY)
-    yield members
-    members.close()
-
-
 @pytest.mark.parametrize(("disk", "role"), [(OLD, "candidate"), (NEW, "pre-candidate")])
-def test_disk_that_an_earlier_version_has_met_has_the_vote_until_the_log_names_one(members, tmp_path, disk, role):
-    with closing(Storage(tmp_path / "1", member_id=1, members=members.addresses)) as storage:
+def test_disk_that_an_earlier_version_has_met_has_the_vote_until_the_log_names_one(steady, tmp_path, disk, role):
+    with closing(Storage(tmp_path / "1", member_id=1, members=steady.addresses)) as storage:
         storage.change_identity(replace(storage.identity, peers={2: (0, OLD)}))
-    node = members.open(1)
+    node = steady.open(1)
     stand(node)
 
     node.submit(RequestVoteReply(2, 1, 1, granted=True, pre_vote=True, disk=disk))
@@ -48,32 +40,32 @@ def test_disk_that_an_earlier_version_has_met_has_the_vote_until_the_log_names_o
 # ---- an old directory that returns -----------------------------------------------------------------------------------
 
 
-def test_removed_member_that_returns_has_no_vote(members: Members, tmp_path: Path) -> None:
+def test_removed_member_that_returns_has_no_vote(steady: Members, tmp_path: Path) -> None:
     """It lacks an entry that its successor has acknowledged, and could elect a leader that lacks it too."""
-    members.start()
-    leader = members.elect(1)
-    with Client([members.addresses[1]]) as client:
+    steady.start()
+    leader = steady.elect(1)
+    with Client([steady.addresses[1]]) as client:
         client.set("a", "1")
-        members.stop(2)  # its machine is given up
+        steady.stop(2)  # its machine is given up
         client.remove_member(2)
-        client.add_member(2, members.addresses[2])
-        join(members, 2, tmp_path / "the new 2")
-        wait_until(lambda: members.nodes[3].status().membership_of(2) == "voter", "the new member has a vote")
-        members.stop(3)
+        client.add_member(2, steady.addresses[2])
+        join(steady, 2, tmp_path / "the new 2")
+        wait_until(lambda: steady.nodes[3].status().membership_of(2) == "voter", "the new member has a vote")
+        steady.stop(3)
         client.set("a", "2")
     # The end of the client's session is one more entry, for which nobody has waited yet.
     last = leader.status().last_log_index
-    wait_until(lambda: members.nodes[2].status().last_log_index >= last, "the new member 2 has all entries")
-    members.stop()
+    wait_until(lambda: steady.nodes[2].status().last_log_index >= last, "the new member 2 has all entries")
+    steady.stop()
 
-    members.start(2, 3)  # the old member 2
-    stand(members.nodes[3])
-    wait_until(lambda: 2 in members.nodes[3].status().wiped, "node 3 has an answer of the old member")
-    assert members.nodes[3].status().role != "leader"
-    members.stop(2)
+    steady.start(2, 3)  # the old member 2
+    stand(steady.nodes[3])
+    wait_until(lambda: 2 in steady.nodes[3].status().wiped, "node 3 has an answer of the old member")
+    assert steady.nodes[3].status().role != "leader"
+    steady.stop(2)
 
-    join(members, 2, tmp_path / "the new 2")
-    assert members.ask(members.elect(2), "GET a").data == "2"
+    join(steady, 2, tmp_path / "the new 2")
+    assert steady.ask(steady.elect(2), "GET a").data == "2"
 
 
 def join(members: Members, id: int, directory: Path) -> None:

@@ -34,25 +34,10 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.compiled import plain_only
 from tests.support.long_tests import slow_test
 from tests.support.memory_disk import MemoryDisk
-from tests.support.nodes import STEADY, Members
+from tests.support.nodes import STEADY, Members, stalled
 from tests.support.processes import free_addresses, wait_until
 from tests.support.request_machine import SETTINGS
 from tests.support.storages import append, entries, open_storage, save_snapshot
-
-
-@pytest.fixture
-def three(tmp_path: Path) -> Iterator[Members]:
-    members = Members(tmp_path, 3)
-    yield members
-    members.close()
-
-
-@pytest.fixture
-def steady(tmp_path: Path) -> Iterator[Members]:
-    members = Members(tmp_path, 3, STEADY)
-    yield members
-    members.close()
-
 
 # ---- a cluster ------------------------------------------------------------------------------------------------------
 
@@ -119,14 +104,6 @@ def test_each_member_has_random_numbers_of_its_own(steady: Members) -> None:
     assert len(set(numbers)) == len(numbers)
 
 
-def test_cluster_of_one_serves(tmp_path: Path) -> None:
-    members = Members(tmp_path, 1)
-    members.start()
-    assert members.ask_leader("SET k v").success
-    assert members.ask_leader("GET k").data == "v"
-    members.close()
-
-
 def test_only_voter_does_not_forward_its_first_requests_to_itself(tmp_path: Path, monkeypatch) -> None:
     """It need not listen at its advertised address: launchers of etcd change only the port at which it listens."""
 
@@ -150,40 +127,37 @@ def test_only_voter_does_not_forward_its_first_requests_to_itself(tmp_path: Path
 
 
 def test_bug_in_the_background_work_of_an_etcd_call_is_logged_and_counted_and_the_node_goes_on(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    new_members, caplog: pytest.LogCaptureFixture
 ) -> None:
-    members = Members(tmp_path, 1)
+    members = new_members(1)
     members.start()
     node = members.nodes[1]
     node.server.run_in_background(lambda: 1 / 0)  # type: ignore[arg-type, return-value]
-    wait_until(lambda: node._listener.bugs == 1, "the bug is counted")
+    wait_until(lambda: members.listeners[1].bugs == 1, "the bug is counted")
     assert "a call has failed" in caplog.text  # as `doctor` says
     assert "ZeroDivisionError" in caplog.text
-    assert members.failures[1] == []
-    members.close()
 
 
-def test_calls_of_etcds_api_time_out_while_the_disk_hangs(tmp_path: Path) -> None:
+def test_calls_of_etcds_api_time_out_while_the_disk_hangs(new_members) -> None:
     """A thread then holds the replica's lock, and the keys that have changed can't be merged."""
-    members = Members(tmp_path, 1)
+    members = new_members(1)
     members.start()
     node, outcomes = members.leader(), list[object]()
     backend = node.server.backend
     backend._timeout = 0.5
-    with node._replica_lock._lock:
-        node._replica.machine.index.changed.append(b"k")
+    with stalled(node):
+        node.state.index.changed.append(b"k")
         backend.read(lambda _: None, None, outcomes.append)
         backend.run()
         wait_until(lambda: outcomes, "the call has timed out")
     assert isinstance(outcomes[0], Failure)
-    members.close()
 
 
 @plain_only
 def test_watches_follow_new_changes_before_the_same_entry_compacts_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    new_members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    members = Members(tmp_path, 1)
+    members = new_members(1)
     members.start()
     node, outcomes, compacted = members.leader(), list[object](), list[int]()
     wait_until(lambda: node.serves_requests, "the history has begun")
@@ -211,7 +185,6 @@ def test_stopped_leader_is_replaced_and_catches_up_later(three: Members) -> None
     three.start(old)
     three.ask_leader("SET c 3")
     three.wait_until_equal()
-    assert not any(three.failures.values())
 
 
 def test_acknowledged_writes_survive_a_stop_of_the_whole_cluster(steady: Members) -> None:
@@ -284,27 +257,23 @@ def test_follower_that_was_away_gets_the_largest_batches(steady: Members) -> Non
     assert all(call.result().success for call in calls)
     steady.start(3)
     steady.wait_until_equal()
-    assert not any(steady.failures.values())
 
 
-def test_follower_that_was_away_gets_many_of_the_shortest_entries(tmp_path: Path) -> None:
+def test_follower_that_was_away_gets_many_of_the_shortest_entries(new_members) -> None:
     """The leader counts payloads, and these entries are much larger on the wire."""
-    members = Members(tmp_path, 3, replace(STEADY, max_append_bytes=1 << 10))
+    members = new_members(3, replace(STEADY, max_append_bytes=1 << 10))
     members.start()
     leader = members.elect(1)
     members.stop(3)
     assert all(call.result() for call in [members.begin(leader, "DEL k") for _ in range(300)])
     members.start(3)
     members.wait_until_equal()
-    assert not any(members.failures.values())
-    members.close()
 
 
-def test_members_with_the_highest_append_limit_accept_each_others_replies(tmp_path: Path) -> None:
-    members = Members(tmp_path, 3, replace(STEADY, max_append_bytes=1 << 30))
+def test_members_with_the_highest_append_limit_accept_each_others_replies(new_members) -> None:
+    members = new_members(3, replace(STEADY, max_append_bytes=1 << 30))
     members.start()
     assert members.ask(members.elect(1), "SET k v").success
-    members.close()
 
 
 def test_entry_takes_at_most_ten_times_its_payload_on_the_wire() -> None:
@@ -353,8 +322,8 @@ def test_write_without_a_quorum_is_answered_unknown_when_the_node_stops(steady: 
 
 
 @plain_only
-def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(tmp_path: Path) -> None:
-    members = Members(tmp_path, 3, replace(STEADY, client_threads=2))
+def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(new_members) -> None:
+    members = new_members(3, replace(STEADY, client_threads=2))
     leader = cut_off(members)
     done = threading.Event()
 
@@ -362,14 +331,14 @@ def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(tmp_
         done.wait(30)
 
     for _ in range(2):
-        leader._listener.run_in_background(wait)
+        members.listeners[1].run_in_background(wait)
     change: Any = members.channel_to(leader).unary_unary(
         "/RaftNode/ChangeMembership",
         wire.ChangeMembershipRequest.SerializeToString,
         wire.ChangeMembershipReply.FromString,
     )
     calls = [change.future(wire.ChangeMembershipRequest(remove=3), timeout=30) for _ in range(4)]
-    wait_until(lambda: leader._listener.calls.count == 4, "the calls wait for a thread")
+    wait_until(lambda: members.listeners[1].calls.count == 4, "the calls wait for a thread")
     abandon, enqueue = leader._replica.abandon, leader.enqueue
 
     def enqueue_late(item: Input) -> None:
@@ -378,7 +347,7 @@ def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(tmp_
 
     leader.enqueue = enqueue_late  # type: ignore[method-assign]
     calls.append(members.begin(leader, "SET k v", timeout=30))
-    wait_until(lambda: leader._listener.calls.count == 5, "a write has arrived")
+    wait_until(lambda: members.listeners[1].calls.count == 5, "a write has arrived")
 
     def abandon_and_go_on(reason: str) -> None:
         abandon(reason)
@@ -388,18 +357,17 @@ def test_call_that_has_not_begun_is_answered_not_leader_when_the_node_stops(tmp_
     members.stop(1)
     replies = [call.result(timeout=5) for call in calls]
     assert [(reply.success, reply.leader_id) for reply in replies] == [(False, 0)] * 5
-    members.close()
 
 
 def test_read_without_a_quorum_is_answered_when_the_node_stops(steady: Members) -> None:
     leader = cut_off(steady)
     call = steady.begin(leader, "GET k", timeout=30)
-    wait_until(lambda: leader._listener.calls.count == 1, "the read has arrived")
+    wait_until(lambda: steady.listeners[1].calls.count == 1, "the read has arrived")
     begin = time.monotonic()
     steady.stop(leader.membership.me)
     assert time.monotonic() - begin < 3
     wait_until(call.done, "the answer", seconds=5)
-    wait_until(lambda: leader._listener.calls.count == 0, "the call is over", seconds=5)
+    wait_until(lambda: steady.listeners[1].calls.count == 0, "the call is over", seconds=5)
 
 
 def test_node_completes_writes_before_it_stops(steady: Members) -> None:
@@ -423,7 +391,7 @@ def test_node_that_stops_waits_for_the_quorum_of_a_write(steady: Members) -> Non
     last = leader.status().last_log_index
     with ExitStack() as held:
         for follower in steady.followers():
-            held.enter_context(follower._replica_lock._lock)  # the follower does nothing
+            held.enter_context(stalled(follower))
         call = steady.begin(leader, "SET k v")
         wait_until(lambda: leader.status().last_log_index > last, "the write is under way")
         stopping = threading.Thread(target=steady.nodes.pop(1).stop, args=(10.0,))
@@ -434,8 +402,8 @@ def test_node_that_stops_waits_for_the_quorum_of_a_write(steady: Members) -> Non
     stopping.join()
 
 
-def test_idle_client_is_served_at_once_after_a_restart_of_its_node(tmp_path: Path) -> None:
-    members = Members(tmp_path, 1)
+def test_idle_client_is_served_at_once_after_a_restart_of_its_node(new_members) -> None:
+    members = new_members(1)
     members.start()
     for _ in range(3):
         assert members.ask_leader("SET k v").success
@@ -445,7 +413,6 @@ def test_idle_client_is_served_at_once_after_a_restart_of_its_node(tmp_path: Pat
     leader = members.leader()
     wait_until(lambda: time.monotonic() - asked_at > 0.5, "gRPC has looked whether the connection is there")
     assert members.ask(leader, "GET k").data == "v"
-    members.close()
 
 
 def test_idle_node_stops_promptly(three: Members) -> None:
@@ -483,6 +450,12 @@ def test_open_streams_do_not_delay_a_stop(steady: Members) -> None:
 # ---- errors that stop a node -----------------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def doomed(tmp_path: Path) -> Iterator[Members]:
+    with closing(Members(tmp_path, 3, STEADY)) as members:
+        yield members
+
+
 class Sabotage:
     """Makes the replica raise as soon as a thread of that name runs it."""
 
@@ -504,25 +477,25 @@ class Sabotage:
     ids=["client's connection", "leader's connection", "timer", "stream to a follower"],
 )
 @plain_only
-def test_exception_in_any_thread_stops_the_node(steady: Members, thread: str, is_followers: bool) -> None:
-    steady.start()
-    leader = steady.elect(1)
-    victim = steady.followers()[0] if is_followers else leader
+def test_exception_in_any_thread_stops_the_node(doomed: Members, thread: str, is_followers: bool) -> None:
+    doomed.start()
+    leader = doomed.elect(1)
+    victim = doomed.followers()[0] if is_followers else leader
     sabotage = Sabotage(victim, thread)
 
     def has_failed() -> bool:
-        steady.begin(leader, "SET k v", timeout=0.2)
-        return bool(steady.failures[victim.membership.me])
+        doomed.begin(leader, "SET k v", timeout=0.2)
+        return bool(doomed.failures[victim.membership.me])
 
     wait_until(has_failed, "the node is told to stop")
-    assert steady.failures[victim.membership.me] == [sabotage.bug]
+    assert doomed.failures[victim.membership.me] == [sabotage.bug]
 
 
 @plain_only
-def test_node_sends_nothing_after_a_failed_write_to_the_disk(steady: Members) -> None:
+def test_node_sends_nothing_after_a_failed_write_to_the_disk(doomed: Members) -> None:
     """The leader may send entries before the write (dissertation, 10.2.1), but no acknowledgement."""
-    steady.start()
-    leader, id = steady.elect(1), 1
+    doomed.start()
+    leader, id = doomed.elect(1), 1
     sent: list[object] = []
     writes = 0
 
@@ -539,13 +512,13 @@ def test_node_sends_nothing_after_a_failed_write_to_the_disk(steady: Members) ->
     codes = set()
 
     def has_failed() -> bool:
-        calls = [steady.begin(leader, "SET k v", timeout=0.3) for _ in range(3)]
+        calls = [doomed.begin(leader, "SET k v", timeout=0.3) for _ in range(3)]
         codes.update(call.exception().code() for call in calls)
-        return bool(steady.failures[id])
+        return bool(doomed.failures[id])
 
     wait_until(has_failed, "the node is told to stop", 60)
     assert codes == {grpc.StatusCode.DEADLINE_EXCEEDED}
-    assert [str(error) for error in steady.failures[id]] == [
+    assert [str(error) for error in doomed.failures[id]] == [
         "log-1: no space left; free some, then start the node again"
     ]
     assert writes == 1, "a failed write must not be repeated"
@@ -553,11 +526,9 @@ def test_node_sends_nothing_after_a_failed_write_to_the_disk(steady: Members) ->
 
 
 @plain_only
-def test_snapshot_for_a_member_without_an_address_fails_at_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snapshot_for_a_member_without_an_address_fails_at_once(new_members, monkeypatch: pytest.MonkeyPatch) -> None:
     """Or the leader would wait for the end of a transfer that never began."""
-    members = Members(tmp_path, 1)
+    members = new_members(1)
     node, submitted = members.open(1), list[Input]()
     monkeypatch.setattr(node, "submit", submitted.append)
 
@@ -565,27 +536,26 @@ def test_snapshot_for_a_member_without_an_address_fails_at_once(
 
     assert submitted == [Unreachable(9)]
     monkeypatch.undo()
-    members.close()
 
 
 def test_node_responds_unless_a_thread_holds_the_replica_lock_for_long(steady: Members) -> None:
     steady.start()
     node = steady.elect(1)
     assert node.responds(10)
-    with node._replica_lock._lock:
+    with stalled(node):
         assert not node.responds(0.02)
     assert node.responds(10)
 
 
-def test_settings_are_not_proposed_again_while_they_wait_for_their_commit(tmp_path: Path, monkeypatch) -> None:
-    with closing(Members(tmp_path, 1)) as members:
-        node, proposed = members.open(1), []
-        submit = node.submit
-        monkeypatch.setattr(node, "submit", lambda item: (proposed.append if isinstance(item, Write) else submit)(item))
-        node.start()
-        wait_until(lambda: len(proposed) >= 2, "the version and the limits are proposed")
-        node.propose_settings()
-        assert len(proposed) == 2
-        for write in proposed[:2]:
-            write.caller.answer(NotLeader(0))
-        wait_until(lambda: len(proposed) == 4, "they are proposed again after a failure")
+def test_settings_are_not_proposed_again_while_they_wait_for_their_commit(new_members, monkeypatch) -> None:
+    members = new_members(1)
+    node, proposed = members.open(1), []
+    submit = node.submit
+    monkeypatch.setattr(node, "submit", lambda item: (proposed.append if isinstance(item, Write) else submit)(item))
+    node.start()
+    wait_until(lambda: len(proposed) >= 2, "the version and the limits are proposed")
+    node.propose_settings()
+    assert len(proposed) == 2
+    for write in proposed[:2]:
+        write.caller.answer(NotLeader(0))
+    wait_until(lambda: len(proposed) == 4, "they are proposed again after a failure")

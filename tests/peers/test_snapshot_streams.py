@@ -15,7 +15,6 @@ from typing import Any
 import grpc
 import pytest
 
-from raftkv.peers import snapshot_sender
 from raftkv.peers.membership import Membership
 from raftkv.peers.snapshot_protocol import CHUNK_BYTES
 from raftkv.peers.snapshot_sender import MAX_TRANSFERS, SnapshotSenders
@@ -72,10 +71,13 @@ class Leader:
     def now(self) -> float:
         return self.time
 
-    def put_gate_before(self, storage: MemoryStorage) -> Gate:
-        """A gate before the follower's disk. It is opened at the end of the test."""
-        self.gates.append(Gate(storage))
-        return self.gates[-1]
+    def send_part(self, node: FakeNode, chunks: int) -> Gate:
+        """Begin a transfer, and stop it at a gate before the follower's disk, which opens at the end of the test."""
+        self.gates.append(gate := Gate(node.storage))
+        self.send()
+        gate.open(chunks)
+        wait_until(lambda: gate.written == chunks, "a part of the snapshot is written")
+        return gate
 
     def send(self, peer: int = 1) -> None:
         self.senders.send(InstallSnapshot(2, peer, self.term, SNAPSHOT), self.membership.addresses[peer])
@@ -178,10 +180,7 @@ def test_follower_refuses_a_snapshot_that_it_does_not_need(why: str) -> None:
 
 def test_follower_gets_one_transfer_at_a_time() -> None:
     with two_nodes() as (leader, node):
-        gate = leader.put_gate_before(node.storage)
-        leader.send()
-        gate.open(1)
-        wait_until(lambda: gate.written, "the transfer is under way")
+        gate = leader.send_part(node, chunks=1)
         leader.send()
         gate.open(20)
         leader.wait()
@@ -193,10 +192,7 @@ def test_follower_gets_one_transfer_at_a_time() -> None:
 def test_transfer_requested_in_a_later_term_fails_with_the_current_one() -> None:
     """The answer names the earlier term, so the leader of the later one would wait for ever."""
     with two_nodes() as (leader, node):
-        gate = leader.put_gate_before(node.storage)
-        leader.send()
-        gate.open(1)
-        wait_until(lambda: gate.written, "the transfer is under way")
+        gate = leader.send_part(node, chunks=1)
         leader.term += 1
         leader.send()
         gate.open(20)
@@ -237,10 +233,7 @@ def test_number_of_transfers_is_limited() -> None:
 
 def test_next_transfer_continues_an_interrupted_one() -> None:
     with two_nodes() as (leader, node):
-        gate = leader.put_gate_before(node.storage)
-        leader.send()
-        gate.open(6)
-        wait_until(lambda: gate.written == 6, "half of the snapshot is written")
+        gate = leader.send_part(node, chunks=6)
         leader.term = 2  # the node leads no more, and cancels the transfer at the next answer
         gate.open(1)
         leader.wait()
@@ -258,10 +251,7 @@ def test_next_transfer_continues_an_interrupted_one() -> None:
 
 def test_partial_snapshot_is_discarded_once_its_entries_are_committed_here() -> None:
     with two_nodes() as (leader, node):
-        gate = leader.put_gate_before(node.storage)
-        leader.send()
-        gate.open(2)
-        wait_until(lambda: gate.written == 2, "a part of the snapshot is written")
+        gate = leader.send_part(node, chunks=2)
         jobs: list[Callable[[], None]] = []
 
         node.receiver.committed(8, jobs.append)
@@ -315,10 +305,7 @@ def test_transfer_without_a_thread_fails(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_follower_that_stops_during_a_transfer_is_reported() -> None:
     with two_nodes() as (leader, node):
-        gate = leader.put_gate_before(node.storage)
-        leader.send()
-        gate.open(2)
-        wait_until(lambda: gate.written == 2, "the transfer is under way")
+        gate = leader.send_part(node, chunks=2)
         node.server.drain(0)
         gate.open(1)
         node.server.stop()
@@ -356,10 +343,7 @@ def test_follower_whose_machine_dies_while_it_installs_the_snapshot_is_reported(
 
 def test_stopping_leader_cancels_its_transfers() -> None:
     with two_nodes() as (leader, node):
-        gate = leader.put_gate_before(node.storage)
-        leader.send()
-        gate.open(1)
-        wait_until(lambda: gate.written, "the transfer is under way")
+        gate = leader.send_part(node, chunks=1)
 
         leader.senders.close()
         leader.wait()
@@ -382,7 +366,7 @@ def test_no_transfer_begins_for_a_while_after_a_refusal() -> None:
         node.storage.failure = ""
         leader.send_and_wait()
         assert leader.lost == [1]
-        leader.time = snapshot_sender._PAUSE_AFTER_REFUSAL
+        leader.time = 60.0
         leader.send_and_wait()
 
         assert len(leader.submitted) == 1
@@ -441,14 +425,14 @@ def test_unexpected_exception_in_a_transfer_stops_the_node() -> None:
 # ---- invalid requests ------------------------------------------------------------------------------------------------
 
 
+def install(node: FakeNode, requests: Iterator[wire.InstallSnapshotRequest]) -> Any:
+    codecs = wire.InstallSnapshotRequest.SerializeToString, wire.InstallSnapshotReply.FromString
+    return node.channel.stream_stream("/RaftNode/InstallSnapshot", *codecs)(requests, timeout=60)
+
+
 def status_of(node: FakeNode, requests: list[wire.InstallSnapshotRequest]) -> grpc.StatusCode:
     """The status with which a stream of these requests ends."""
-    multi: Any = node.channel.stream_stream(
-        "/RaftNode/InstallSnapshot",
-        wire.InstallSnapshotRequest.SerializeToString,
-        wire.InstallSnapshotReply.FromString,
-    )
-    call = multi(iter(requests), timeout=10)
+    call = install(node, iter(requests))
     with suppress(grpc.RpcError):
         for _ in call:
             pass
@@ -501,14 +485,9 @@ def test_newer_stream_of_a_leader_ends_the_older_one() -> None:
             yield first()
             waiting.wait(20)
 
-        multi: Any = node.channel.stream_stream(
-            "/RaftNode/InstallSnapshot",
-            wire.InstallSnapshotRequest.SerializeToString,
-            wire.InstallSnapshotReply.FromString,
-        )
-        older = multi(requests())
+        older = install(node, requests())
         assert next(older).next_offset == 0
-        newer = multi(requests())
+        newer = install(node, requests())
         assert next(newer).next_offset == 0
         assert older.code() is grpc.StatusCode.CANCELLED
         waiting.set()

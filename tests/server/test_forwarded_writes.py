@@ -9,6 +9,7 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.term_settings import encode_settings
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.processes import wait_until
 from tests.support.request_machine import SETTINGS
 
 
@@ -75,8 +76,8 @@ class Cluster:
 
     def lose_connection(self):
         self.connections[-1].ended(None, "")
-        self.link._not_before = 0.0
-        self.link.tick()
+        before = len(self.connections)
+        wait_until(lambda: self.link.tick() or len(self.connections) > before, "the next connection")
 
     @property
     def statuses(self):

@@ -28,6 +28,14 @@ from tests.support.request_machine import Machine
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
+def leader_with(machine):
+    """A host that answers each read at once."""
+    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True, reads=[])
+    host.enqueue = lambda item: host.reads.append(item) or item.caller.answer(Served(item.read(machine)))
+    host.run_queued = lambda: None
+    return host
+
+
 @pytest.mark.parametrize(
     "request_of_many",
     [
@@ -40,8 +48,7 @@ def test_transaction_that_reads_many_keys_does_so_in_the_background(request_of_m
     machine = Machine()
     for n in range(1100):
         machine.write(b"%04d" % n)
-    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
-    host.enqueue = lambda item: item.caller.answer(Served(item.read(machine)))
+    host = leader_with(machine)
     background, replies = [], []
     kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), background.append, max_operations=128)
     kv.txn(rpc.TxnRequest(**request_of_many), UNCHECKED, replies.append)
@@ -58,8 +65,7 @@ def test_transaction_that_reads_many_keys_does_so_in_the_background(request_of_m
 
 def test_read_that_waits_for_the_sorting_of_keys_fails_if_authentication_is_enabled():
     machine = Machine()
-    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
-    host.enqueue = lambda item: item.caller.answer(Served(item.read(machine)))
+    host = leader_with(machine)
     backend, sorter = Backend(host, link=None, timeout=10.0), Sorter(machine, lambda read: read(machine))
     kv, replies = KV(backend, sorter, None, max_operations=128), []
     for enabled in (False, True):
@@ -122,15 +128,13 @@ def test_encoded_range_has_the_bytes_of_the_usual_response(key, values, lease, o
     for value in values:
         machine.revision += 1
         machine.put(key or b"other", value, lease, machine.revision)
-    host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
-    inputs, replies = [], []
-    host.enqueue = lambda item: inputs.append(type(item)) or item.caller.answer(Served(item.read(machine)))
+    host, replies = leader_with(machine), []
     kv = KV(Backend(host, link=None, timeout=10.0), Sorter(machine, None), None, max_operations=128)
     for method in (kv.range, kv.encoded_range):
         serve(method, rpc.RangeRequest(key=key, **options), UNCHECKED, replies.append)
     usual, encoded = (each.SerializeToString() if isinstance(each, rpc.RangeResponse) else each for each in replies)
     assert encoded == usual
-    assert len(set(inputs)) <= 1, "both are linearizable, or both serializable"
+    assert len(set(map(type, host.reads))) <= 1, "both are linearizable, or both serializable"
     if 0 < len(key) < 128 and set(options) <= {"serializable"}:
         assert isinstance(replies[1], bytes)
 

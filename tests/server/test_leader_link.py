@@ -9,6 +9,7 @@ from raftkv.protocol.operations import REFUSED, Code, Operation, Result, Status,
 from raftkv.server import failures
 from raftkv.server.leader_link import LeaderLink
 from raftkv.wire import raft_pb2 as wire
+from tests.support.processes import wait_until
 
 PUT = Operation(Code.PUT, b"k", b"v")
 TRANSACTION = Operation(Code.REQUEST, b"\x03")
@@ -22,17 +23,14 @@ def applied(revision, response=None):
 class Leader:
     """Takes the streams of a link, and answers when it is told to."""
 
-    def __init__(self, max_unanswered=1000, **limits):
-        self.sessions = []
+    def __init__(self, max_unanswered=1000, watch=lambda session: None, **limits):
         self.requests = []
         """Of the present stream."""
         self.addresses = ["leader"]
         self.connected = []
         """The addresses of all streams."""
         self.has_threads = True
-        self.link = LeaderLink(
-            lambda: self.addresses, self._connect, self.sessions.append, lambda: max_unanswered, 60.0, **limits
-        )
+        self.link = LeaderLink(lambda: self.addresses, self._connect, watch, lambda: max_unanswered, 60.0, **limits)
 
     def _connect(self, address, received, ended):
         self.requests = []
@@ -47,6 +45,11 @@ class Leader:
         self.requests.append(wire.ClientRequest.FromString(data))
 
     def cancel(self): ...
+
+    def await_connection(self):
+        """The link pauses before its next attempt."""
+        before = len(self.connected)
+        wait_until(lambda: self.link.tick() or len(self.connected) > before, "the next attempt")
 
     def open_session(self, session):
         request = next(request for request in self.requests if request.batch)
@@ -115,8 +118,7 @@ def test_write_that_was_sent_twice_is_not_sent_in_another_session(leader):
     [outcomes] = leader.write(PUT)
     leader.open_session(7)
     leader.end()
-    leader.link._not_before = 0.0
-    leader.link.tick()
+    leader.await_connection()
     assert leader.batches() == [(7, [1])]
     leader.link.applied(7, [(1, UNKNOWN)])
     assert outcomes == [failures.TIMED_OUT_LEADER_LOST]
@@ -143,8 +145,7 @@ def test_new_leader_is_asked_though_the_stream_to_the_old_one_has_not_ended(lead
     leader.requests.clear()
     leader.addresses = ["new leader"]
     leader.link.tick()
-    leader.link._not_before = 0.0
-    leader.link.tick()
+    leader.await_connection()
     assert leader.batches() == [(7, [1])]
 
 
@@ -156,8 +157,7 @@ def test_leader_that_moves_is_reached_where_it_listens(leader):
     assert leader.connected == ["leader"], "the stream that works has been kept"
     for _ in range(2):
         leader.end()
-        leader.link._not_before = 0.0
-        leader.link.tick()
+        leader.await_connection()
     assert leader.connected == ["leader", "new", "leader"]
 
 
@@ -168,8 +168,7 @@ def test_leader_that_has_moved_is_reached_again_where_it_has_answered(leader):
     leader.open_session(7)
     for _ in range(2):
         leader.end()
-        leader.link._not_before = 0.0
-        leader.link.tick()
+        leader.await_connection()
     assert leader.connected == ["new", "new", "former"]
 
 
@@ -179,31 +178,26 @@ def test_stream_whose_thread_cannot_be_started_is_opened_again(leader):
     leader.write(PUT)
     assert leader.requests == []
     leader.has_threads = True
-    leader.link._not_before = 0.0
-    leader.link.tick()
+    leader.await_connection()
     leader.open_session(7)
     assert leader.batches() == [(7, [1])]
 
 
-def test_late_reply_does_not_replace_the_observer_of_a_later_session(leader):
+def test_late_reply_does_not_replace_the_observer_of_a_later_session():
     """The thread that receives the reply may be paused at any point, so no other may go on before it is done."""
-    lock = leader.link._lock
-    is_free = []
-
-    def try_lock():
-        is_free.append(lock.acquire(blocking=False))
-        if is_free[-1]:
-            lock.release()
+    is_blocked = []
 
     def watch(session):
-        other = threading.Thread(target=try_lock)
         other.start()
-        other.join()
+        other.join(0.1)
+        is_blocked.append(other.is_alive())
 
-    leader.link._watch = watch
+    leader = Leader(watch=watch)
+    other = threading.Thread(target=leader.link.tick)
     leader.write(PUT)
     leader.open_session(7)
-    assert is_free == [False]
+    other.join()
+    assert is_blocked == [True]
 
 
 def test_result_without_the_response_that_it_had_is_not_passed_off_as_an_empty_response(leader):

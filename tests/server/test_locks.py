@@ -169,12 +169,11 @@ def test_deletion_waits_for_the_end_of_the_alarm_that_refuses_it(machine):
     member.commit()
     member.tick()
     assert not member.writes, "a deletion that fails would be repeated, and fill the log"
-    repeated = len(member._concurrency._calls)
     member.lock(b"other")
     member.commit()
-    assert len(member._concurrency._calls) == repeated, "a key that was not written needs no deletion"
     change_alarm(rpc.AlarmRequest.DEACTIVATE)
     member.tick()
+    assert not any(b"other" in write.proposal.payload for write in member.writes), "that key was never written"
     member.commit()
     assert machine.find(KEY) is None
 

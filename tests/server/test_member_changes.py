@@ -1,6 +1,7 @@
 """A member asks the leader to change the members of the cluster."""
 
 import time
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -8,7 +9,7 @@ import pytest
 
 from raftkv.peers.membership import Membership
 from raftkv.raft.configuration import Add, ChangeRefused, Configuration, Remove, changed
-from raftkv.replica.inputs import Applied, NotLeader, Refused, Unknown
+from raftkv.replica.inputs import Applied, NotLeader, Outcome, Refused, Unknown
 from raftkv.server import failures, member_changes
 from raftkv.server.failures import Failure
 from raftkv.server.member_changes import MemberChanges
@@ -25,6 +26,13 @@ def follower(membership: Membership, *members: int) -> Any:
     """The host of a follower. `members`: the voters, as far as it knows."""
     status = SimpleNamespace(leader_id=1, configuration=Configuration(frozenset(members)))
     return SimpleNamespace(membership=membership, state=HOST.state, status=lambda: status)
+
+
+def leader(outcome_of: Callable[[Any], Outcome], *members: int) -> Any:
+    """The host of member 1, which leads. `outcome_of` gives the outcome of each attempt to make a change."""
+    host = follower(Membership(1, {1: "one:1", 2: "two:2", 3: "three:3"}), *members)
+    host.submit = lambda item: item.caller.answer(outcome_of(item.change))
+    return host
 
 
 def test_member_that_knows_no_leader_has_changed_nothing() -> None:
@@ -56,22 +64,17 @@ def test_leader_that_moves_is_also_asked_at_its_earlier_address() -> None:
         assert [change.remove for change in cluster.changes] == [2]
 
 
-def test_update_is_not_repeated_after_another_client_has_removed_the_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would add the member again, as a learner. This follower learns of the removal only when it asks the leader."""
-    host = follower(Membership(2, {1: "one:1", 2: "two:2", 3: "three:3"}), 1, 2, 3)
-    changes, attempts = MemberChanges(host, host, timeout=10), list[Any]()
-
-    def attempt(change: Any, *_: Any) -> Unknown:
-        attempts.append(change)
-        return Unknown("the leader has stopped")
+def test_update_is_not_repeated_after_another_client_has_removed_the_member() -> None:
+    """It would add the member again, as a learner. This member learns of the removal only when it reads."""
+    attempts = list[Any]()
+    host = leader(lambda change: attempts.append(change) or Unknown("the leadership is lost"), 1, 2, 3)
 
     def read(read: Any, caller: Any, done: Any) -> None:
         host.status().configuration = Configuration(frozenset({1, 2}))
         done(read(None))
 
     host.read, host.run = read, lambda: None
-    monkeypatch.setattr(changes, "_attempt", attempt)
-    assert changes.carry_out(Add(3, "new:3"), is_update=True) == failures.MEMBER_NOT_FOUND
+    assert MemberChanges(host, host, timeout=30).carry_out(Add(3, "new:3"), is_update=True) == failures.MEMBER_NOT_FOUND
     assert attempts == [Add(3, "new:3")]
 
 
@@ -80,14 +83,12 @@ def test_update_is_not_repeated_after_another_client_has_removed_the_member(monk
     [({2}, True, None), ({2}, False, failures.MEMBER_NOT_FOUND), ({1}, True, failures.TOO_FEW_STARTED)],
 )
 def test_refused_removal_has_succeeded_only_if_the_member_is_gone(
-    monkeypatch: pytest.MonkeyPatch, voters: set[int], is_repeated: bool, expected: Failure | None
+    voters: set[int], is_repeated: bool, expected: Failure | None
 ) -> None:
-    """`is_repeated`: the first attempt had an unknown outcome. This follower does not know the latest configuration."""
+    """`is_repeated`: the first attempt had an unknown outcome. This member does not know the latest configuration."""
     with pytest.raises(ChangeRefused) as refused:
         changed(Configuration(frozenset(voters)), Remove(1), 5)
     refusal = Refused(str(refused.value), try_again=False)
     outcomes = iter([Unknown("the leader has stopped"), refusal] if is_repeated else [refusal])
-    host: Any = SimpleNamespace(membership=SimpleNamespace(addresses={1: "one:1", 2: "two:2"}))
-    changes = MemberChanges(host, host, timeout=30)
-    monkeypatch.setattr(changes, "_attempt", lambda *_: next(outcomes))
-    assert changes.carry_out(Remove(1)) == expected
+    host = leader(lambda _: next(outcomes))
+    assert MemberChanges(host, host, timeout=30).carry_out(Remove(1)) == expected

@@ -1,16 +1,14 @@
 """Long reads take turns, and wait for room."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from raftkv.replica.inputs import Served
 from raftkv.server import range_reads
 from raftkv.server.backend import Backend
 from raftkv.server.failures import TOO_MANY_READS
 from raftkv.server.kv import KV
 from raftkv.state.sorting import Sorter
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.server.test_kv import leader_with
 from tests.support.compiled import plain_only
 from tests.support.fake_host import UNCHECKED
 from tests.support.request_machine import Machine
@@ -21,11 +19,8 @@ class Reader:
         self.machine = machine = Machine()
         for number in range(1100):
             machine.put(b"%04d" % number, b"", 0, 1)
-        host = SimpleNamespace(is_leader=True, cluster_id=1, member_id=1, term=1, serves_requests=True)
-        host.enqueue = lambda item: item.caller.answer(Served(item.read(machine)))
-        host.run_queued = lambda: None
         self.background, self.replies, self.lacks_room = [], [], False
-        backend, sorter = Backend(host, link=None, timeout=10.0), Sorter(machine, None)
+        backend, sorter = Backend(leader_with(machine), link=None, timeout=10.0), Sorter(machine, None)
         self.kv = KV(backend, sorter, self.background.append, 128, lacks_room=lambda _: self.lacks_room)
 
     def read(self, name, **options):

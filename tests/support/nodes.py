@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,11 @@ STEADY = NodeConfig(election_timeout=10.0, heartbeat_interval=0.05, peer_timeout
 """For tests whose leader must stay the leader, even without followers. Elected by `Members.elect`."""
 
 
+def stalled(node: RaftNode) -> AbstractContextManager[object]:
+    """Meanwhile the node's replica does nothing, as if its disk hung."""
+    return node._replica_lock._lock
+
+
 class Members:
     """A cluster whose nodes are started and stopped one by one. `failures` has the errors that stopped a node."""
 
@@ -33,6 +39,7 @@ class Members:
         self.config = config
         self.addresses = dict(enumerate(free_addresses(size), start=1))
         self.nodes: dict[int, RaftNode] = {}
+        self.listeners: dict[int, Listener] = {}
         self.failures: dict[int, list[BaseException]] = {id: [] for id in self.addresses}
         self._directory = directory
         self._channels: dict[int, grpc.Channel] = {}
@@ -40,7 +47,7 @@ class Members:
     def open(self, id: int, listen: str = "") -> RaftNode:
         """Create a node without starting it. `listen`: where it listens, if not at its address."""
         fail = self.failures[id].append
-        server = Listener(listener_limits(self.config), len(self.addresses) - 1, fail)
+        server = self.listeners[id] = Listener(listener_limits(self.config), len(self.addresses) - 1, fail)
         server.listen(listen or self.addresses[id])
         storage: LogStorage = Storage(self._directory / str(id), member_id=id, members=self.addresses)
         machine = recover(storage, lambda done, total: None)
@@ -120,7 +127,7 @@ class Members:
         """Wait until all nodes have applied the same log."""
 
         def are_equal() -> bool:
-            return len({digest_of(node._replica.machine) for node in self.nodes.values()}) == 1
+            return len({digest_of(node.state) for node in self.nodes.values()}) == 1
 
         wait_until(are_equal, "all members are in the same state")
 

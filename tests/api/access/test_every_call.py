@@ -117,7 +117,7 @@ def ask(members):
 
 
 def test_every_method_of_the_server_has_a_permission_check(members):
-    served = set(members.leader()._listener.methods.tallies)
+    served = set(members.listeners[1].methods.tallies)
     assert served == set(NEEDS)
     assert {path for path, need in NEEDS.items() if need is Need.RIGHTS} == {*ALLOWED, *ROOTS}
 

@@ -28,7 +28,7 @@ from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import LIMITS, FakeHost, offline_listener
-from tests.support.request_machine import SETTINGS
+from tests.support.request_machine import Machine
 
 RANGE, PUT, REVOKE = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseRevoke"
 SERVE, STREAM, BACKUP = "/RaftNode/ServeClient", "/RaftNode/ServeClientStream", "/RaftNode/Backup"
@@ -97,8 +97,7 @@ class Node:
     def __init__(self, limits=LIMITS):
         self.host, self.inputs = FakeHost(), []
         self.host.submit_instead, self.host.serves_requests = self.inputs.append, True
-        self.machine = machine = self.host.machine
-        machine._use_settings(SETTINGS)
+        self.machine = machine = self.host.machine = Machine()
         machine.auth, machine.leases[7] = ANN, Lease(60)
         machine.put(b"a", b"", 7, 1)
         self._server = Server(self.host, replace(limits, max_batch_bytes=1 << 20), 1.0, lambda work: work())

@@ -40,7 +40,7 @@ def test_one_address_cannot_keep_others_from_logging_in(monkeypatch):
         try:
             assert refused.wait(30)
             other = threads.submit(log_in, address, "127.0.0.1")
-            logins = members.leader()._listener.logins
+            logins = members.listeners[1].logins
             wait_until(lambda: "127.0.0.1" in [call.account.host for call in [*logins._waiting]], "it waits")
         finally:
             go_on.set()

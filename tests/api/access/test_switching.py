@@ -23,6 +23,7 @@ from tests.api.access.test_guard import Call
 from tests.state.etcd.test_auth_changes import Machine
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.fake_host import UNCHECKED
+from tests.support.nodes import stalled
 from tests.support.processes import free_port, wait_until
 
 
@@ -71,7 +72,7 @@ def test_request_that_arrives_after_authentication_was_enabled_is_checked():
         for path, request in requests.items():
             waiting = SimpleQueue()
             begun.append((waiting, request, calls.channel.stream_stream(path)(iter(waiting.get, None), timeout=20)))
-        tallies = leader._listener.methods.tallies
+        tallies = members.listeners[1].methods.tallies
         wait_until(lambda: all(tallies[path].started for path in requests), "the headers have arrived")
         change_users(leader, ENABLE)
         for waiting, request, answers in begun:
@@ -155,10 +156,10 @@ def test_lagging_follower_changes_no_members_for_a_caller_who_may_not_any_more(u
         wait_until(lambda: follower.state.auth == leader.state.auth, "the follower knows")
         before, token = leader.status().configuration, token_of(members, user) if user else ""
         calls = {name: Call(token=token) for name in requests}
-        with follower._replica_lock._lock:
+        with stalled(follower):
             change_users(leader, revoked if user else ENABLE)
             for name, request in requests.items():
-                method = follower._listener.methods.find(f"/etcdserverpb.Cluster/{name}")
+                method = members.listeners[2].methods.find(f"/etcdserverpb.Cluster/{name}")
                 method.begin(calls[name]).received(request.SerializeToString())
         wait_until(lambda: all(call.outcome for call in calls.values()), "the calls end", seconds=30)
         expected = "etcdserver: permission denied" if user else "etcdserver: authentication has been enabled"
@@ -171,7 +172,7 @@ def test_stream_gets_watches_while_authentication_is_disabled_and_keeps_those_th
     with members_with_users() as members:
         leader, address = members.leader(), next(iter(members.addresses.values()))
         with Calls(address, ("token", token_of(members, "alice"))) as calls, Watching(calls) as watching:
-            tally = leader._listener.methods.tallies["/etcdserverpb.Watch/Watch"]
+            tally = members.listeners[1].methods.tallies["/etcdserverpb.Watch/Watch"]
             wait_until(lambda: tally.started, "the stream has begun")
             if has_watch:
                 assert not watching.create(key=b"a/0").canceled

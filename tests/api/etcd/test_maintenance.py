@@ -1,6 +1,5 @@
 """The service Maintenance."""
 
-from types import SimpleNamespace
 from typing import Any
 
 from raftkv.api.etcd.maintenance import Maintenance
@@ -12,9 +11,6 @@ from tests.support.fake_host import UNCHECKED, FakeHost
 def test_leader_does_not_choose_the_next_one_itself() -> None:
     """As in etcd: a program that forgets the target gets an error."""
     host, replies, missing = FakeHost(), list[object](), Any
-    backend: Any = SimpleNamespace(host=SimpleNamespace(is_leader=True))
-    Maintenance(host, backend, missing, missing, missing).move_leader(
-        rpc.MoveLeaderRequest(), UNCHECKED, replies.append
-    )
+    Maintenance(host, missing, missing, missing).move_leader(rpc.MoveLeaderRequest(), UNCHECKED, replies.append)
     host.run_queued()
     assert (replies, host.submitted) == ([failures.BAD_TRANSFEREE], [])

@@ -211,7 +211,7 @@ def new_node(size=1, **settings):
 
 
 def state_of(node, calls):
-    machine = node._replica.machine
+    machine = node.state
     users = {
         name: (user.roles, user.password and [checkpw(password, user.password) for password in (b"p", b"q")])
         for name, user in machine.auth.users.items()

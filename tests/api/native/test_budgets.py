@@ -71,9 +71,12 @@ def used(budget: AnswerBudget) -> int:
     return sum(budget._used)
 
 
+def is_released(budget: AnswerBudget) -> bool:
+    return budget._used == [0, 0] and not budget._holders
+
+
 def wait_until_released(node: FakeNode) -> None:
-    answers = node.clients.answers
-    wait_until(lambda: answers._used == [0, 0] and not answers._holders, "all room is released", seconds=20)
+    wait_until(lambda: is_released(node.clients.answers), "all room is released", seconds=20)
 
 
 # ---- the budget ------------------------------------------------------------------------------------------------------
@@ -129,9 +132,9 @@ def test_answer_is_charged_with_its_real_size() -> None:
     budget = AnswerBudget(4 * MIB)
     budget.reserve(SMALL_ANSWER_BYTES)
     budget.charge(SMALL_ANSWER_BYTES + 1, reserved=SMALL_ANSWER_BYTES)
-    assert budget._used == [0, SMALL_ANSWER_BYTES + 1]
+    assert used(budget) == SMALL_ANSWER_BYTES + 1
     budget.release(SMALL_ANSWER_BYTES + 1)
-    assert budget._used == [0, 0]
+    assert is_released(budget)
 
 
 def test_answer_without_a_reservation_is_charged_too() -> None:
@@ -235,15 +238,15 @@ def test_disconnected_client_holds_no_room(host: FakeHost) -> None:
     assert stream.unsent
     stream.stream.disconnect()
     assert stream.call.is_over
-    assert (stream.budget._used, stream.budget._holders) == ([0, 0], set())
+    assert is_released(stream.budget)
     call, budget = FakeCall(), AnswerBudget(4 * MIB)
     response = _Response(cast(Call, call), budget)
     response.reserve(MIB)
-    assert budget._holders == {response}
-    assert response.unsent()[0] == MIB
-    response.disconnect()
+    budget.reserve(MIB)  # by another client
+    budget.disconnect_stuck(time.monotonic() + 60)
+    budget.release(MIB)
     assert call.is_over
-    assert (budget._used, budget._holders) == ([0, 0], set())
+    assert is_released(budget)
 
 
 # ---- a stream without a network --------------------------------------------------------------------------------------
@@ -290,7 +293,7 @@ class Wire:
     def end(self) -> None:
         self.stream.closed()
         assert self.call.has_ended_well
-        assert (self.budget._used, self.budget._holders) == ([0, 0], set())
+        assert is_released(self.budget)
 
 
 @pytest.fixture
@@ -439,10 +442,10 @@ def test_disconnected_client_holds_no_room_even_for_later_answers(host: FakeHost
     assert len(held) == 1, "a read waits"
     assert used(stream.budget) > MIB
     stream.call.cancel()
-    assert (stream.budget._used, stream.budget._holders) == ([0, 0], set())
+    assert is_released(stream.budget)
     held[0].caller.answer(Served(host.machine.find_each([BIG])))
-    assert stream.budget._used == [0, 0]
-    assert stream.clients.requests._used == 0
+    assert is_released(stream.budget)
+    assert stream.clients.requests.used == 0
 
 
 def test_empty_requests_take_room_too(host: FakeHost) -> None:
@@ -531,7 +534,7 @@ def test_room_is_released_once_if_a_client_disconnects_with_the_last_byte(host: 
     ((_, sent),) = stream.call._unsent
     stream.call.cancel()
     sent()
-    assert stream.budget._used == [0, 0]
+    assert is_released(stream.budget)
 
 
 def test_stream_knows_its_unsent_bytes_and_when_the_last_answer_was_read(host: FakeHost) -> None:
@@ -742,8 +745,7 @@ def test_answer_to_a_cancelled_call_takes_no_room() -> None:
         call.cancel()
         wait_until(lambda: node.server.calls.count == 0, "the call is over")
         held[0].caller.answer(Served(held[0].read(node.host.machine)))
-        assert used(node.clients.answers) == 0
-        assert not node.clients.answers._holders
+        assert is_released(node.clients.answers)
 
 
 def test_memory_is_released_after_a_value_that_is_not_utf8() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
@@ -21,13 +20,6 @@ from tests.support.fake_host import LIMITS, FakeNode, fake_node, plain_call
 from tests.support.processes import wait_until
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
-
-
-@pytest.fixture
-def node() -> Iterator[FakeNode]:
-    with fake_node() as node:
-        yield node
-        assert not node.bugs
 
 
 def answer_with(node: FakeNode, outcome: NotLeader | Unknown) -> None:

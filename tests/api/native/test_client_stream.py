@@ -31,7 +31,7 @@ from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, Unkn
 from raftkv.server.limits import ServiceLimits
 from raftkv.state import store
 from raftkv.state.auth.auth import Auth
-from raftkv.state.term_settings import TermSettings
+from raftkv.state.term_settings import encode_settings
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import LIMITS, FakeNode, fake_node
@@ -70,7 +70,8 @@ class Client:
     def send(self, id: int, **fields: Any) -> None:
         self.send_bytes(wire.ClientRequest(id=id, **fields).SerializeToString())
 
-    def send_bytes(self, data: bytes) -> None:
+    def send_bytes(self, data: bytes | None) -> None:
+        """None: the client sends no more requests."""
         self._requests.put(data)
 
     def set(self, id: int, key: bytes = b"k", value: bytes = b"v") -> None:
@@ -90,7 +91,10 @@ class Client:
 
     def end(self) -> None:
         """Send no more requests, and wait for the end of the stream."""
-        self._requests.put(None)
+        self.send_bytes(None)
+        self.await_end()
+
+    def await_end(self) -> None:
         self._thread.join(10)
         assert not self._thread.is_alive()
 
@@ -129,7 +133,7 @@ def node() -> Iterator[FakeNode]:
     with fake_node(ROOMY) as node:
         yield node
         assert not node.bugs
-        assert node.clients.requests._used == 0
+        assert node.clients.requests.used == 0
 
 
 @pytest.fixture
@@ -158,7 +162,7 @@ def test_opened_session_is_answered_with_its_id(client: Client) -> None:
 
 def test_write_that_came_before_authentication_was_enabled_is_sent_again(node: FakeNode, client: Client) -> None:
     """Clients of earlier versions take FAILED for the success of a plain write."""
-    node.host.machine._use_settings(TermSettings(b"", max_sessions=9, session_timeout_ms=9, max_unanswered=9))
+    node.host.machine.apply(Entry(1, 1, EntryKind.SETTINGS, encode_settings(SETTINGS)))
     session = client.ask(1, batch=batch(Operation(Code.OPEN_SESSION))).session
     before, after = Operation(Code.SET, b"a", sequence=1), Operation(Code.SET, b"b", sequence=2)
     client.ask(2, batch=batch(before, session=session))
@@ -234,7 +238,7 @@ def test_operation_beyond_a_limit_is_refused_alone(node: FakeNode, client: Clien
 
 
 def test_transaction_that_would_fail_half_way_is_refused(node: FakeNode, client: Client) -> None:
-    node.host.machine._use_settings(SETTINGS)
+    node.host.machine.apply(Entry(1, 1, EntryKind.SETTINGS, encode_settings(SETTINGS)))
     put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"k"))
     invalid = rpc.RequestOp(request_range=rpc.RangeRequest(key=b"k", sort_target=99))  # type: ignore[arg-type]
     good, bad = (
@@ -347,7 +351,7 @@ def test_waiting_bytes_are_limited_and_no_write_follows_a_refused_one() -> None:
         for position in (0, 1):
             held.carry_out(position)
         assert [client.next().code for _ in range(2)] == [NOT_LEADER] * 2, "the first writes were not proposed yet"
-        assert node.clients.requests._used == 0
+        assert node.clients.requests.used == 0
         node.host.submit_instead = None
         assert client.ask(5, batch=batch(Operation(Code.SET, b"k"))).code == NOT_LEADER
         assert client.ask(6, get=[b"k"]).code == 0
@@ -422,7 +426,7 @@ def test_number_of_streams_is_limited(node: FakeNode) -> None:
         client.ask(1, get=[b"k"])
     for _ in range(5):
         refused = Client(node)
-        refused._thread.join(10)
+        refused.await_end()
         assert refused.error is not None
         assert refused.error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert "10 clients are connected already (MAX_CLIENT_STREAMS)" in str(refused.error.details())
@@ -445,13 +449,12 @@ def test_client_that_sends_no_more_still_gets_its_answers(node: FakeNode, client
     client.set(1)
     client.set(2)
     held.wait_for(2)
-    ending = threading.Thread(target=client.end)
-    ending.start()
+    client.send_bytes(None)
     (stream,) = node.native.streams
     wait_until(lambda: stream._has_client_finished, "the end of the requests")
     held.carry_out(0)
     held.carry_out(1)
-    ending.join(10)
+    client.await_end()
     assert [client.next().code for _ in range(2)] == [0, 0]
     assert client.error is None
     wait_until(lambda: not node.native.streams, "the stream has ended")
@@ -470,7 +473,7 @@ def test_waiting_stream_ends_when_its_client_disconnects(node: FakeNode, is_full
         client.set(count)
         wait_until(lambda: stream._waiting, "a request waits for room")
     else:
-        client._requests.put(None)
+        client.send_bytes(None)
         wait_until(lambda: stream._has_client_finished, "the end of the requests")
     client.call.cancel()
     wait_until(lambda: not node.native.streams, "the end of the stream")
@@ -486,7 +489,7 @@ def test_disconnected_client_holds_room_only_for_what_the_replica_has(node: Fake
     held.wait_for(2)
     client.call.cancel()
     wait_until(lambda: not node.native.streams and node.server.streams.count == 0, "the stream has ended")
-    assert node.clients.requests._used == 1024, "the replica still has both requests"
+    assert node.clients.requests.used == 1024, "the replica still has both requests"
     assert not held.items[0].caller.is_waiting(), "the write need not be proposed any more"
     held.carry_out(0)
     held.carry_out(1)
@@ -500,7 +503,7 @@ def test_stream_without_room_for_waiting_requests_ends_and_others_are_served(nod
     held.wait_for(MAX_UNANSWERED_REQUESTS)
     for id in range(100):
         client.set(id)
-    client._thread.join(10)
+    client.await_end()
     assert client.error is not None
     assert client.error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
     for position in range(MAX_UNANSWERED_REQUESTS):
@@ -522,8 +525,7 @@ def test_stopping_node_answers_its_requests_and_ends_the_stream(node: FakeNode, 
     assert client.next().code == 0
     draining.join(5)
     assert not draining.is_alive()
-    client._thread.join(10)
-    assert not client._thread.is_alive()
+    client.await_end()
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
@@ -566,7 +568,7 @@ def test_exception_in_a_request_that_has_waited_ends_only_its_connection(
     monkeypatch.setattr(stream._requests, "take", Mock(side_effect=ZeroDivisionError))
     for position in range(MAX_UNANSWERED_REQUESTS):
         held.carry_out(position)
-    client._thread.join(10)
+    client.await_end()
     assert client.error is not None
     assert node.server.bugs == 1
 

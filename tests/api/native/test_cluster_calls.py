@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import grpc
@@ -23,17 +23,10 @@ from raftkv.replica.inputs import (
     Unknown,
 )
 from raftkv.wire import raft_pb2 as wire
-from tests.support.fake_host import FakeNode, fake_node
+from tests.support.fake_host import FakeNode
 from tests.support.processes import wait_until
 
 ADD_4 = wire.ChangeMembershipRequest(add=wire.Member(id=4, address="h:4"))
-
-
-@pytest.fixture
-def node() -> Iterator[FakeNode]:
-    with fake_node() as node:
-        yield node
-        assert not node.bugs
 
 
 # ---- Status ----------------------------------------------------------------------------------------------------------

@@ -50,8 +50,8 @@ class Member:
         self.asked_leader = []
         self.unapplied = []
         """The operations of the entries that are in the log, but not applied."""
-        self._inputs = []
-        backend = Backend(self, self, 60.0)
+        self.inputs = []
+        self.backend = backend = Backend(self, self, 60.0)
         self.lessor = Lessor(
             self._read_leases,
             lambda leases, term: self.leases.end_expired(leases, term),
@@ -78,7 +78,7 @@ class Member:
         return self.now
 
     def enqueue(self, item):
-        self._inputs.append(item)
+        self.inputs.append(item)
 
     def run_queued(self): ...
 
@@ -93,8 +93,8 @@ class Member:
     time_to_live = keep_alive
 
     def work(self, commits=True):
-        while self._inputs and (commits or not isinstance(self._inputs[0], Write)):
-            item = self._inputs.pop(0)
+        while self.inputs and (commits or not isinstance(self.inputs[0], Write)):
+            item = self.inputs.pop(0)
             if isinstance(item, LocalQuery):
                 if item.index > self.machine.applied_index:
                     self.apply_log()
@@ -171,7 +171,7 @@ def find_overdue(member):
     """A check has found that the lease has expired, but it is not revoked yet."""
     member.become_overdue()
     member.lessor.check()
-    member._inputs.clear()
+    member.inputs.clear()
 
 
 def test_lease_ends_after_its_time(member):
@@ -276,7 +276,7 @@ def test_renewal_from_before_the_upgrade_counts(member):
 def test_renewals_are_recorded_once_the_first_entry_is_proposed(member):
     member.cluster_version = LIFETIMES_VERSION
     member.lessor.check()
-    first = member._inputs.pop()
+    first = member.inputs.pop()
     member.cluster_version = 0  # a member has been added
     outcomes = []
     member.leases.renew(LEASE, outcomes.append)
@@ -327,7 +327,7 @@ def test_lease_of_a_lock_does_not_wait_behind_those_of_keys_with_a_time_to_live(
     member.become_overdue()
     member.lessor.check()
     member.work(commits=False)
-    member.machine.enter(EntryKind.BATCH, member._inputs[0].proposal.payload)
+    member.machine.enter(EntryKind.BATCH, member.inputs[0].proposal.payload)
     assert member.machine.leases
     assert not member.has_lease
 
@@ -455,8 +455,8 @@ def test_overdue_lease_whose_end_could_not_be_proposed_is_in_doubt(member):
     find_overdue(member)
     outcomes = []
     member.leases.renew(LEASE, outcomes.append)
-    member._inputs[0].caller.answer(Served(member.machine.leases[LEASE]))
-    member._inputs.pop(0)
+    member.inputs[0].caller.answer(Served(member.machine.leases[LEASE]))
+    member.inputs.pop(0)
     member.is_leader = False
     member.work()
     assert outcomes == [failures.LEADER_CHANGED]
@@ -466,7 +466,7 @@ def test_new_id_has_too_many_digits_for_a_hexadecimal_one(member, monkeypatch):
     """Or a command that gets it in decimal would read it as the hexadecimal id of another lease."""
     monkeypatch.setattr(member.leases._random, "randrange", lambda low, high: low)
     member.leases.grant(rpc.LeaseGrantRequest(TTL=TTL), UNCHECKED, lambda outcome: None)
-    member.leases._backend.run()
+    member.backend.run()
     member.work()
     (id,) = member.machine.leases.keys() - {LEASE}
     assert lease_id(str(id)) == id

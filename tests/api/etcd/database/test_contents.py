@@ -35,7 +35,7 @@ def test_compacted_changes_come_in_the_order_of_their_revisions():
 
 def test_snapshot_of_a_replica_that_does_not_answer_fails_instead_of_being_empty():
     with pytest.raises(Refusal, match="timed out"):
-        next(Maintenance(None, None, None, None, None).snapshot(lambda read: None))
+        next(Maintenance(None, None, None, None).snapshot(lambda read: None))
 
 
 def test_snapshot_needs_no_temporary_file_and_announces_its_size(monkeypatch, tmp_path):
@@ -43,7 +43,7 @@ def test_snapshot_needs_no_temporary_file_and_announces_its_size(monkeypatch, tm
     machine, backend = Machine(), SimpleNamespace(header=lambda revision: None)
     for number in range(90):
         machine.write(b"%d" % number, bytes(9000))
-    *pieces, last = Maintenance(None, backend, None, None, None).snapshot(lambda read: read(machine))
+    *pieces, last = Maintenance(None, backend, None, None).snapshot(lambda read: read(machine))
     data = b"".join(piece.blob for piece in pieces)
     assert (len(pieces[0].blob) + pieces[0].remaining_bytes, pieces[-1].remaining_bytes) == (len(data), 0)
     assert last.blob == hashlib.sha256(data).digest()
