@@ -116,7 +116,7 @@ SHARED = [
     Mutant(
         "the cluster's id is not sent along",
         (Patch("peers/registry.py", "PeerRegistry.learn_cluster", "sender.update_identity(self.membership)", "pass"),),
-        ("tests/node/test_node.py",),
+        ("tests/peers/test_registry.py",),
     ),
     Mutant(
         "the algorithm is not told how far clocks may drift",

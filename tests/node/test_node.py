@@ -214,8 +214,6 @@ def test_every_member_remembers_the_id_of_its_cluster(steady: Members) -> None:
     ids = [node.membership.cluster_id for node in steady.nodes.values()]
     assert len(set(ids)) == 1
     assert len(ids[0]) == 16
-    senders = [sender for node in steady.nodes.values() for sender in node._peers.senders.values()]
-    wait_until(lambda: {sender._identity.cluster_id for sender in senders} == {ids[0]}, "all requests carry the id")
     steady.stop()
     assert [steady.open(id).membership.cluster_id for id in steady.addresses] == ids
 

@@ -29,9 +29,10 @@ class FakeSender:
     failures: int = 0
     is_closed: bool = False
     state_version: int = -1
+    cluster_id: bytes = b""
 
     def update_identity(self, membership: Membership) -> None:
-        pass
+        self.cluster_id = membership.cluster_id
 
     def close(self) -> None:
         self.is_closed = True
@@ -110,6 +111,11 @@ def node() -> Node:
     node = Node()
     assert node.sender().address == "a:2"
     return node
+
+
+def test_senders_get_the_id_of_the_cluster_once_it_is_known(node: Node) -> None:
+    node.peers.learn_cluster(b"c" * 16)
+    assert {sender.cluster_id for sender in node.made} == {b"c" * 16}
 
 
 def test_old_address_is_used_while_the_moving_member_answers_there(node: Node) -> None:
