@@ -138,7 +138,13 @@ class Client(BaseClient):
         finally:
             self.close()
 
-    set = _inline(Methods.set)
+    @like(Methods.set)
+    def set(self, key: str | bytes, value: str | bytes, ttl: int | None = None) -> None:
+        if ttl is None:  # written out, since `_inline` would add a tenth to the processor time of this call
+            self._wait_for(SET, as_bytes("key", key), as_bytes("value", value))
+        else:
+            self.put(key, value, ttl=ttl)
+
     incr = _inline(Methods.incr)
     delete = _inline(Methods.delete)
     set_if_absent = _inline(Methods.set_if_absent)
