@@ -65,7 +65,9 @@ def test_json_has_the_exit_status_and_leaves_the_output_to_standard_error(run, c
 
 def test_grpcio_adds_nothing_to_the_program_s_output_or_environment(node):
     command = [*PROGRAM, *node.addresses, "LOCK", "nightly", *shell("echo hello$GRPC_ENABLE_FORK_SUPPORT")]
-    done = subprocess.run(command, env=os.environ | {"RAFTKV_TRANSPORT": "grpcio"}, capture_output=True)
+    environment = os.environ | {"RAFTKV_TRANSPORT": "grpcio"}
+    environment.pop("GRPC_ENABLE_FORK_SUPPORT", None)  # the workers of pytest-xdist inherit it from tests/conftest.py
+    done = subprocess.run(command, env=environment, capture_output=True)
     assert (done.returncode, done.stdout, done.stderr) == (0, b"hello\n", b"")
 
 
