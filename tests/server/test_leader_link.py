@@ -144,7 +144,6 @@ def test_new_leader_is_asked_though_the_stream_to_the_old_one_has_not_ended(lead
     leader.open_session(7)
     leader.requests.clear()
     leader.addresses = ["new leader"]
-    leader.link.tick()
     leader.await_connection()
     assert leader.batches() == [(7, [1])]
 
