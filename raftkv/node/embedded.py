@@ -75,6 +75,10 @@ class RaftNode:
                 log.warning(note)
             self._node.start()
             self._is_running = True
+        if self.error is not None and not isinstance(self.error, Exception):
+            # A signal's handler has raised it in this thread, while `start` ran the election of the only voter.
+            self._stop()
+            raise self.error
         self._node.await_vote()
 
     def client(self, timeout: float = 10.0, **options: Any) -> Client:

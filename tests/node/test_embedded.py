@@ -12,7 +12,9 @@ import pytest
 
 import raft_node
 from raftkv import Error, RaftNode
+from raftkv.node.node import RaftNode as Node
 from raftkv.peers.probe import seems_stopped
+from tests.support.compiled import plain_only
 from tests.support.processes import free_addresses, wait_until
 
 
@@ -80,6 +82,27 @@ def test_failing_disk_stops_the_node_but_not_the_program(tmp_path, monkeypatch):
         node.close()
     with RaftNode(1, node.address, tmp_path) as again:
         assert again.client().get("k") in (b"v", b"w")
+
+
+@plain_only
+def test_ctrl_c_during_the_election_of_the_only_voter_reaches_the_program(tmp_path, monkeypatch):
+    """The thread that starts the node runs this election, and a failed round only stops the node."""
+
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    def start_and_interrupt(node):
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "pwrite", interrupt)
+            start(node)
+
+    [address], start = free_addresses(1), Node.start
+    with monkeypatch.context() as patch:
+        patch.setattr(Node, "start", start_and_interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            RaftNode(1, address, tmp_path)
+    with RaftNode(1, address, tmp_path) as again:
+        assert again.client(60).get("k") is None
 
 
 def test_forked_child_does_not_keep_the_address(tmp_path):
