@@ -7,6 +7,7 @@ import os
 import sys
 import time
 from base64 import b64decode, b64encode
+from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, Final
@@ -90,18 +91,20 @@ def import_keys(client: Client, path: bytes = b"") -> str:
         raise Mistake(f"{name or 'standard input'}: {error.strerror}") from None
     if not puts:
         return "OK: 0 keys, since the input is empty"
-    done = 0
-    for batch in _batches(puts):
+    done, batches = 0, deque(_batches(puts))
+    while batches:
+        batch = batches.popleft()
         try:
             _write(client, batch)
         except Error as error:
+            if isinstance(error, NotApplied) and error.code == "INVALID_ARGUMENT" and (half := len(batch) // 2):
+                batches.extendleft([batch[half:], batch[:half]])  # the cluster's limits may be below the default ones
+                continue
             kind = NotApplied if isinstance(error, NotApplied) and not done else OutcomeUnknown
             advice = "the import may be repeated"
             is_huge = error.code == "RESOURCE_EXHAUSTED" and len(batch[0].value) > MAX_REQUEST_BYTES
             if error.code == "INVALID_ARGUMENT" or is_huge:
-                largest = as_bytes("key", max(batch, key=lambda put: len(put.value)).key)
-                limit = "MAX_VALUE_BYTES" if len(batch) > 1 else "MAX_REQUEST_BYTES"
-                advice = f"the largest of the next is {shown(to_text(largest))} (see {limit})"
+                advice = f"the next is {shown(to_text(as_bytes('key', batch[0].key)))} (see MAX_REQUEST_BYTES)"
             text = f"{done} of {shown_keys(len(puts))} are imported, and {advice}; then: {error}"
             raise kind(text, error.code) from None
         done += len(batch)

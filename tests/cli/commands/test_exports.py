@@ -8,7 +8,7 @@ import pytest
 from raftkv import Delete, NotApplied, Put
 from raftkv.cli.client import main
 from raftkv.cli.commands.exports import export_keys
-from tests.support.processes import free_addresses
+from tests.support.processes import Cluster, free_addresses
 from tests.support.programs import run_main
 
 
@@ -94,6 +94,16 @@ def test_import_that_fails_midway_says_how_far_it_came(run, large):
     assert (done.status, reply["outcome"]) == (1, "unknown")
     assert reply["error"].startswith("1 of 2 keys are imported")
     assert "MAX_REQUEST_BYTES" in reply["error"]
+
+
+def test_import_adapts_to_lower_limits(tmp_path):
+    pairs = {b"%02d" % number: b"v" * 300 * number for number in range(20)}
+    lines = "\n".join(json.dumps({"key": key.decode(), "value": value.decode()}) for key, value in pairs.items())
+    with Cluster(tmp_path, 1, {"MAX_TXN_OPS": 3, "MAX_VALUE_BYTES": 4096}, is_forked=True) as node:
+        node.start()
+        assert run_main(main, *node.addresses, "import", stdin=lines.encode()).out == b"OK: 20 keys\n"
+        with node.client() as client:
+            assert {entry.key: entry.value for entry in client.range()} == pairs
 
 
 def test_error_of_an_export_is_not_among_its_lines():
