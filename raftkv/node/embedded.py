@@ -75,10 +75,7 @@ class RaftNode:
                 log.warning(note)
             self._node.start()
             self._is_running = True
-        if self.error is not None and not isinstance(self.error, Exception):
-            # A signal's handler has raised it in this thread, while `start` ran the election of the only voter.
-            self._stop()
-            raise self.error
+        self._raise_interruption()
         self._node.await_vote()
 
     def client(self, timeout: float = 10.0, **options: Any) -> Client:
@@ -102,6 +99,12 @@ class RaftNode:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _raise_interruption(self) -> None:
+        """The starting thread runs the election of the only voter. If Ctrl-C interrupts that, `_fail` gets it."""
+        if self.error is not None and not isinstance(self.error, Exception):
+            self._stop()
+            raise self.error
 
     def _stop(self) -> None:
         with self._lock:
