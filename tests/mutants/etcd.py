@@ -246,7 +246,7 @@ _FORWARDING = [
     _mutant(
         "a follower reads before it has applied the read index",
         *(_BACKEND, "Backend.read_later", "_Reader(self, number), index)", "_Reader(self, number))"),
-        seeds=(64,),
+        "tests/server/test_backend.py",
     ),
     _mutant(
         "a read uses a read index that was requested before it",

@@ -22,6 +22,16 @@ def test_bug_in_a_read_fails_that_call_alone():
     assert outcomes == [failures.INTERNAL] * 3
 
 
+@plain_only
+def test_follower_reads_only_when_it_has_applied_the_read_index():
+    queries, asked = [], []
+    host = SimpleNamespace(is_leader=False, enqueue=queries.append, run_queued=lambda: None)
+    Backend(host, SimpleNamespace(read_index=asked.append), 10.0).read(lambda _: None, None, lambda _: None)
+    assert not queries
+    asked[0](17)
+    assert [query.index for query in queries] == [17]
+
+
 class Leader:
     """A host that leads, until it does not any more."""
 

@@ -216,15 +216,13 @@ def test_client_that_does_not_read_has_to_wait_with_further_requests(client):
 
 def test_client_that_reads_on_while_it_is_served_from_history_misses_nothing(client, monkeypatch):
     """The first watch fills the stream, the second is passed over, and then there is room again."""
-    client.write(b"1")
+    client.write(bytes(5 << 20))
     client.reads = False
-    for _ in range(125):
-        client.watch(key=b"b", range_end=b"a")  # is refused
     for _ in range(2):
         client.request_watch(key=b"k", start_revision=2)
     monkeypatch.setattr(client.encoder, "forget", client.read_all)
     client.work()
-    assert client.events() == [(2, b"1")] * 2
+    assert [revision for revision, _ in client.events()] == [2, 2]
 
 
 @pytest.mark.parametrize("timed_out", [1, 2, 3])
