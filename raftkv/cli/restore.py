@@ -83,6 +83,8 @@ class Survivor:
 def read_backup(path: str, progress: Progress) -> Backup:
     """Read a backup or a database of etcd. Raises Unusable if the file is damaged, of a later version, or neither."""
     advice = "copy it once more from where it came from, or take another backup"
+    if not os.path.exists(path):
+        advice = "check the name"
     with _unusable(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
         hasher = blake2b(digest_size=16)
         for offset in range(0, file.size, READ_BYTES):

@@ -221,10 +221,10 @@ class RaftNode:
             time.sleep(0.01)
         if self._was_empty and raft.knows_cluster:
             others = ", ".join(str(member) for member in sorted(self.membership.addresses) if member != raft.id)
+            advice = "; the other members elect one without it, so start those that are down"
             log.warning(
-                "has an empty data directory, and no vote until a leader has brought it up to date; the other members "
-                "elect one without it, so start those that are down%s",
-                f" (of nodes {others})" if others else "",
+                "has an empty data directory, and no vote until a leader has brought it up to date%s",
+                "" if raft.leader_id else advice + (f" (of nodes {others})" if others else ""),
             )
 
     def hand_over(self) -> bool:

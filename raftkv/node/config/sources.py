@@ -74,7 +74,7 @@ def _config_of(settings: dict[str, Any]) -> NodeConfig:
 
 def list_settings() -> str:
     """A line for each setting: the key, its default, and a few words."""
-    return "\n".join(f"  {name.upper():28}{fields.show(f):9}{f.metadata['words']}" for name, f in FIELDS.items())
+    return "\n".join(f"  {name.upper():28}{fields.show(f):8} {f.metadata['words']}" for name, f in FIELDS.items())
 
 
 def _parse_variables(environment: Mapping[str, str]) -> dict[str, Any]:
