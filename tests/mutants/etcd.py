@@ -247,6 +247,7 @@ _FORWARDING = [
         "a follower reads before it has applied the read index",
         *(_BACKEND, "Backend.read_later", "_Reader(self, number), index)", "_Reader(self, number))"),
         "tests/server/test_backend.py",
+        (112,),
     ),
     _mutant(
         "a read uses a read index that was requested before it",
