@@ -25,6 +25,9 @@ from raftkv.wire.raft_pb2 import ClientRequest
 
 _PERMIT_TIMEOUT_S: Final = 0.05
 """How long a caller may keep the permit once the client's threads want it back."""
+_MAX_OWN_BYTES: Final = 32 << 10
+"""A caller does not send a larger call itself. That could take longer than `_PERMIT_TIMEOUT_S`, and cost the
+connection."""
 
 
 def _alone(call: Call) -> ClientRequest:
@@ -112,7 +115,7 @@ class Sender:
         """Send this call and those submitted before it. If no other call waits, the calling thread may send it itself,
         but it does not keep other threads from cancelling the call meanwhile. So do not use this for a `FutureCall`: it
         could be cancelled, and applied all the same. Returns whether the calling thread has sent the call."""
-        if not self._permits:
+        if not self._permits or len(call.key) + len(call.value) + len(call.expected) > _MAX_OWN_BYTES:
             self.notify(call)
             return False
         try:

@@ -64,6 +64,15 @@ def test_caller_sends_its_call_without_waking_the_clients_thread(play: Play, cod
     assert [*play.connection.in_flight] == [play.wire.requests[0].id]
 
 
+def test_large_call_is_left_to_the_clients_thread(play: Play) -> None:
+    call = Call(Code.SET, b"key", bytes(1 << 20), b"", LATER)
+    assert not play.outbox.add(call)
+    play.sender.send(call)
+    assert (len(play.wire.requests), play.rings) == (0, 1)
+    play.sender.send_waiting()
+    assert len(play.wire.requests) == 1
+
+
 def test_call_is_not_sent_by_its_thread_while_another_is_unanswered(play: Play) -> None:
     play.sender.send(play.add())
     play.sender.send(play.add())
