@@ -10,8 +10,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from queue import SimpleQueue
 from typing import Any
 
+import google_crc32c
 import grpc
 import pytest
 
@@ -250,25 +252,23 @@ def test_next_transfer_continues_an_interrupted_one() -> None:
 
 
 def test_partial_snapshot_is_discarded_once_its_entries_are_committed_here() -> None:
-    with two_nodes() as (leader, node):
-        gate = leader.send_part(node, chunks=2)
+    with fake_node() as node:
+        requests = SimpleQueue()
+        call = install(node, iter(requests.get, None))
+        requests.put(first())
+        requests.put(wire.InstallSnapshotRequest(data=b"abc", data_checksum=google_crc32c.value(b"abc")))
+        assert [next(call).next_offset for _ in range(2)] == [0, 3]
         jobs: list[Callable[[], None]] = []
 
         node.receiver.committed(8, jobs.append)
         assert jobs == []
         node.receiver.committed(9, jobs.append)
         [discard] = jobs
-        discarding = threading.Thread(target=discard)  # waits for the chunk that is being written
-        discarding.start()
+        discard()
+        requests.put(wire.InstallSnapshotRequest(offset=3, data=b"de", data_checksum=google_crc32c.value(b"de")))
+        requests.put(None)
 
-        def is_over() -> bool:
-            gate.open(1)
-            return not discarding.is_alive()
-
-        wait_until(is_over, "the partial snapshot is discarded")
-        leader.wait()
-
-        assert leader.lost == [1]
+        assert call.code() is grpc.StatusCode.ABORTED
         assert received(node) == []
         jobs.clear()
         node.receiver.committed(10, jobs.append)
