@@ -114,6 +114,7 @@ def files_that_docker_gets(tmp_path: Path) -> Path:
     return tmp_path / "src"
 
 
+@slow_test
 def test_installation_is_plain_python_even_with_a_compiler(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "venv")
     environment.install("--no-deps", str(files_that_docker_gets(tmp_path)))

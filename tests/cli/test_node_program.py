@@ -99,6 +99,7 @@ opening.recover = recover
         ),
     ],
 )
+@slow_test
 def test_error_in_any_thread_ends_the_process_with_one_line(tmp_path: Path, fault: str, last_line: str):
     with start(tmp_path, fault) as process:
         _, log = process.communicate(timeout=20)

@@ -60,6 +60,7 @@ def test_user_logs_in_and_a_leader_that_is_cut_off_is_replaced():
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
+@slow_test
 def test_tls_and_users(tmp_path, transport):
     authority, stranger = Authority(tmp_path), Authority(tmp_path, "stranger")
     own, ann, root = (authority.issue(name) for name in ("node", "ann", "root"))

@@ -20,6 +20,7 @@ import raftkv.testing
 from raftkv.node.config import NodeConfig
 from raftkv.wire import raft_pb2 as wire
 from tests.support.certificates import Authority
+from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run
 from tests.support.settings import STEADY
 
@@ -85,6 +86,7 @@ def test_incompatible_signature_is_noticed(function):
     assert [*broken_calls([["a", "POSITIONAL_OR_KEYWORD", False], ["b", "POSITIONAL_OR_KEYWORD", True]], function)]
 
 
+@slow_test
 def test_programs_have_all_flags():
     @cache
     def flags_of(program):

@@ -22,6 +22,7 @@ from tests.support.processes import Finished, wait_until
 # ---- start_cluster.sh and stop_cluster.sh ----------------------------------------------------------------------------
 
 
+@slow_test
 def test_start_prints_a_table_of_a_cluster_that_serves_and_goes_on_with_its_data(stopped: Clone) -> None:
     done = stopped.script("start_cluster.sh", "3")
     assert done.status == 0, done.stderr
@@ -301,6 +302,7 @@ def test_a_leader_that_is_stopped_hands_over(cluster: Clone) -> None:
     assert cluster.script("node.sh", "start", str(leader)).status == 0
 
 
+@slow_test
 def test_a_paused_node_stands_still_until_it_is_resumed_and_can_be_stopped(cluster: Clone) -> None:
     for _ in range(2):
         assert_one_line(cluster.script("node.sh", "pause", "2"), 0, "node 2 is paused")

@@ -79,6 +79,7 @@ def test_a_bug_that_a_seed_has_found_does_not_come_back(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [5, 8, 11, 12, 16] if LONG else [8])
+@slow_test
 def test_a_seed_gives_the_same_trace_with_any_hash_seed(seed: int) -> None:
     """This process has another one: Python draws it."""
     command = [sys.executable, str(ROOT / "scripts/simulate.py"), "--seed", str(seed)]

@@ -9,7 +9,7 @@ from raftkv.raft.types import HardState
 from raftkv.storage.data_directory import DataDirectory
 from raftkv.storage.interface import Damaged, StorageError
 from raftkv.storage.quarantine import MAX_FOLDERS, is_quarantine
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 from tests.support.memory_disk import MemoryDisk
 from tests.support.storages import (
     DIRECTORY,
@@ -137,6 +137,7 @@ def test_each_repair_has_a_folder_of_its_own_until_there_are_too_many(lost):
 
 
 @pytest.mark.parametrize("lost", NEEDED)
+@slow_test
 def test_crash_at_any_step_of_the_last_possible_repair_needs_no_operator(lost):
     damaged = MemoryDisk()
     for _ in range(MAX_FOLDERS - 1):

@@ -72,6 +72,7 @@ class Project:
         return found + [line for line in shown.stdout.splitlines() if str(self.temporary) in line]
 
 
+@slow_test
 def test_fixtures_provide_clusters(project):
     out = project.run(
         """

@@ -55,6 +55,7 @@ def run(addresses, *parts, warnings=""):
 
 
 @pytest.mark.parametrize("kind", PATCHES)
+@slow_test
 def test_child_has_the_client_and_its_mirror_but_not_what_the_parent_holds(addresses, kind):
     program = """
         client = Client(addresses, timeout=30)
@@ -222,11 +223,13 @@ ORDERS = {
 
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 @pytest.mark.parametrize("order", [pytest.param(o, marks=[slow_test] * ("client" in o)) for o in ORDERS])
+@slow_test
 def test_two_clients_work_among_greenlets(addresses, library, order):
     run(addresses, *ORDERS[order](PATCHES[library]), EVERYTHING, warnings="not greened")
 
 
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
+@slow_test
 def test_grpcio_is_refused_among_greenlets(addresses, library):
     create = 'create = lambda: Client(addresses, transport="grpcio"); early = create()'
     check = """

@@ -72,6 +72,7 @@ def ask(port, method, path):
 
 
 @pytest.mark.parametrize("command", commands("gunicorn", "uvicorn"))
+@slow_test
 def test_workers_of_a_web_server_share_a_lock_and_follow_settings(command, place, client):
     client.delete("last-order")
     client.set("settings/color", "green")
