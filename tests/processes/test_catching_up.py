@@ -35,12 +35,12 @@ def write(client: Client, count: int, value: str = "v" * 200, mark: str = "") ->
         future.result()
 
 
-def wait_compacted(cluster: Cluster, nodes: list[Node]) -> None:
-    """Wait until all these nodes have compacted the beginning of their log, which a new node would need."""
+def wait_compacted(cluster: Cluster, nodes: list[Node], entry: int = 3) -> None:
+    """Wait until all these nodes have compacted this entry: by default the beginning, which a new node would need."""
 
     def is_compacted(node: Node) -> bool:
         status = node.status()
-        return status is not None and status.first_log_index > 3
+        return status is not None and status.first_log_index > entry
 
     wait_until(lambda: all(map(is_compacted, nodes)), "the log has been compacted", 30)
 
@@ -84,8 +84,9 @@ def test_a_node_that_was_down_during_a_compaction_catches_up(make_cluster: MakeC
         write(client, 50, mark="old ")
         down = cluster.followers()[0]
         down.kill()
+        lacked = wait_until(cluster.leader().status, "the leader answers").last_log_index + 1
         write(client, 300)
-        wait_compacted(cluster, without(cluster, down))
+        wait_compacted(cluster, without(cluster, down), lacked)
         began = time.monotonic()
         down.start()
         wait_until(lambda: "replaces its log" in down.log, "the snapshot is installed")
