@@ -70,6 +70,7 @@ def describe_member(replica: Replica, address: str, now: float) -> Member:
         log={
             "first": status.first_log_index,
             "last": status.last_log_index,
+            "durable": raft.log.durable_index,
             "committed": status.commit_index,
             "applied": status.applied_index,
             "snapshot": status.snapshot_index,

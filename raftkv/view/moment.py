@@ -51,6 +51,8 @@ class Log(TypedDict):
     first: int
     """The first entry that the log holds, or will hold."""
     last: int
+    durable: int
+    """The last entry that is on the disk. A crash loses those after it."""
     committed: int
     applied: int
     snapshot: int

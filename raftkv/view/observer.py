@@ -271,6 +271,7 @@ def _from_status(reply: StatusReply, address: str) -> Member:
         log={
             "first": reply.first_log_index or 1,
             "last": reply.last_log_index,
+            "durable": reply.last_log_index,
             "committed": reply.commit_index,
             "applied": reply.applied_index,
             "snapshot": reply.snapshot_index,

@@ -119,9 +119,9 @@ def _steps(scene: Scene) -> Iterator[Step]:
 
 
 def _term_at(scene: Scene, node: int, index: int) -> int:
-    """The term of the node's entry at `index`; 0: the node has none."""
+    """The term of the node's entry at `index`; 0: the node has none on its disk, so none after the next crash."""
     log = scene[node]["log"]
-    if not log["first"] <= index <= log["last"]:
+    if not log["first"] <= index <= log["durable"]:
         return 0
     return max((term for term, begin in log["terms"] if begin <= index), default=0)
 
