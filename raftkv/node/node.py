@@ -164,7 +164,6 @@ class RaftNode:
             listener.needs_proof,
             own_profile(config),
         )
-        self._flush_writes = self.server.backend.flush
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
         self._limits = limits = sending_limits(config)
         self._snapshots = SnapshotSenders(self, _CHUNK_TIMEOUTS * limits.timeout, log.info, fail)
@@ -294,7 +293,7 @@ class RaftNode:
         self._replica_lock.submit(item)
 
     def run_queued(self) -> None:
-        self._flush_writes()
+        self.server.backend.flush()
         self._replica_lock.run_queued()
 
     def count(self) -> Counts:
@@ -435,11 +434,17 @@ class RaftNode:
             sender.send(message)
 
     def _connect(self, peer: int, membership: Membership) -> PeerSender:
-        sender = PeerSender(
-            peer, membership, self._limits, self.now, self._replied, self.unreachable, log.warning, self._fail
+        return PeerSender(
+            peer,
+            membership,
+            self._limits,
+            self.now,
+            self._replied,
+            self.unreachable,
+            log.warning,
+            self._fail,
+            needed_version=lambda: REQUESTS_VERSION if self.serves_requests else 0,
         )
-        sender.needed_version = lambda: REQUESTS_VERSION if self.serves_requests else 0
-        return sender
 
     # ---- safe from any thread ----------------------------------------------------------------------------------------
 

@@ -128,12 +128,14 @@ class PeerSender:
         unreachable: Callable[[int], None],
         note: Callable[[str], None],
         fail: Callable[[BaseException], None],
+        needed_version: Callable[[], int],
     ) -> None:
         """The functions are called by the threads of streams, or by the sending thread if a request fails at once.
 
         `replied` gets each reply. `unreachable` gets the peer's id once for all requests of a lost connection, and once
         for each dropped request with entries. `note` gets a line for the log when the peer becomes unreachable or
-        reachable. `fail` gets an exception that has to stop the node."""
+        reachable. `fail` gets an exception that has to stop the node. `needed_version` returns the version of the state
+        machine that a member needs to apply new entries."""
         self._peer = peer
         self._me = membership.me
         self.address = membership.addresses[peer]
@@ -162,8 +164,7 @@ class PeerSender:
         self.state_version = -1
         """The latest version of the state machine that the peer supports, as of its last reply. 0: its program is too
         old to name one; -1: not known yet."""
-        self.needed_version: Callable[[], int] = lambda: 0
-        """Returns the version of the state machine that a member needs to apply new entries."""
+        self._needed_version = needed_version
 
     @property
     def is_paused(self) -> bool:
@@ -256,7 +257,7 @@ class PeerSender:
                 appends.interruption = interruption
                 stream = appends.stream
         if stream is not None:
-            is_strict = has_entries and 0 <= self.state_version < self.needed_version()
+            is_strict = has_entries and 0 <= self.state_version < self._needed_version()
             stream.send(encode_request(request, self._encoded_identities, is_strict))
         elif appends is not None and appends.ended is not None:
             self._interrupted(has_entries, *appends.ended, interruption)

@@ -62,7 +62,7 @@ def test_every_request_names_its_sender_and_recipient(bench: Bench) -> None:
 def test_peer_of_an_early_version_is_told_to_refuse_what_it_cannot_apply(
     bench: Bench, known: int, protocol: int
 ) -> None:
-    bench.sender.needed_version = lambda: 3
+    bench.needed_version = 3
     with peer_at(bench.address) as peer:
         bench.sender.send(BULK)
         wait_until(lambda: bench.replies, "the first answer")
@@ -206,7 +206,7 @@ from raftkv.peers.membership import PROTOCOL, Membership
 
 membership = Membership(1, {1: "127.0.0.1:1", 2: "127.0.0.1:1"})
 sys.meta_path.clear()
-sender = PeerSender(2, membership, SendingLimits(1, 1, 2, 1000), lambda: 1.0, print, print, print, print)
+sender = PeerSender(2, membership, SendingLimits(1, 1, 2, 1000), lambda: 1.0, print, print, print, print, int)
 sender.send(RequestVote(1, 2, 1, ORIGIN))
 sender.close()
 """

@@ -132,6 +132,7 @@ class Bench:
         self.failures: list[int] = []
         self.notes: list[str] = []
         self.bugs: list[BaseException] = []
+        self.needed_version = 0
         self.ahead = 0.0
         """Seconds that the sender's clock is ahead of the real one."""
         self.sender = PeerSender(
@@ -143,6 +144,7 @@ class Bench:
             self.failures.append,
             self.notes.append,
             self.bugs.append,
+            lambda: self.needed_version,
         )
 
     def take_reply(self, reply: Reply) -> None:
