@@ -159,6 +159,7 @@ class _Download:
         self._progress = progress
         self._saving = saving
         self._piece = BytesIO()
+        self._position = 0
         self.name = file.name
         self.size = 0
         while not self.size:
@@ -166,6 +167,8 @@ class _Download:
                 raise NotApplied(f"the leader has not sent the size of the backup; {_NO_BACKUP}", "DATA_LOSS")
 
     def read(self, offset: int, length: int) -> bytes:
+        assert offset == self._position, "data that has been read is not kept"
+        self._position = min(offset + length, self.size)
         parts = [self._piece.read(length)]
         while self._file.size < min(offset + length, self.size):
             missing = offset + length - self._file.size
