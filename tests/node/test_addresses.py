@@ -13,7 +13,6 @@ import pytest
 from raftkv import Client
 from raftkv.local.calls import call
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.support.nodes import Members
 from tests.support.processes import ROOT, free_port
 
 
@@ -60,11 +59,11 @@ def test_port_alone_listens_on_all_addresses(tmp_path):
 
 
 @needs_ipv6
-def test_cluster_works_with_ipv6(tmp_path):
-    members = Members(tmp_path, 3)
+def test_cluster_works_with_ipv6(steady):
+    members = steady
     members.addresses = {id: address.replace("127.0.0.1", "[::1]") for id, address in members.addresses.items()}
     members.start()
-    leader = members.leader()
+    leader = members.elect(1)
     follower = members.followers()[0]
     with Client([follower.membership.addresses[follower.membership.me]]) as client:
         client.set("k", "v")
@@ -79,5 +78,3 @@ def test_cluster_works_with_ipv6(tmp_path):
     assert found["value"] == "v"
     assert {row["address"] for row in status["value"]} == set(members.addresses.values())
     assert leader.status().role == "leader"
-    members.close()
-    assert not any(members.failures.values())
