@@ -52,9 +52,9 @@ T = TypeVar("T")
 __all__ = ["Client", "ClusterMember", "Error", "NodeStatus", "NotApplied", "OutcomeUnknown", "WrongType", "WrongValue"]
 
 _FIRST_STEP: Final = methodcaller("send", None)
-_GRACE_S: Final = 0.2
+_GRACE_S: Final = (0.1,) * 4
 """How long after its deadline a caller still waits for the client's background thread (worker.py) to end the call. That
-thread is late only if a future's callback blocks it, or the machine is suspended."""
+thread is late if a future's callback blocks it. A pause of the whole process uses up only one of these waits."""
 
 
 def _inline(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
@@ -130,7 +130,7 @@ class Client(BaseClient):
         makes them fail, and the program might never look at their errors."""
         try:
             if kind is None:
-                until = time.monotonic() + self._timeout + _GRACE_S
+                until = time.monotonic() + self._timeout + sum(_GRACE_S)
                 for call in self._pipeline.calls_in_flight():
                     if isinstance(call, FutureCall):
                         with suppress(CancelledError, TimeoutError):
@@ -308,7 +308,7 @@ class Client(BaseClient):
         was_sent = False
         try:
             was_sent = self._pipeline.sender.send(call)
-            is_done = call.wait(self._timeout + _GRACE_S)
+            is_done = call.wait(self._timeout) or any(map(call.wait, _GRACE_S))
         except BaseException:  # Ctrl-C: do not send the call any more, or forget it if it has been sent
             self._pipeline.give_up(call)
             raise

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -32,7 +33,7 @@ from tests.support.fake_cluster import (
     wait_for,
 )
 from tests.support.machines import record_of
-from tests.support.processes import wait_until
+from tests.support.processes import free_addresses, wait_until
 from tests.support.state_driver import SETTINGS, Driver
 from tests.support.ways import UNLIKE, Futures, Tasks
 
@@ -405,6 +406,15 @@ def test_write_begun_without_any_member_is_definitely_not_applied(cluster: FakeC
         client._cluster.search._heard_at -= 10
         with pytest.raises(NotApplied, match="no member answers"):
             client.set("key", "1")
+
+
+def test_pause_of_the_process_beyond_the_deadline_does_not_hide_why_a_call_has_failed() -> None:
+    [address] = free_addresses(1)
+    with Client(address, timeout=0.3) as client, ThreadPoolExecutor(8) as threads:
+        calls = [threads.submit(client.set, "key", "1") for _ in range(8)]
+        wait_until(lambda: all(call.running() or call.done() for call in calls), "the calls have begun")
+        ctypes.PyDLL(None).usleep(800_000)  # this keeps the GIL, so all threads stand still
+        assert {(type(call.exception()), call.exception().code) for call in calls} == {(NotApplied, "UNAVAILABLE")}
 
 
 @pytest.mark.parametrize("way", UNLIKE)
