@@ -9,6 +9,7 @@ from raftkv.testing import RaftCluster
 from tests.browser.controls import click, wait_for_text
 from tests.browser.test_page import AXE
 from tests.support.long_tests import long_test, slow_test
+from tests.support.settings import STEADY
 
 ROWS = "[...document.querySelectorAll('.tree li > button')].map((row) => row.innerText.replace(/\\s+/g, ' ').trim())"
 MARKUP = "<img src=x onerror=\"document.title='bad'\"><b>x"
@@ -16,7 +17,7 @@ MARKUP = "<img src=x onerror=\"document.title='bad'\"><b>x"
 
 @pytest.fixture(scope="module")
 def cluster():
-    with RaftCluster(3) as cluster:
+    with RaftCluster(3, STEADY) as cluster:
         yield cluster
 
 

@@ -20,6 +20,7 @@ import grpc
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.generator import Generator
 from tests.support.processes import ROOT, Cluster, free_addresses
+from tests.support.settings import STEADY
 
 METHODS = {
     rpc.RangeRequest: ("KV/Range", rpc.RangeResponse),
@@ -150,7 +151,7 @@ def first_difference(requests, members=1, observe=lambda revision: None):
     Several members take turns. `observe` is told the revision of each answer."""
     reference = Reference()
     try:
-        with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), members, is_forked=True) as cluster:
+        with tempfile.TemporaryDirectory() as path, Cluster(Path(path), members, STEADY, is_forked=True) as cluster:
             cluster.start()
             ours = [Server(address) for address in cluster.addresses]
             try:
@@ -181,8 +182,10 @@ def compare(seed, count, members=1):
             sent.append(generator.request())
             yield sent[-1]
 
-    if first_difference(requests(), members, generator.observe) is None:
+    if (first := first_difference(requests(), members, generator.observe)) is None:
         return None
+    if first_difference(sent, members) is None:
+        return f"seed {seed}: only once, request {first[0]} ended with etcd's answer\n{first[1]}\nand ours\n{first[2]}"
     few = shrink(sent, lambda some: first_difference(some, members) is not None)
     _, theirs, ours = first_difference(few, members)
     listed = "\n".join(f"{type(request).__name__} {{\n{request}}}" for request in few)

@@ -14,8 +14,9 @@ from tests.etcd.comparison import ETCD, Reference, Server, etcdctl
 from tests.support.auth_requests import random_auth_request
 from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster, wait_until
+from tests.support.settings import STEADY
 
-SETTINGS = {"BCRYPT_COST": 4}
+SETTINGS = {**STEADY, "BCRYPT_COST": 4}
 ROOT = [rpc.AuthUserAddRequest(name="root", password="p"), rpc.AuthUserGrantRoleRequest(user="root", role="root")]
 """Without this user, authentication can't be enabled."""
 ENDS_TOKENS = (

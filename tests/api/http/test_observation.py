@@ -14,11 +14,12 @@ from raftkv.doctor.diagnosis import diagnose
 from raftkv.testing import RaftCluster
 from raftkv.view.moment import Member
 from tests.support.processes import wait_until
+from tests.support.settings import STEADY
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with RaftCluster(3) as cluster:
+    with RaftCluster(3, STEADY) as cluster:
         yield cluster
 
 
@@ -110,7 +111,7 @@ def test_setting_removes_the_page_and_its_data():
 
 
 def test_data_need_a_user_and_tls_where_clients_do():
-    with RaftCluster(3, tls=True, users={"ann": "secret"}) as cluster:
+    with RaftCluster(3, STEADY, tls=True, users={"ann": "secret"}) as cluster:
         node = cluster.nodes[0]
         tls = {"context": ssl.create_default_context(cafile=cluster.ca)}
         for token in (None, "invented"):

@@ -11,11 +11,12 @@ from raftkv.client.users import Permission
 from raftkv.testing import RaftCluster
 from tests.support.processes import wait_until
 from tests.support.programs import run_main
+from tests.support.settings import STEADY
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with RaftCluster(tls=True, users={"alice": "secret"}) as cluster:
+    with RaftCluster(settings=STEADY, tls=True, users={"alice": "secret"}) as cluster:
         yield cluster
 
 
