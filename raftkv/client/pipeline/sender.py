@@ -23,8 +23,9 @@ from raftkv.client.pipeline.outbox import Outbox
 from raftkv.protocol.operations import Code, Operation, encode_operations
 from raftkv.wire.raft_pb2 import ClientRequest
 
-_PERMIT_TIMEOUT_S: Final = 0.05
-"""How long a caller may keep the permit once the client's threads want it back."""
+_PERMIT_TIMEOUT_S: Final = 0.25
+"""How long a caller may keep the permit once the client's threads want it back. On a busy machine, its thread may wait
+for a processor for a tenth of a second."""
 _MAX_OWN_BYTES: Final = 32 << 10
 """A caller does not send a larger call itself. That could take longer than `_PERMIT_TIMEOUT_S`, and cost the
 connection."""
