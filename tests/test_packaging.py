@@ -216,7 +216,8 @@ def test_compiled_modules_pass_the_tests(wheel: Path, tmp_path: Path) -> None:
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *paths]
         # Without PYTHONPATH, forked nodes would import the plain package of this environment.
         done = run(command, copy, SECONDS, env={**os.environ, "RAFTKV_LONG_TESTS": "0", "PYTHONPATH": str(copy)})
-        assert done.status == 0, done.stdout + done.stderr
+        failed = re.findall(r"^(?:FAILED|ERROR) .*\n", done.stdout, re.M)  # first, for pytest's summary
+        assert done.status == 0, "".join([*failed, done.stdout, done.stderr])
 
     services = ("tests/api/etcd", "tests/api/http")
     run_tests("tests/peers", "tests/replica", "tests/node", *services, "tests/playground/test_program.py")

@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.playground.main import has_browser, main
 from tests.support.long_tests import slow_test
+from tests.support.processes import wait_until
 
 CLIENT = Path(__file__).resolve().parent.parent.parent / "client.py"
 COMMAND = [sys.executable, str(CLIENT), "playground", "--no-browser", "--nodes", "1"]
@@ -24,18 +25,24 @@ def can_connect(address):
         return connection.connect_ex((host, int(port))) == 0
 
 
+def member_if_up(url):
+    with urlopen(url + "raft.json") as answer:
+        member = json.load(answer)["members"][0]
+    return member if member["state"] == "up" else None
+
+
 @slow_test
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP], ids=["ctrl-c", "closed terminal"])
 def test_end_leaves_no_node_and_no_data(tmp_path, number):
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     with subprocess.Popen(COMMAND, env=environment, stdout=subprocess.PIPE, text=True) as program:
-        program.stdout.readline()
-        url = program.stdout.readline().split()[-1]
-        with urlopen(url + "raft.json") as answer:
-            member = json.load(answer)["members"][0]
-        assert member["state"] == "up"
-        assert can_connect(member["address"])
-        program.send_signal(number)
+        try:
+            program.stdout.readline()
+            url = program.stdout.readline().split()[-1]
+            member = wait_until(lambda: member_if_up(url), "the page shows the node")
+            assert can_connect(member["address"])
+        finally:
+            program.send_signal(number)
         assert program.wait(60) == 0
     assert not can_connect(member["address"])
     assert [*tmp_path.iterdir()] == []

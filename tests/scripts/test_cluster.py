@@ -85,7 +85,7 @@ def test_a_removed_node_is_not_started_and_joins_once_it_is_added_again(cluster:
     again = cluster.script("start_cluster.sh", "3")
     assert again.status == 0, again.stderr
     assert "again" not in again.stderr
-    assert sorted(cluster.roles()) == ["follower", "follower", "leader"]
+    wait_until(lambda: sorted(cluster.roles()) == ["follower", "follower", "leader"], "one leader")
 
 
 @long_test
@@ -292,7 +292,7 @@ def test_a_killed_node_is_dead_until_it_is_started_again(cluster: Clone) -> None
 
 @long_test
 def test_a_leader_that_is_stopped_hands_over(cluster: Clone) -> None:
-    leader = cluster.roles().index("leader") + 1
+    leader = wait_until(lambda: "leader" in (roles := cluster.roles()) and roles.index("leader") + 1, "a leader")
     pid = cluster.pid(leader)
     assert_one_line(cluster.script("node.sh", "stop", str(leader)), 0, f"stopped node {leader}")
     assert not is_alive(pid)
