@@ -18,13 +18,18 @@ STOP_SECONDS: Final = 10.0
 Found = TypeVar("Found")
 
 
+def pause(waited: float) -> None:
+    """Sleep between two looks at a condition. Most looks call nodes, and take processor time from them."""
+    time.sleep(min(0.005 + waited / 8, 0.05))
+
+
 def wait_until(condition: Callable[[], Found | None], what: str, seconds: float) -> Found:
     """Call `condition` until its result is true, and return the result. Raises TimeoutError after `seconds`."""
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while not (found := condition()):
-        if time.monotonic() > deadline:
+        if (waited := time.monotonic() - began) > seconds:
             raise TimeoutError(f"{what}: not within {seconds:g} s")
-        time.sleep(0.01)
+        pause(waited)
     return found
 
 

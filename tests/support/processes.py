@@ -23,7 +23,7 @@ import grpc
 from raftkv import Client
 from raftkv.local.cluster import LocalCluster, LocalNode, ends_of_logs, tied_to_this_process
 from raftkv.local.process import START_SECONDS as START_SECONDS
-from raftkv.local.process import NodeProcess
+from raftkv.local.process import NodeProcess, pause
 from raftkv.wire import raft_pb2 as wire
 from tests.support import forks
 from tests.support.plain_caller import PlainCaller as PlainCaller
@@ -37,11 +37,11 @@ Found = TypeVar("Found")
 
 def wait_until(condition: Callable[[], Found | None], what: str, seconds: float = 60.0) -> Found:
     """Return the first truthy result of `condition`. AssertionError if there is none within `seconds`."""
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while not (found := condition()):
-        if time.monotonic() > deadline:
+        if (waited := time.monotonic() - began) > seconds:
             raise AssertionError(f"{what}: not within {seconds:g} s")
-        time.sleep(0.005)
+        pause(waited)
     return found
 
 
