@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import ast
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from importlib.util import resolve_name
 from itertools import pairwise
@@ -41,17 +42,18 @@ def folder_of(path: Path) -> str:
     return "/".join(path.relative_to(PACKAGE).parent.parts)
 
 
-def imported_names(source: str, folder: str) -> Iterator[str]:
+@cache
+def imported_names(source: str, folder: str) -> list[str]:
     """Everything of the package that a module in `folder` imports, wherever the import stands."""
     package = ".".join(("raftkv", *folder.split("/")))
+    names = []
     for node in ast.walk(ast.parse(source)):
-        names = []
         if isinstance(node, ast.Import):
-            names = [alias.name for alias in node.names]
+            names += [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
             module = resolve_name("." * node.level + (node.module or ""), package)
-            names = [f"{module}.{alias.name}" for alias in node.names]
-        yield from (name for name in names if name.partition(".")[0] == "raftkv")
+            names += [f"{module}.{alias.name}" for alias in node.names]
+    return [name for name in names if name.partition(".")[0] == "raftkv"]
 
 
 def imports_of_each_module() -> dict[str, set[str]]:

@@ -64,6 +64,7 @@ def test_default_address_is_that_of_the_manual():
     assert DEFAULT_ADDRESS == "127.0.0.1:50051"
 
 
+@slow_test
 def test_value_survives_a_restart_without_any_configuration(user):
     with user.serving() as server:
         assert f"node 1 ready on {user.addresses[0]}\n" in user.printed

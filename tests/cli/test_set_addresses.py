@@ -11,6 +11,7 @@ from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.types import Configuration, Entry, EntryKind, HardState
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
+from tests.support.long_tests import slow_test
 from tests.support.nodes import QUICK, Members
 from tests.support.processes import free_addresses, wait_until
 
@@ -28,6 +29,7 @@ def directory(tmp_path):
     return str(tmp_path / "node-2")
 
 
+@slow_test
 def test_cluster_goes_on_at_its_new_addresses_and_its_log_learns_them(tmp_path, capsys):
     members = Members(tmp_path, 3, replace(QUICK, snapshot_log_entries=20, kept_log_bytes=1))
     members.start()

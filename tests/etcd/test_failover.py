@@ -92,6 +92,7 @@ def test_waiting_for_a_lock_outlives_the_leader(cluster):
         assert len(line(calls, b"l")) == 1
 
 
+@slow_test
 def test_client_that_requires_a_leader_is_told_that_there_is_none(cluster):
     lonely, *others = cluster.nodes
     with Calls(lonely.address) as calls:

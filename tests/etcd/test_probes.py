@@ -4,6 +4,7 @@ import urllib.error
 import urllib.request
 
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Node, free_addresses, wait_until
 
 
@@ -42,6 +43,7 @@ def test_only_the_alarm_corrupt_makes_members_unready_and_they_stay_alive(cluste
     assert get(address, "/readyz") == (200, "ok")
 
 
+@slow_test
 def test_learner_without_a_leader_is_alive_but_not_ready(tmp_path):
     with Cluster(tmp_path, 1, is_forked=True) as cluster:
         cluster.start()

@@ -14,7 +14,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.restarts import MISSING, restart_under_etcd_clients
 from tests.support.bare_rpc import Bare, message
 from tests.support.etcd_calls import Calls, Watching
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import Cluster, wait_until
 
 
@@ -67,6 +67,7 @@ def test_calls_that_cannot_succeed_get_an_error_when_the_member_stops(cluster):
         assert waiting.exception().details() == "etcdserver: server stopped"
 
 
+@slow_test
 def test_member_that_has_just_started_waits_for_its_leader(cluster):
     cluster.stop()
     first, *others = cluster.nodes

@@ -123,6 +123,7 @@ def test_a_mutant_is_killed_by_each_kind_of_test_that_should_notice(name: str, w
     assert sorted(map(layer_of, verdict.killers)) == KILLED_BY[name], verdict.outcome
 
 
+@slow_test
 def test_a_mutant_that_no_test_notices_survives(worker) -> None:
     verdict = worker(judge, HARMLESS)
     assert not verdict.killers
@@ -247,6 +248,7 @@ def test_an_unknown_name_is_wrong_usage(capsys: pytest.CaptureFixture[str]) -> N
     assert "--list" in capsys.readouterr().err
 
 
+@slow_test
 def test_a_survivor_is_named_at_the_end(capsys, monkeypatch, pool, tmp_path) -> None:
     killed = find(["members without a vote"])
     monkeypatch.setattr("tests.mutants.cli._RECORDS", tmp_path / "records")
@@ -284,6 +286,7 @@ def test_a_killed_mutant_counts_until_its_code_or_the_test_changes(monkeypatch, 
     assert not records.holds(mutant)
 
 
+@slow_test
 def test_the_program_succeeds_if_all_are_killed(capsys) -> None:
     killed = Verdict(HARMLESS, ("tests/test_it.py::test_it",), "", 1.0)
     assert summarize([killed], "", 1.0) == 0

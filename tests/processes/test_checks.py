@@ -65,6 +65,7 @@ def flip(path):
         os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 1]), offset)
 
 
+@slow_test
 def test_member_that_differs_stops_keeps_its_data_and_does_not_start_again(make_cluster):
     cluster = diverged(make_cluster, 3)
     node = cluster[2]

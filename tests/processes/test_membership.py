@@ -240,6 +240,7 @@ def refused(node: Node, *words: str) -> str:
     return done.stderr
 
 
+@slow_test
 def test_a_node_that_was_not_added_can_not_join(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=QUICK)
     cluster.start()

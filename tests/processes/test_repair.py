@@ -203,6 +203,7 @@ def test_damaged_directory_of_another_cluster_stays_as_it_is(cluster, tmp_path, 
     assert "another cluster" in refusal(node)
 
 
+@slow_test
 def test_copy_beside_its_original_is_not_elected(cluster):
     intact, original, behind = cluster.leader_first()
     cluster.kill([original, behind])
@@ -222,6 +223,7 @@ def test_copy_beside_its_original_is_not_elected(cluster):
         copy.kill()
 
 
+@slow_test
 def test_member_with_the_only_copy_of_a_lost_write_stops_and_names_the_command_that_shows_it(cluster):
     intact, rolled_back, behind = cluster.leader_first()
     cluster.wait_caught_up()

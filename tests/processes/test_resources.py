@@ -24,6 +24,7 @@ def open_files(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/fd"))
 
 
+@slow_test
 def test_a_node_raises_its_limit_of_file_descriptors(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, is_forked=False)  # so that it inherits the limit
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -53,6 +53,7 @@ class Load:
         self._thread.join()
 
 
+@slow_test
 def test_released_cluster_is_upgraded_node_by_node_under_load(released, tmp_path):
     with Cluster(tmp_path, 3, is_forked=True) as cluster:
         now, cluster.program = cluster.program, [str(released)]

@@ -29,6 +29,8 @@ pytestmark = pytest.mark.builtin_transport  # TLS between members
 
 NAME = "member.raftkv"
 
+pytestmark = slow_test  # all tests need the fixture `cluster`
+
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
@@ -58,7 +60,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, authority: Authority, memb
         yield cluster
 
 
-@slow_test
 def test_cluster_that_has_changed_to_tls_works(cluster: Cluster) -> None:
     assert cluster.wait_caught_up()
     with cluster.client() as client:

@@ -102,6 +102,7 @@ def test_two_starts_at_once_make_one_cluster(stopped: Clone) -> None:
     assert sorted("starting nodes" in done.stderr for done in results) == [False, True]
 
 
+@slow_test
 def test_another_size_is_refused_while_a_cluster_runs(cluster: Clone) -> None:
     before = cluster.pids()
     done = cluster.script("start_cluster.sh", "5")
@@ -118,6 +119,7 @@ def test_refusal_of_another_size_names_the_command_that_starts_dead_nodes(cluste
     assert is_alive(cluster.pid(3))
 
 
+@slow_test
 def test_a_node_that_does_not_exist_is_refused(cluster: Clone) -> None:
     assert_one_line(cluster.script("node.sh", "start", "4"), 1, "there is no node 4: the cluster has nodes 1, 2 and 3")
 

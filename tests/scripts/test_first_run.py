@@ -11,7 +11,7 @@ import pytest
 
 from tests.scripts.conftest import SECONDS, Clone, assert_one_line
 from tests.support.copies import ROOT, copy_project
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import Finished, run, wait_until
 
 pytestmark = pytest.mark.timeout(SECONDS)
@@ -96,6 +96,7 @@ def test_next_run_repairs_an_interrupted_first_run(tmp_path: Path) -> None:
     assert "making .venv" not in run_without_network(clone).stderr
 
 
+@slow_test
 def test_test_sh_exits_with_the_status_of_pytest(tmp_path: Path) -> None:
     done = run(
         [str(ROOT / "scripts/test.sh"), "tests/raft/tracker/test_quorum.py", "-k", "no_such_test"], tmp_path, SECONDS

@@ -145,6 +145,7 @@ def test_unsynced_data_is_lost_in_a_power_loss_but_not_in_a_crash(power_lost: bo
         assert member.disk.content(path) == bytes(100 * SECTOR_BYTES)
 
 
+@slow_test
 def test_a_client_that_is_never_answered_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Client, "is_done", False)
     violation = simulate(5).violation

@@ -203,10 +203,12 @@ def test_wrong_options_of_the_marker_give_an_error_of_one_line(output):
     assert "Traceback" not in output
 
 
+@slow_test
 def test_shared_cluster_that_cannot_be_restored_is_replaced(output):
     assert outcomes(output, "test_damage.py") == ["PASSED"] * 2, output
 
 
+@slow_test
 def test_report_of_a_failed_test_has_the_logs_of_its_cluster_only(output):
     assert outcomes(output, "test_reports.py") == ["FAILED"] * 3, output
     shared, own, without = (report_of(output, f"test_{name}") for name in ("shared_fails", "own_fails", "without"))
@@ -215,6 +217,7 @@ def test_report_of_a_failed_test_has_the_logs_of_its_cluster_only(output):
     assert "leads term 1" in own
 
 
+@slow_test
 def test_clusters_can_be_used_with_unittest_and_asyncio(output):
     assert outcomes(output, "test_unittest.py") == ["FAILED", "PASSED"], output
     assert "logs of the raftkv cluster" in report_of(output, "Test.test_failure")

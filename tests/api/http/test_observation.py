@@ -13,6 +13,7 @@ import pytest
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.testing import RaftCluster
 from raftkv.view.moment import Member
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.settings import STEADY
 
@@ -110,6 +111,7 @@ def test_setting_removes_the_page_and_its_data():
                 get(cluster.nodes[0], path)
 
 
+@slow_test
 def test_data_need_a_user_and_tls_where_clients_do():
     with RaftCluster(3, STEADY, tls=True, users={"ann": "secret"}) as cluster:
         node = cluster.nodes[0]

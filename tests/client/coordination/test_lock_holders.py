@@ -8,6 +8,7 @@ import threading
 
 import pytest
 
+from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, wait_until
 
 HOLDER = """
@@ -77,6 +78,7 @@ def hold(start, addresses):
     return hold
 
 
+@slow_test
 def test_resumed_holder_knows_that_it_has_lost_the_lock(client, hold):
     holder = hold("paused", 3)
     assert holder.ask() == "True False"

@@ -12,6 +12,7 @@ import pytest
 from raftkv import AsyncClient, Client, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.coordination import holding
 from raftkv.client.coordination.once import Once
+from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT
 
 
@@ -122,6 +123,7 @@ def test_function_runs_in_one_of_several_clients(addresses, name):
         assert sorted(threads.map(run, range(4))) == [(False, 1)] * 3 + [(True, 1)]
 
 
+@slow_test
 def test_function_runs_elsewhere_after_a_death_or_an_exception(addresses, client, name):
     with killed_afterwards(addresses, f"client.run_once({name!r}, hang, ttl=2)"):
         pass

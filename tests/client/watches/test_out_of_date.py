@@ -50,6 +50,7 @@ def test_refresh_ends_at_the_timeout_if_no_member_reports_progress(nodes, monkey
             times_out(mirror.refresh, "no member has sent the latest changes")
 
 
+@slow_test
 def test_restore_from_a_backup_ends_watches_and_mirrors(lone, tmp_path):
     [node] = lone.nodes
     with lone.client(timeout=3) as client:

@@ -8,7 +8,7 @@ import pytest
 from raftkv.local.process import wait_until
 from raftkv.playground import requests
 from raftkv.playground.cluster import Impossible
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 
 SECONDS = 30
 
@@ -52,6 +52,7 @@ def latest_requests(view):
     return [(request["kind"], request["value"], request["state"]) for request in view["playground"]["requests"]]
 
 
+@slow_test
 def test_lesson_on_elections_can_be_completed(session):
     view = take(session, 0)
     assert all(reasons(view))
