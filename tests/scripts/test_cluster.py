@@ -9,6 +9,7 @@ import sys
 import threading
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -139,29 +140,35 @@ def test_start_says_when_it_begins_or_goes_on_with_another_cluster(stopped: Clon
     assert line in back.stderr
 
 
+@pytest.fixture
+def pid_file(cluster: Clone) -> Path:
+    """That of a node that has been stopped."""
+    assert cluster.script("stop_cluster.sh").status == 0
+    return cluster.node_directory(1).with_suffix(".pid")
+
+
 @long_test
-def test_stop_leaves_a_process_alone_that_has_got_the_pid_of_a_node(stopped: Clone) -> None:
+def test_stop_leaves_a_process_alone_that_has_got_the_pid_of_a_node(clone: Clone, pid_file: Path) -> None:
     """Even if that process is a node of another directory."""
     program = "import time\nwhile True: time.sleep(60)"
     words = [sys.executable, "-c", program, "raft_node.py", "1", "--data-dir", "elsewhere"]
-    pid_file = stopped.node_directory(1).with_suffix(".pid")
     with subprocess.Popen(words) as stranger:
         try:
             pid_file.write_text(f"{stranger.pid}\n")
-            assert_one_line(stopped.script("stop_cluster.sh"), 0, "no node is running")
-            assert_one_line(stopped.script("node.sh", "kill", "1"), 0, "node 1 was dead already")
-            assert_one_line(stopped.script("node.sh", "pause", "1"), 1, "node 1 is not running")
+            assert_one_line(clone.script("stop_cluster.sh"), 0, "no node is running")
+            assert_one_line(clone.script("node.sh", "kill", "1"), 0, "node 1 was dead already")
+            assert_one_line(clone.script("node.sh", "pause", "1"), 1, "node 1 is not running")
             assert stranger.poll() is None
             assert process_state(stranger.pid) != "T"
         finally:
             stranger.kill()
 
 
-def test_a_malformed_pid_file_means_that_the_node_does_not_run(stopped: Clone) -> None:
-    pid_file = stopped.node_directory(1).with_suffix(".pid")
+@slow_test
+def test_a_malformed_pid_file_means_that_the_node_does_not_run(clone: Clone, pid_file: Path) -> None:
     for content in ("", "x", "-1", "99999999"):
         pid_file.write_text(content)
-        assert_one_line(stopped.script("stop_cluster.sh"), 0, "no node is running")
+        assert_one_line(clone.script("stop_cluster.sh"), 0, "no node is running")
     pid_file.unlink()
 
 
