@@ -47,7 +47,7 @@ def test_answer_of_a_leader_that_can_not_serve_reads_is_ignored():
     with FakeCluster() as cluster:
         cluster.elect(0)
         cluster.deluded = 2
-        with pytest.raises(CannotJoin, match=r"none leads \(gave up after 1 s\); name members that are"):
+        with pytest.raises(CannotJoin, match=r"none leads \(gave up after 2 s\); name members that are"):
             find_place(3, None, cluster.addresses, USUAL)
 
 
