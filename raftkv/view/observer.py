@@ -202,6 +202,8 @@ class Observer:
             known.member, known.seen_at = _from_status(reply, address), now
             return
         view: MemberView = json.loads(reply.view)
+        log = view["member"]["log"]
+        log.setdefault("durable", log["last"])  # earlier versions do not tell it
         error = (now - asked_at) / 2
         if view["run"] != known.run or error < known.offset_error + _DRIFT * (now - known.offset_at):
             offset = now - error - view["time"]

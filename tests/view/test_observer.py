@@ -79,6 +79,10 @@ def test_first_moment_has_all_members(observed):
     assert [member["address"] for member in moment["members"]] == ["host:1", "host:2", "host:3"]
 
 
+def test_log_of_an_earlier_version_counts_as_durable(observed):
+    assert [member["log"] for member in observed.moment()["members"]] == [{"last": 1, "durable": 1}] * 3
+
+
 def test_events_of_all_clocks_are_in_the_order_of_time(observed, members):
     now = read_clock()
     members.members[2].note("candidate", now - 3)
