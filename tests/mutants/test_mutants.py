@@ -138,6 +138,7 @@ def test_tests_that_cannot_run_kill_no_mutant(worker) -> None:
     assert "pytest ended with status" in verdict.outcome
 
 
+@slow_test
 def test_a_patch_that_does_not_fit_is_reported(worker) -> None:
     verdict = worker(judge, replace(HARMLESS, patches=(Patch("node/clock.py", "now", "gone", ""),)))
     assert not verdict.killers
@@ -286,7 +287,6 @@ def test_a_killed_mutant_counts_until_its_code_or_the_test_changes(monkeypatch, 
     assert not records.holds(mutant)
 
 
-@slow_test
 def test_the_program_succeeds_if_all_are_killed(capsys) -> None:
     killed = Verdict(HARMLESS, ("tests/test_it.py::test_it",), "", 1.0)
     assert summarize([killed], "", 1.0) == 0

@@ -25,11 +25,9 @@ from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Finished, Node, run, wait_until
 from tests.support.rolling import Writers, restart_each
 
-pytestmark = pytest.mark.builtin_transport  # TLS between members
+pytestmark = [pytest.mark.builtin_transport, slow_test]  # TLS between members; all tests need the fixture `cluster`
 
 NAME = "member.raftkv"
-
-pytestmark = slow_test  # all tests need the fixture `cluster`
 
 
 @pytest.fixture(scope="module")
