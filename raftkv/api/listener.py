@@ -37,7 +37,7 @@ from raftkv.raft.log import InvariantBroken
 from raftkv.rpc import headers
 from raftkv.rpc import server as rpc
 from raftkv.rpc.call import Call, Receiver
-from raftkv.rpc.connection import Http1Refusal, Method, ServerConnection
+from raftkv.rpc.connection import Http1Refusal, ServerConnection
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Methods, Run
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
@@ -140,13 +140,14 @@ class Listener:
             limits.share_per_address,
             self._is_member,
             refusal_at,
+            run_queued,
+            speak_http2,
         )
         self.listen_unix = self._rpc.listen_unix
         self._speak_http1 = speak_http1
-        self.client_loop = self._rpc.add_loop("clients", run_queued, connections)
-        self._rpc.default_loop = self.client_loop
+        assert self._rpc.default_loop is not None
+        self.client_loop = self._rpc.default_loop
         self.entries_loop = self._rpc.add_loop("entries", run_queued)
-        self._rpc.pages = None if speak_http2 is None else Method(speak_http2, self.client_loop)
         calls, streams = limits.max_waiting_calls, limits.max_streams
         more, submit = _WAITING_FOR_EACH * calls, self.client_loop.submit
         too_many = f"{calls} calls are in progress and {more} wait already (MAX_WAITING_CALLS)"

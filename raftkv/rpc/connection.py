@@ -65,6 +65,7 @@ class ConnectionHost(Protocol):
     """The connection's server."""
 
     default_loop: Loop | None
+    handshake_loop: Loop | None
     tls: ServerTls | None
     """None: the server has no certificate."""
     pinged: dict[ServerConnection, None]
@@ -121,6 +122,7 @@ class _Refusing:
     If it closed the connection instead, grpcio would connect again at once, without end."""
 
     tls: ServerTls | None = None
+    handshake_loop: Loop | None = None
 
     def __init__(self, host: ConnectionHost, reason: str) -> None:
         self.default_loop, self.speak_http1, self.pinged = host.default_loop, host.speak_http1, host.pinged
@@ -374,7 +376,7 @@ class ServerConnection(Http2Connection):
             self._beginning = b""
             self.socket = secure
             if not secure.is_member:
-                self._next_loop = tls.loop  # only until the first request
+                self._next_loop = self._host.handshake_loop  # only until the first request
             self._go_on(lambda: self.can_read(self.heard_at))
         elif beginning[:size] == frames.PREFACE:
             self._beginning = None

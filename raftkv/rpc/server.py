@@ -21,7 +21,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from raftkv.rpc import StatusCode
-from raftkv.rpc.call import Receiver
+from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, Method, ServerConnection
 from raftkv.rpc.counting.limits import Arriving, Deadlines, Limits
 from raftkv.rpc.headers import RequestHeaders
@@ -70,17 +70,18 @@ class Server:
             connection.is_member
         ),
         refusal_at: Callable[[Audience, RequestHeaders], str] = lambda audience, request: "",
+        run_queued: Callable[[], None] | None = None,
+        speak_http2: Callable[[Call], Receiver] | None = None,
     ) -> None:
         """`find` returns the method of a path. `fail` gets an exception that must stop the process, `note_bug` one that
         has only ended a connection. `max_calls` limits the concurrent calls of a connection. `max_message_bytes` limits
-        the size of a request. Without `tls`, all connections are plain."""
+        the size of a request. Without `tls`, all connections are plain. With `run_queued`, clients get a loop of their
+        own, which calls it after it has read all data that had arrived."""
         arriving = Arriving(max(_ARRIVING_BYTES, 2 * max_message_bytes), share_per_address, max_message_bytes)
         self.limits = Limits(max_message_bytes, max_calls, arriving, Deadlines())
         self.find = find
         self.note_bug = note_bug
         self.speak_http1 = speak_http1 or Http1Refusal
-        self.pages: Method | None = None
-        """Handles the requests of HTTP/2 that are not gRPC."""
         self.tls = tls
         self._max_connections = max_connections
         self._max_per_address = max_connections_per_address
@@ -103,19 +104,21 @@ class Server:
         """(loop, direction) -> bytes on connections that have ended."""
         self._ended = threading.Condition()
         self._fail = fail
-        self.default_loop: Loop | None = None
-        """The loop for clients' connections. It also gets connections that have sent much data without a call, or have
-        called an unknown method."""
         self._acceptor_loop = Loop("acceptor", lambda: None, fail, self._tick)
         self._loops = [self._acceptor_loop]
-        if tls is not None:
-            tls.loop = self.add_loop("handshakes")
+        self.handshake_loop = None if tls is None else self.add_loop("handshakes")
+        """Does only the TLS handshakes of clients. In a shared loop, many at once would delay heartbeats and calls."""
+        self.default_loop = None if run_queued is None else self.add_loop("clients", run_queued, max_connections)
+        """The loop for clients' connections. It also gets connections that have sent much data without a call, or have
+        called an unknown method."""
+        self._pages = None if speak_http2 is None else Method(speak_http2, self.default_loop)
+        """Handles the requests of HTTP/2 that are not gRPC."""
         self._checked_at = 0.0
         self._is_pausing = True
         """Whether no connections are accepted at the moment."""
 
     def find_page(self, path: str) -> Method | None:
-        return self.pages if self.find(path) is None else None
+        return self._pages if self.find(path) is None else None
 
     def add_loop(self, name: str, work: Callable[[], None] = lambda: None, max_connections: int | None = None) -> Loop:
         """Create another loop for the connections of methods that are registered with it. Call this before `start`."""

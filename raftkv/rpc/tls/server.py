@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.contexts import (
     DEFAULT_POLICY,
@@ -157,9 +156,6 @@ class ServerTls:
         self.needs_clients = clients is not None and not accepts_plain
         """Whether all clients need TLS."""
         self._accepts_plain = accepts_plain
-        self.loop: Loop | None = None
-        """The event loop that does only the TLS handshakes of clients. In a shared loop, many handshakes at once would
-        delay heartbeats and other clients' calls. The server sets this."""
         self._stopping = threading.Event()
 
     def with_members(self, known_members: Callable[[], Members]) -> ServerTls:
