@@ -137,7 +137,7 @@ class Gateway:
         else:
             description = descriptor_pool.Default().FindMethodByName(f"raftkv.{path.replace('/', '.')}")
             call = _JsonCall(response, description, request, self._run_in_background)
-            response.ended = call.end
+            response.at_end(call.end)
             if len(request.body) < _LARGE_BYTES:
                 _carry_out(method, call, request.body, description)
             else:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import h11
 
-from raftkv.api.http.session import MAX_BODY_BYTES, Handle, HttpRequest, Response
+from raftkv.api.http.session import Cors, Handle, HttpRequest, Response
 from raftkv.rpc.call import Call, at_end
 from raftkv.rpc.headers import begin_response
 from raftkv.rpc.sockets.accounts import Account
@@ -15,12 +15,13 @@ from raftkv.rpc.sockets.accounts import Account
 class Http2Exchange:
     """Receives the request's body (rpc.call.Receiver), and sends the response (session.Responder)."""
 
-    def __init__(self, call: Call, handle: Handle, max_body_bytes: int = MAX_BODY_BYTES) -> None:
+    def __init__(self, call: Call, handle: Handle, max_body_bytes: int, cors: Cors) -> None:
         self._call = call
         self._handle = handle
         self._max_body_bytes = max_body_bytes
         self._body = bytearray()
-        self._response = Response(self, call.metadata(":method") == "HEAD")
+        self._cors = cors
+        self._is_head = call.metadata(":method") == "HEAD"
 
     @property
     def account(self) -> Account:
@@ -51,8 +52,10 @@ class Http2Exchange:
         path, _, query = self._call.path.partition("?")
         body, self._body = bytes(self._body), bytearray()
         request = HttpRequest(head.method.decode(), path, query, body, head.headers, self._call.common_name)
-        self._handle(request, self._response)
-        at_end(self._call, self._response.ended)
+        self._handle(request, Response(self, self._is_head, self._cors(request)))
+
+    def at_end(self, function: Callable[[], None]) -> None:
+        at_end(self._call, function)
 
     def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None:
         head, data, is_last = b"", b"", False
@@ -70,4 +73,4 @@ class Http2Exchange:
         self._call.cancel()
 
     def _refuse(self, status: int, text: str) -> None:
-        self._response.respond(status, f"{text}\n".encode(), "text/plain", headers=())
+        Response(self, self._is_head, ()).respond(status, f"{text}\n".encode(), "text/plain")

@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import Callable, Iterable
 
-from raftkv.api.http.session import HttpRequest, Response
+from raftkv.api.http.session import ANY_SITE, Headers, HttpRequest, Response
 from raftkv.protocol.addresses import canonical, is_numeric
 
 
@@ -20,13 +20,18 @@ class Origins:
         self._allowed = frozenset(origin.strip(" /").lower() for origin in allowed.split(","))
         self._addresses = addresses
 
+    def cors_headers(self, request: HttpRequest) -> Headers:
+        """The headers that let the page of an admitted request read the response."""
+        if "*" in self._allowed:
+            return ANY_SITE
+        origin = _header(request, b"origin")
+        return (("Access-Control-Allow-Origin", origin), ("Vary", "Origin")) if origin else ()
+
     def admit(self, request: HttpRequest, response: Response) -> bool:
         """Return whether the request may be carried out. If not, it has been refused."""
         if "*" in self._allowed:
             return True
-        fields = dict(request.headers)
-        origin, host = (fields.get(name, b"").decode("ascii", "backslashreplace") for name in (b"origin", b"host"))
-        response.cors_headers = (("Access-Control-Allow-Origin", origin), ("Vary", "Origin")) if origin else ()
+        origin, host = _header(request, b"origin"), _header(request, b"host")
         if not origin or origin.lower() in self._allowed or self._is_own(origin.lower(), host.lower()):
             return True
         text = f"the setting CORS does not allow pages of {origin} to use this API"
@@ -46,7 +51,11 @@ class Origins:
 
 def names_one_of(request: HttpRequest, hosts: Iterable[str]) -> bool:
     """Whether the request's header `Host` has one of these names."""
-    return _name(dict(request.headers).get(b"host", b"").decode("ascii", "backslashreplace")) in map(_name, hosts)
+    return _name(_header(request, b"host")) in map(_name, hosts)
+
+
+def _header(request: HttpRequest, name: bytes) -> str:
+    return dict(request.headers).get(name, b"").decode("ascii", "backslashreplace")
 
 
 def _name(address: str) -> str:

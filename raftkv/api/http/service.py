@@ -13,7 +13,7 @@ from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.metrics import Metrics
 from raftkv.api.http.origins import Origins, names_one_of
 from raftkv.api.http.probes import Probes
-from raftkv.api.http.session import MAX_BODY_BYTES, Handle, Http1Connection, HttpRequest, Response
+from raftkv.api.http.session import ANY_SITE, MAX_BODY_BYTES, Handle, Headers, Http1Connection, HttpRequest, Response
 from raftkv.api.ports import ONLY_FOR_MEMBERS
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import ServerConnection
@@ -46,10 +46,16 @@ class HttpApi:
         self._max_body_bytes = max(MAX_BODY_BYTES, 2 * server.limits.max_request_bytes)  # base64 and JSON take more
 
     def begin_http1(self, connection: ServerConnection) -> Http1Connection:
-        return Http1Connection(connection, self._handler_at(connection.port), self._max_body_bytes)
+        return Http1Connection(connection, self._handler_at(connection.port), self._max_body_bytes, self._cors_headers)
 
     def begin_http2(self, call: Call) -> Receiver:
-        return Http2Exchange(call, self._handler_at(call.port), self._max_body_bytes)
+        return Http2Exchange(call, self._handler_at(call.port), self._max_body_bytes, self._cors_headers)
+
+    def _is_call(self, request: HttpRequest) -> bool:
+        return self._has_gateway and self._gateway.serves(request.path)
+
+    def _cors_headers(self, request: HttpRequest) -> Headers:
+        return self._origins.cors_headers(request) if self._is_call(request) else ANY_SITE
 
     def _own_addresses(self) -> list[str]:
         addresses, directory = self._server.host.membership.addresses, self._server.directory
@@ -68,7 +74,7 @@ class HttpApi:
             response.respond(421, b"the host name in the request is not allowed (HTTP_HOSTS)\n", "text/plain")
 
     def _handle(self, request: HttpRequest, response: Response) -> None:
-        is_call = self._has_gateway and self._gateway.serves(request.path)
+        is_call = self._is_call(request)
         if is_call and not self._origins.admit(request, response):
             return
         if request.method == "OPTIONS":

@@ -27,7 +27,7 @@ class HttpRequest(NamedTuple):
 
 
 class HttpCaller:
-    """The part of a request that identifies the user (implements server.access.callers.IncomingCall): the token in the
+    """The part of a request that identifies the user (server.access.callers.CallCredentials): the token in the
     header `Authorization`, or else the client's certificate."""
 
     is_member = False
@@ -43,7 +43,8 @@ class HttpCaller:
         return self._headers.get(b"authorization", b"").decode("latin-1") if name == "authorization" else ""
 
 
-_ANY_SITE: Final = (("Access-Control-Allow-Origin", "*"),)
+Headers = Sequence[tuple[str, str]]
+ANY_SITE: Final = (("Access-Control-Allow-Origin", "*"),)
 _PREFLIGHT: Final = (
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -57,19 +58,22 @@ class Responder(Protocol):
     def account(self) -> Account: ...
     def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None: ...
     def abort(self) -> None: ...
+    def at_end(self, function: Callable[[], None]) -> None: ...
 
 
 class Response:
     """Sends the response to one request, either whole (`respond`) or as a stream of pieces (`begin`, `send`, `end`).
     Safe from any thread."""
 
-    def __init__(self, session: Responder, is_head: bool) -> None:
+    def __init__(self, session: Responder, is_head: bool, cors_headers: Headers) -> None:
+        """`cors_headers` tell browsers which sites' pages may read the response."""
         self._session = session
         self._is_head = is_head
-        self.ended: Callable[[], None] = lambda: None
-        """Called if the client disconnects before the end of the response. With HTTP/2, also after that end."""
-        self.cors_headers: Sequence[tuple[str, str]] = _ANY_SITE
-        """Tell browsers which sites' pages may read the response."""
+        self._cors_headers = cors_headers
+
+    def at_end(self, function: Callable[[], None]) -> None:
+        """Call the function if the client disconnects before the end of the response. With HTTP/2, also after it."""
+        self._session.at_end(function)
 
     @property
     def account(self) -> Account:
@@ -77,14 +81,10 @@ class Response:
         return self._session.account
 
     def respond(
-        self,
-        status: int,
-        body: bytes,
-        content_type: str = "application/json",
-        headers: Sequence[tuple[str, str]] | None = None,
+        self, status: int, body: bytes, content_type: str = "application/json", headers: Headers | None = None
     ) -> None:
         """`headers` are sent besides Content-Type and Content-Length. None means `cors_headers`."""
-        headers = self.cors_headers if headers is None else headers
+        headers = self._cors_headers if headers is None else headers
         self._session.send(
             self,
             h11.Response(
@@ -97,11 +97,11 @@ class Response:
 
     def allow(self) -> None:
         """Respond to a browser that asks whether a page may send a request (the method OPTIONS)."""
-        self.respond(200, b"", headers=[*self.cors_headers, *_PREFLIGHT])
+        self.respond(200, b"", headers=[*self._cors_headers, *_PREFLIGHT])
 
     def begin(self) -> None:
         """Begin a stream of pieces. Each is sent at once, as an HTTP chunk."""
-        headers = [*self.cors_headers, ("Content-Type", "application/json")]
+        headers = [*self._cors_headers, ("Content-Type", "application/json")]
         self._session.send(self, h11.Response(status_code=200, headers=headers))
 
     def send(self, piece: bytes, sent: Callable[[], None] | None = None) -> None:
@@ -118,14 +118,23 @@ class Response:
 
 
 Handle = Callable[[HttpRequest, Response], None]
+Cors = Callable[[HttpRequest], Headers]
+"""Returns the CORS headers of the response to a request."""
 
 
 class Http1Connection:
     """Receives the connection's bytes (rpc.call.Receiver)."""
 
-    def __init__(self, connection: ServerConnection, handle: Handle, max_body_bytes: int = MAX_BODY_BYTES) -> None:
+    def __init__(
+        self,
+        connection: ServerConnection,
+        handle: Handle,
+        max_body_bytes: int = MAX_BODY_BYTES,
+        cors: Cors = lambda _: ANY_SITE,
+    ) -> None:
         self.connection = connection
         self._handle = handle
+        self._cors = cors
         self._max_body_bytes = max_body_bytes
         self._lock = threading.RLock()
         """Guards `_http`, `_is_reading` and the sending of responses. Reentrant, since `write` may call `sent`, which
@@ -137,6 +146,7 @@ class Http1Connection:
         """Whether a thread is reading requests. It stays true once the connection has to be closed, so that no further
         request is read."""
         self._response: Response | None = None
+        self._at_end: list[Callable[[], None]] = []
 
     @property
     def account(self) -> Account:
@@ -151,9 +161,16 @@ class Http1Connection:
         """The client has disconnected."""
         with self._lock:
             self._http.send_failed()  # h11 then begins no further request
-            response, self._response = self._response, None
-        if response is not None:
-            response.ended()
+            functions, self._response, self._at_end = self._at_end, None, []
+        for function in functions:
+            function()
+
+    def at_end(self, function: Callable[[], None]) -> None:
+        with self._lock:
+            if self._http.our_state is not h11.ERROR:
+                self._at_end.append(function)
+                return
+        function()  # the client has disconnected already
 
     def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None:
         """Send a part of a response. Does nothing if the response has ended: one thread may end a stream while another
@@ -171,7 +188,7 @@ class Http1Connection:
             except h11.LocalProtocolError:
                 return  # the client has disconnected
             if is_over:  # this comes before `write`, after which the client may begin its next request
-                self._response = None
+                self._response, self._at_end = None, []
                 self.connection.set_responding(False)
             self.connection.write(data, sent)
         if is_over:
@@ -225,15 +242,13 @@ class Http1Connection:
     def _respond(self) -> None:
         assert self._request is not None
         method = self._request.method.decode()
-        response = self._response = Response(self, method == "HEAD")
         path, _, query = self._request.target.decode("latin-1").partition("?")
         self.connection.set_responding(True)
         request = HttpRequest(
             method, path, query, bytes(self._body), self._request.headers, self.connection.common_name
         )
+        response = self._response = Response(self, method == "HEAD", self._cors(request))
         self._handle(request, response)
-        if self._http.our_state is h11.ERROR:
-            response.ended()  # the client has disconnected, perhaps before `ended` was set
 
     def _refuse(self, status: int, text: str) -> None:
         """Respond with an error, and close the connection. The caller holds the lock."""

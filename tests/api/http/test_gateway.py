@@ -35,6 +35,9 @@ class Server:
     def closed(self):
         pass
 
+    def at_end(self, function):
+        pass
+
 
 @pytest.fixture
 def server():

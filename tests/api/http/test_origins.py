@@ -22,9 +22,10 @@ def admit(origin, host="10.0.0.1:50051", allowed=""):
     fields = {b"origin": origin, b"host": host.encode()}
     request = HttpRequest("POST", "/v3/kv/range", "", b"", [(name, value) for name, value in fields.items() if value])
     response = Response()
-    is_admitted = Origins(allowed, lambda: ADDRESSES).admit(request, response)
+    origins = Origins(allowed, lambda: ADDRESSES)
+    is_admitted = origins.admit(request, response)
     assert response.status == (None if is_admitted else 403)
-    return is_admitted, dict(getattr(response, "cors_headers", {}))
+    return is_admitted, dict(origins.cors_headers(request))
 
 
 @pytest.mark.parametrize("allowed", ["", "http://a.example"])
