@@ -67,7 +67,7 @@ class Backend:
         self.host = host
         self._link = link
         self._timeout = timeout
-        self.entry_bytes = min(_ENTRY_BYTES, max_batch_bytes // 2)  # leaves room for the encoding
+        self.entry_bytes = min(_ENTRY_BYTES, max_batch_bytes // 2)  # the rest is for the encoding
         self._numbers = itertools.count(1)
         self._open: dict[int, Done] = {}
         """Calls without an outcome. The thread that removes a call responds to it. Removing is atomic, so no call gets

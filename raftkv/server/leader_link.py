@@ -94,7 +94,7 @@ class LeaderLink:
         self._is_open = is_open
         self._max_unanswered = max_unanswered
         self._timeout = timeout
-        self._max_batch_bytes = min(_MAX_BATCH_BYTES, max_batch_bytes // 2)  # leaves room for the encoding
+        self._max_batch_bytes = min(_MAX_BATCH_BYTES, max_batch_bytes // 2)  # the rest is for the encoding
         self._max_batch_operations = max_batch_operations
         self._lock = threading.RLock()  # guards the rest; reentrant because `connect` may call `_ended`
         self._stream: OpenedStream | None = None

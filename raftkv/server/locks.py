@@ -23,7 +23,7 @@ from raftkv.server import failures
 from raftkv.server.access.callers import Caller, Callers
 from raftkv.server.kv import KV
 from raftkv.server.leases.service import LeaseService
-from raftkv.server.methods import Method, Pending, Respond, serve
+from raftkv.server.methods import Method, Pending, Respond
 from raftkv.server.steps import Step, Steps, run_steps, stepwise
 from raftkv.server.watches.deletion import NextChange
 from raftkv.server.watches.hub import EventHub
@@ -315,6 +315,6 @@ def _if_leading(request: elections.ProclaimRequest | elections.ResignRequest, op
 def _ask(method: Method, request: object, caller: Caller) -> Steps[Any]:
     """Return the response to a request. Its failure gets the status UNKNOWN, as in etcd's Lock and Election."""
     try:
-        return (yield partial(serve, method, request, caller))
+        return (yield partial(method, request, caller))
     except RpcError as error:
         raise error.new(StatusCode.UNKNOWN) from None

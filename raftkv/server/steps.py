@@ -18,7 +18,7 @@ from raftkv.server.methods import Respond
 
 T = TypeVar("T")
 Step = Callable[[Respond], object]
-"""Begins something, and calls its argument once with the outcome, from any thread."""
+"""Begins something, and calls its argument once with the outcome, from any thread. It may raise RpcError instead."""
 Steps = Generator[Step, Any, T]
 
 
@@ -31,7 +31,23 @@ def run_steps(steps: Steps[object], respond: Callable[[Any], object] = lambda _:
     except RpcError as error:
         respond(error)
     else:
-        step(partial(run_steps, steps, respond))
+        _begin(step, partial(run_steps, steps, respond))
+
+
+def _begin(step: Step, go_on: Respond) -> None:
+    has_outcome = False
+
+    def resume(outcome: object) -> None:
+        nonlocal has_outcome
+        has_outcome = True
+        go_on(outcome)
+
+    try:
+        step(resume)
+    except RpcError as error:
+        if has_outcome:
+            raise  # from the code that has gone on, which must not go on twice
+        go_on(error)
 
 
 def stepwise(method: Callable[[Any, T, Caller], Steps[object]]) -> Callable[[Any, T, Caller, Respond], None]:

@@ -1,5 +1,7 @@
 """Methods that are generators."""
 
+import pytest
+
 from raftkv.rpc.errors import RpcError
 from raftkv.server import failures
 from raftkv.server.steps import run_steps
@@ -40,3 +42,33 @@ def test_method_may_handle_an_error_and_the_constant_keeps_no_traceback():
 
     run_steps(steps(), responses.append)
     assert (responses, failures.TIMED_OUT.__traceback__) == ([True], None)
+
+
+def refuse(_):
+    raise failures.TIMED_OUT.new()
+
+
+def test_method_gets_the_error_that_a_later_step_raises():
+    waiting, responses = [], []
+
+    def steps():
+        yield waiting.append
+        try:
+            yield refuse
+        except RpcError as error:
+            return error.kind is failures.TIMED_OUT
+
+    run_steps(steps(), responses.append)
+    waiting.pop()(None)
+    assert responses == [True]
+
+
+def test_error_while_responding_causes_no_second_response():
+    responses = []
+
+    def steps():
+        return (yield lambda resume: resume(1))
+
+    with pytest.raises(RpcError):
+        run_steps(steps(), lambda outcome: refuse(responses.append(outcome)))
+    assert responses == [1]

@@ -86,7 +86,7 @@ _RESPONSE: Final = wire.OperationResult.RESPONSE_FIELD_NUMBER << 3 | 2
 _LARGE: Final = b"\0"
 """Stands for a `LargeResponse` in a reply. No message is encoded like this."""
 _MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
-"""Leaves room for the other results of a batch."""
+"""The rest is for the other results of a batch."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
