@@ -112,15 +112,16 @@ class Listener:
         self.bugs = 0
         """The number of exceptions that have ended only the call or the connection that caused them."""
         peers = max(peers, _PEERS_AT_LEAST)  # members may be added later
-        self._pools = {
-            "peer": _pool("peer", 4 * peers),
-            "client": _pool("client", limits.client_threads),
-            "lists": _pool("lists", 1),
-            "responses": _pool("responses", 1),
-            "status-pool": _pool("status-pool", _STATUS_THREADS),
-            "install": _pool("install", peers + 1),
-            "backup": _pool("backup", _BACKUP_THREADS),
+        threads = {
+            "peer": 4 * peers,
+            "client": limits.client_threads,
+            "lists": 1,
+            "responses": 1,
+            "status-pool": _STATUS_THREADS,
+            "install": peers + 1,
+            "backup": _BACKUP_THREADS,
         }
+        self._pools = {name: ThreadPoolExecutor(count, name) for name, count in threads.items()}
         self._transfers = 4 * peers
         """The limit on the number of calls with snapshots, and also on that of calls with backups. It is higher than
         the number of threads, since a new call may begin before the node notices the end of the old one."""
@@ -195,23 +196,16 @@ class Listener:
 
     def pool(self, name: str) -> Run:
         """Return a function that does work in a thread of this pool. An exception stops the node."""
-        return partial(self._submit, name)
+        return partial(self._submit, name, self._fail)
 
     def run_in_background(self, work: Callable[[], None]) -> None:
         """Do work for a client in a thread of the pool "client". An exception stops the node."""
-        self._submit("client", work)
+        self._submit("client", self._fail, work)
 
     def run_call(self, work: Callable[[], None]) -> None:
         """Do the work of a call in a thread of the pool "client". An exception is handled as in any other call
         (`_note_bug`)."""
-
-        def attempt() -> None:
-            try:
-                work()
-            except BaseException as bug:
-                self._note_bug(bug)
-
-        self._submit("client", attempt)
+        self._submit("client", self._note_bug, work)
 
     def responds(self, seconds: float) -> bool:
         """Whether all threads that read connections respond within this time."""
@@ -252,17 +246,17 @@ class Listener:
 
     # ---- threads -----------------------------------------------------------------------------------------------------
 
-    def _submit(self, pool: str, work: Callable[[], None]) -> None:
+    def _submit(self, pool: str, on_bug: Callable[[BaseException], None], work: Callable[[], None]) -> None:
+        def attempt() -> None:
+            try:
+                work()
+            except BaseException as bug:
+                on_bug(bug)
+
         # RuntimeError: the node has stopped, or the system cannot start another thread. In the second case, the pool's
         # other threads do the work.
         with suppress(RuntimeError):
-            self._pools[pool].submit(self._guard, work)
-
-    def _guard(self, work: Callable[[], None]) -> None:
-        try:
-            work()
-        except BaseException as bug:
-            self._fail(bug)
+            self._pools[pool].submit(attempt)
 
     def _note_bug(self, bug: BaseException) -> None:
         """Handle an exception of a call or a connection. It is only logged, since otherwise one client could stop every
@@ -293,7 +287,3 @@ def _raise_descriptor_limit() -> int:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, highest))
         return wanted
     return limit
-
-
-def _pool(name: str, threads: int) -> ThreadPoolExecutor:
-    return ThreadPoolExecutor(threads, thread_name_prefix=name)

@@ -398,8 +398,7 @@ class AppendStream:
     def _respond(self, reply: Reply | None) -> None:
         """Called by the thread that holds the replica's lock, before it applies committed entries."""
         if reply is None:
-            error = _abandoned()
-            fail_call(self._call, error)
+            fail_call(self._call, _abandoned())
             return
         assert isinstance(reply, AppendEntriesReply)
         self._call.send(data := self._peers.encode(reply))

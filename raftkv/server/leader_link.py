@@ -17,12 +17,13 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from raftkv.protocol.operations import REFUSED, Code, Operation, Result, Status, encode_operations
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
 from raftkv.server import failures
+from raftkv.server.backend import Done
 from raftkv.wire import raft_pb2 as wire
 
 METHOD: Final = "/RaftNode/ServeClientStream"
@@ -40,9 +41,6 @@ MAX_WAITING: Final = 5000
 applied yet."""
 
 _APPLIED: Final = (Status.DONE, Status.NOT_DONE, Status.FAILED)
-
-Done = Callable[[Any], None]
-
 
 Connect = Callable[[str, Callable[[bytes], None], Callable[[RpcError], None]], OpenedStream]
 """Opens a stream of METHOD. Takes the address, and functions that receive a message and the stream's end."""

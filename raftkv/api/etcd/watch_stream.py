@@ -152,15 +152,13 @@ class WatchStream:
     def _create(self, request: WatchCreateRequest) -> None:
         start = request.key or b"\0"
         if request.range_end and request.range_end != NO_END and request.range_end <= start:
-            reason = _EMPTY_RANGE
+            self._refuse(_EMPTY_RANGE)
         elif request.watch_id in self._watchers and request.watch_id:
-            reason = _DUPLICATE
+            self._refuse(_DUPLICATE)
         elif request.start_revision < 0:
-            reason = errors.COMPACTED.details
+            self._refuse(errors.COMPACTED.details)
         else:
             self._begin(request, start)
-            return
-        self._refuse(reason)
 
     def _refuse(self, reason: str) -> None:
         """Respond that a watch can't be created."""

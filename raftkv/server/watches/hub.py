@@ -2,8 +2,7 @@
 
 One thread, the hub's, owns all watchers. In each round, it sends each watcher the new changes of its keys. It gets
 copies of them from the thread that applies entries. To read the history, it has to wait for the replica's lock, which
-is also held while the disk syncs. So it does that only if copies may be missing, or
-for watchers that are behind.
+is also held while the disk syncs. So it does that only if copies may be missing, or for watchers that are behind.
 
 A watcher is *live* if it has received all changes up to `EventHub.revision`. It is *behind* if it begins at an old
 revision, or its client reads slowly. Then it gets the changes from the history, some revisions at a time, until it is
