@@ -28,7 +28,7 @@ class User:
 @dataclass(frozen=True, slots=True)
 class AuthRole:
     permissions: Mapping[KeyRange, int] = field(default_factory=dict)
-    """The `Permission` (rights.py) for each range."""
+    """The `PermissionType` (rights.py) for each range."""
 
 
 @dataclass(frozen=True)

@@ -232,8 +232,8 @@ def _found_now(store: Store | RangeCopy, start: bytes, end: bytes | None) -> Ite
 
 
 def _found_in(order: CreationOrder, store: Store | RangeCopy, request: RangeRequest) -> list[Item]:
-    """The items within the limit, and at least one beyond it if there are any, so that `read_range` sets `more` in the
-    response. They are sorted by key, like those of other ranges: `read_range` sorts them by creation afterwards."""
+    """The items within the limit, and at least one beyond it if there are any, so that `select_range` sets `more` in
+    the response. They are sorted by key, like those of other ranges: it sorts them by creation afterwards."""
     first, last = request.min_create_revision, request.max_create_revision
     descends = request.sort_order == RangeRequest.DESCEND
     keys = order.select(first - 1, last if last > 0 else None, request.limit + 1, descends)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Mapping
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -31,7 +31,7 @@ from raftkv.state.etcd.transactions import transact
 from raftkv.state.etcd.writes import check_lease, check_puts, delete_keys, put_key
 from raftkv.state.key_index import sorted_in_pieces
 from raftkv.state.pauses import in_pieces, let_others_run
-from raftkv.state.store import Alarm, Store
+from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _MALFORMED: Final = Result(Status.FAILED, errors.MALFORMED.number)
@@ -197,16 +197,13 @@ def lease_revoke(store: Store, request: rpc.LeaseRevokeRequest) -> rpc.LeaseRevo
 def alarm(store: Store, request: rpc.AlarmRequest) -> rpc.AlarmResponse:
     """Raise or end an alarm. The response contains the alarm, unless there was none to end."""
     given = request.memberID, request.alarm
-    changed: list[Alarm] = []
     if request.action == rpc.AlarmRequest.ACTIVATE:
         store.alarms.add(given)
-        changed = [given]
     elif request.action == rpc.AlarmRequest.DEACTIVATE and given in store.alarms:
         store.alarms.remove(given)
-        changed = [given]
-    return rpc.AlarmResponse(
-        alarms=[rpc.AlarmMember(memberID=member, alarm=cast(Any, kind)) for member, kind in changed]
-    )
+    else:
+        return rpc.AlarmResponse()
+    return rpc.AlarmResponse(alarms=[rpc.AlarmMember(memberID=request.memberID, alarm=request.alarm)])
 
 
 _KINDS: Final[dict[RequestKind, tuple[type[Any], Callable[[Store, Any], Message | LargeResponse]]]] = {
