@@ -140,7 +140,7 @@ class PeerCalls:
             self._host.membership.admit(request)
         except (Malformed, MisdirectedRequest) as error:  # not logged: the sender's next request will be
             raise RpcError(StatusCode.FAILED_PRECONDITION, str(error)) from None
-        self._host.note_pinged(request.candidate_id)
+        self._host.note_reachable(request.candidate_id)
         if request.address:
             with suppress(RpcError):
                 self._copies.prepare(_claim_of(request))

@@ -130,8 +130,7 @@ class NodeRuntime:
         log. `is_new`: this founding member starts for the first time. Most likely there is no leader to wait for, so it
         asks for votes at once. `others` has addresses of members that the log may not have yet. `may_found`: false if
         the operator has said that the cluster exists."""
-        now: Callable[[], float] = clock.now
-        self.now = now
+        self.now: Callable[[], float] = clock.now
         self._has_started = False
         self._round_began_at = self._grace_period_end = 0.0
         self._pause_at = math.inf
@@ -157,7 +156,7 @@ class NodeRuntime:
             storage,
             machine,
             random.Random(os.urandom(16)),
-            now(),
+            self.now(),
             self._send,
             log.info,
             snapshot_policy(config),
@@ -166,12 +165,12 @@ class NodeRuntime:
             lambda: self._checks.comparison.state_replaced(),
         )
         if is_new and isinstance(role := self._replica.raft.role, Follower):
-            role.election_deadline = now()
+            role.election_deadline = self.now()
         self.deadline, self.status, self.leads = self._replica.deadline, self._replica.status, self._replica.leads
         self.lacks_space_for = self._replica.lacks_space_for
-        self.read_under_lease = partial(self._replica.read_under_lease, clock=now)
+        self.read_under_lease = partial(self._replica.read_under_lease, clock=self.now)
         self._recorder = Recorder(self._replica)
-        self._replica_lock: ReplicaLock[Input] = ReplicaLock(self, now, fail)
+        self._replica_lock: ReplicaLock[Input] = ReplicaLock(self, self.now, fail)
         self.delegate, self.enqueue = self._replica_lock.delegate, self._replica_lock.enqueue
         self.is_batching = self._replica_lock.is_batching
         self._receiver = SnapshotReceiver(
@@ -415,8 +414,10 @@ class NodeRuntime:
 
     def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         self._cluster.admitted(request)
+        if isinstance(request, wire.RequestVoteRequest) and not request.last_log_index:
+            self.note_reachable(request.candidate_id)  # a new member has no vote until the leader has reached it
 
-    def note_pinged(self, peer: int) -> None:
+    def note_reachable(self, peer: int) -> None:
         if sender := self._peers.senders.get(peer):
             sender.resume()
             if self.is_leader and not sender.is_reachable:
@@ -434,7 +435,7 @@ class NodeRuntime:
             self._misdirected[key] = why, self.now()
             log.warning("refuses node %d at %s: %s", claimed_id, where, why)
 
-    # ---- with the replica's lock held (replica_lock.Worker) ----------------------------------------------------------
+    # ---- with the replica's lock held (replica_lock.InputProcessor) --------------------------------------------------
 
     def run_round(self, inputs: list[Input], now: float) -> bool:
         self._round_began_at = now

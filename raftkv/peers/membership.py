@@ -114,8 +114,7 @@ class Membership:
 
     def admit(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         """Check the sender and the recipient. Raises MisdirectedRequest or Malformed."""
-        claimed = sender_of(request)
-        header = request.identity if request.HasField("identity") else wire.Identity()
+        claimed, header = sender_of(request), request.identity
         if header.sender and header.sender != claimed:
             raise Malformed(f"a request of node {claimed} can't come from node {header.sender}")
         if header.protocol > self.protocol:

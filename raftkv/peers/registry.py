@@ -24,7 +24,7 @@ from raftkv.protocol.addresses import canonical, is_numeric
 from raftkv.raft.configuration import ChangeRefused, Relocate, changed
 from raftkv.raft.core import NotLeader, Raft
 from raftkv.raft.member import Leader
-from raftkv.raft.messages import RequestVote, RequestVoteReply
+from raftkv.raft.messages import RequestVoteReply
 from raftkv.raft.types import Configuration
 from raftkv.replica.inputs import Input
 from raftkv.rpc.tls.client import Connector
@@ -254,8 +254,6 @@ class PeerRegistry:
     def accepts(self, item: Input) -> bool:
         """Whether the algorithm may get this input. Until the log names a founding member's directory, its vote counts
         only from the one that an earlier version has met."""
-        if isinstance(item, RequestVote) and not item.last.index and item.sender in self.senders:
-            self.senders[item.sender].resume()  # a new member has no vote until the leader has reached it
         if not isinstance(item, RequestVoteReply) or self._raft.configuration.incarnation_of(item.sender):
             return True
         joined, incarnation = self._storage.identity.peers.get(item.sender, (0, item.incarnation))

@@ -5,7 +5,7 @@
     leader                                              follower
     first: leader, term, which snapshot      ----->     is it needed? how much of it has arrived before?
                                              <-----     the offset from which it is needed
-    chunks, at most WINDOW pending        ----->     checked, and appended to a file
+    chunks, at most WINDOW pending           ----->     checked, and appended to a file
                                              <-----     the offset up to which it has arrived
     ...
                                              <-----     the Raft algorithm's reply, once the file is checked and synced

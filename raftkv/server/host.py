@@ -109,7 +109,7 @@ class Host(Protocol):
     def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         """A peer's request is about to be submitted. It may be this member's first sign of its cluster."""
 
-    def note_pinged(self, peer: int) -> None:
+    def note_reachable(self, peer: int) -> None:
         """The peer runs. If it has just started, it need not wait for a back-off, or for the next heartbeat."""
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:

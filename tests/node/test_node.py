@@ -533,6 +533,19 @@ def test_snapshot_for_a_member_without_an_address_fails_at_once(new_members, mon
     monkeypatch.undo()
 
 
+@plain_only
+@pytest.mark.parametrize(("last_index", "reachable"), [(0, [2]), (1, [])])
+def test_vote_request_of_an_empty_member_counts_like_its_ping(
+    new_members, monkeypatch: pytest.MonkeyPatch, last_index: int, reachable: list[int]
+) -> None:
+    node, noted = new_members(3).open(1), list[int]()
+    monkeypatch.setattr(node, "note_reachable", noted.append)
+
+    node.note_admitted(wire.RequestVoteRequest(term=1, candidate_id=2, last_log_index=last_index))
+
+    assert noted == reachable
+
+
 def test_node_responds_unless_a_thread_holds_the_replica_lock_for_long(steady: Members) -> None:
     steady.start()
     node = steady.elect(1)

@@ -185,7 +185,7 @@ class FakeHost:
     def note_admitted(self, request: object) -> None:
         pass
 
-    def note_pinged(self, peer: int) -> None:
+    def note_reachable(self, peer: int) -> None:
         pass
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
