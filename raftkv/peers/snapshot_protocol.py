@@ -39,7 +39,7 @@ WINDOW: Final = 32
 to 8 MiB in a round trip."""
 
 
-class BrokenOff(Exception):
+class TransferAborted(Exception):
     """This stream can't continue. The leader may continue the transfer with another stream."""
 
 
@@ -174,9 +174,9 @@ class IncomingSnapshot:
     def take(self, stream: int, request: wire.InstallSnapshotRequest) -> int:
         """Append a chunk. Returns the offset up to which the snapshot has arrived.
 
-        Raises BrokenOff if a newer stream has taken over, if the file was discarded, or if a chunk before this one is
-        missing. Raises Malformed if the chunk is damaged. Raises StorageError if it can't be written; then the file is
-        discarded.
+        Raises TransferAborted if a newer stream has taken over, if the file was discarded, or if a chunk before this
+        one is missing. Raises Malformed if the chunk is damaged. Raises StorageError if it can't be written; then the
+        file is discarded.
         """
         data, end = request.data, request.offset + len(request.data)
         with self._lock:
@@ -184,7 +184,7 @@ class IncomingSnapshot:
             if end <= writer.size:
                 return writer.size  # it has arrived already
             if request.offset != writer.size:
-                raise BrokenOff(f"a chunk begins at {request.offset} instead of {writer.size}")
+                raise TransferAborted(f"a chunk begins at {request.offset} instead of {writer.size}")
             if end > offer.size or google_crc32c.value(data) != request.data_checksum:
                 raise Malformed(f"the chunk at {request.offset} is damaged")
             try:
@@ -195,15 +195,15 @@ class IncomingSnapshot:
             return writer.size
 
     def is_complete(self, stream: int) -> bool:
-        """Whether the whole snapshot has arrived. Raises BrokenOff if a newer stream has taken over, or if the file was
-        discarded."""
+        """Whether the whole snapshot has arrived. Raises TransferAborted if a newer stream has taken over, or if the
+        file was discarded."""
         with self._lock:
             writer, offer = self._require(stream)
             return writer.size == offer.size
 
     def finish(self, stream: int) -> SnapshotWriter:
-        """Make the complete snapshot durable, and return its file. Raises BrokenOff like `is_complete`. If the checksum
-        is wrong (Malformed) or the disk fails (StorageError), the file is discarded."""
+        """Make the complete snapshot durable, and return its file. Raises TransferAborted like `is_complete`. If the
+        checksum is wrong (Malformed) or the disk fails (StorageError), the file is discarded."""
         with self._lock:
             writer, offer = self._require(stream)
             if writer.checksum != offer.checksum:
@@ -238,7 +238,7 @@ class IncomingSnapshot:
 
     def _require(self, stream: int) -> tuple[SnapshotWriter, Offer]:
         if stream != self._stream or self._writer is None or self._offer is None:
-            raise BrokenOff("a newer stream has taken over, or the file was discarded")
+            raise TransferAborted("a newer stream has taken over, or the file was discarded")
         return self._writer, self._offer
 
     def _discard(self) -> None:

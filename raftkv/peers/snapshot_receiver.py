@@ -17,9 +17,9 @@ from typing import Final, Protocol
 from raftkv.peers.conversion import Malformed
 from raftkv.peers.membership import Membership
 from raftkv.peers.snapshot_protocol import (
-    BrokenOff,
     IncomingSnapshot,
     Offer,
+    TransferAborted,
     arrived_to_wire,
     install_reply_to_wire,
 )
@@ -93,8 +93,8 @@ class SnapshotReceiver:
                 yield arrived_to_wire(status.term, self._incoming.take(stream, chunk))
             self._host.submit(self._finish(stream, offer.message))
             yield self._final(wait(_INSTALL_TIMEOUT))
-        except BrokenOff as broken_off:
-            raise RpcError(StatusCode.ABORTED, str(broken_off)) from None
+        except TransferAborted as aborted:
+            raise RpcError(StatusCode.ABORTED, str(aborted)) from None
         except Malformed as malformed:
             raise RpcError(StatusCode.DATA_LOSS, str(malformed)) from None
         except StorageError as error:
@@ -136,5 +136,5 @@ class _StoppableReader:
 
     def read(self, offset: int, length: int) -> bytes:
         if self.is_stopping():
-            raise BrokenOff("the node is stopping")
+            raise TransferAborted("the node is stopping")
         return self.reader.read(offset, length)

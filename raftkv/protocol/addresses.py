@@ -11,7 +11,7 @@ from typing import Final
 
 RANGE: Final = re.compile(r"\{(0|[1-9][0-9]{0,5})\.\.(0|[1-9][0-9]{0,5})\}")
 """Several addresses in one word, as in `kv-{0..2}.kv:50051`. Some shells expand it before the program sees it."""
-_MOST_IN_RANGE: Final = 100
+_MAX_IN_RANGE: Final = 100
 
 
 class AddressError(ValueError):
@@ -100,8 +100,8 @@ def _expand(word: str) -> list[str]:
     if match is None:
         return [word]
     numbers = range(int(match[1]), int(match[2]) + 1)
-    if not 0 < len(numbers) <= _MOST_IN_RANGE:
-        raise AddressError(f"{word!r}: {match[0]} must stand for 1 to {_MOST_IN_RANGE} numbers, as {{0..2}} does")
+    if not 0 < len(numbers) <= _MAX_IN_RANGE:
+        raise AddressError(f"{word!r}: {match[0]} must stand for 1 to {_MAX_IN_RANGE} numbers, as {{0..2}} does")
     return [f"{word[: match.start()]}{number}{word[match.end() :]}" for number in numbers]
 
 

@@ -20,12 +20,12 @@ T = TypeVar("T")
 
 PIECE: Final = 1000
 """The number of keys that are merged in one step. Each step holds the lock for one to two milliseconds."""
-_MOST_AT_ONCE: Final = 10_000
+_MAX_AT_ONCE: Final = 10_000
 """A step merges more than PIECE keys if clients have changed further keys since the last step, but never more than
 this."""
 _SHARE_S: Final = 0.04
 """How many seconds of each tick may be spent on merging while no reader waits for it."""
-_MOST_WHILE_READ: Final = 20_000
+_MAX_WHILE_READ: Final = 20_000
 """The most changed keys that may stay unmerged while clients read ranges, since each read has to search all of them."""
 _MANY: Final = 100_000
 """If more keys than this have changed, each read of a range waits until they are merged: to search them would hold the
@@ -59,7 +59,7 @@ class Sorter:
         """Whether a reader of this range has to wait (`run_when_sorted`). The caller holds the replica's lock."""
         self._last_read = time.monotonic()
         changed = len(machine.index.changed)
-        return changed > _MANY or (changed > _MOST_WHILE_READ and len(machine.index.changed_within(start, end)) > PIECE)
+        return changed > _MANY or (changed > _MAX_WHILE_READ and len(machine.index.changed_within(start, end)) > PIECE)
 
     def run_when_sorted(self, task: Callable[[], None]) -> None:
         """Call `task` once the changed keys are merged. Safe from any thread."""
@@ -75,9 +75,9 @@ class Sorter:
             machine.index.was_searched = False
             most = 0
         elif time.monotonic() - self._last_read < _RECENTLY_S:
-            most = _MOST_WHILE_READ
+            most = _MAX_WHILE_READ
         else:
-            most = _MOST_WHILE_READ + len(machine)  # no reader needs the order, and merging would slow down writes
+            most = _MAX_WHILE_READ + len(machine)  # no reader needs the order, and merging would slow down writes
         self._revision = revision
         until = time.monotonic() + _SHARE_S
         while changed > most and (tasks or time.monotonic() < until):
@@ -125,5 +125,5 @@ def _merge_some(machine: StateMachine, before: int) -> int:
     """Merge PIECE keys, plus as many as clients have added since the last step. Otherwise a reader would wait forever
     if clients add keys faster than they are merged. `before` is the number of changed keys after the last step."""
     index = machine.index
-    index.merge(min(PIECE + max(len(index.changed) - before, 0), _MOST_AT_ONCE))
+    index.merge(min(PIECE + max(len(index.changed) - before, 0), _MAX_AT_ONCE))
     return len(index.changed)

@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 
 from raftkv.peers.conversion import Malformed
 from raftkv.peers.snapshot_protocol import (
-    BrokenOff,
     IncomingSnapshot,
     Offer,
     OutgoingSnapshot,
+    TransferAborted,
     arrived_to_wire,
     install_reply_to_wire,
     offer_from_wire,
@@ -132,7 +132,7 @@ def test_file_is_durable_before_it_is_handed_over() -> None:
     ends.storage.failure = "no room"
     with pytest.raises(StorageError, match="no room"):
         ends.incoming.finish(ends.stream)
-    with pytest.raises(BrokenOff):
+    with pytest.raises(TransferAborted):
         ends.incoming.finish(ends.stream)
 
 
@@ -203,11 +203,11 @@ def test_chunks_of_an_older_stream_are_refused() -> None:
     ends.connect()
     old_stream, [chunk, *_] = ends.stream, list(ends.under_way)
     ends.connect()
-    with pytest.raises(BrokenOff, match="newer stream"):
+    with pytest.raises(TransferAborted, match="newer stream"):
         ends.incoming.take(old_stream, chunk)
-    with pytest.raises(BrokenOff, match="newer stream"):
+    with pytest.raises(TransferAborted, match="newer stream"):
         ends.incoming.is_complete(old_stream)
-    with pytest.raises(BrokenOff, match="newer stream"):
+    with pytest.raises(TransferAborted, match="newer stream"):
         ends.incoming.finish(old_stream)
     assert ends.run() == ends.data
 
@@ -224,7 +224,7 @@ def test_repeated_chunk_is_written_once() -> None:
 def test_chunk_out_of_order_ends_the_stream() -> None:
     ends = Ends(b"x" * 50)
     ends.connect()
-    with pytest.raises(BrokenOff, match="instead of"):
+    with pytest.raises(TransferAborted, match="instead of"):
         ends.incoming.take(ends.stream, ends.under_way[1])
     assert ends.connect() == 0
     assert ends.run() == ends.data
@@ -236,7 +236,7 @@ def test_partial_file_is_discarded_when_the_node_stops() -> None:
     ends.step()
     ends.incoming.close()
     assert content(ends.files[0]) == b""
-    with pytest.raises(BrokenOff):
+    with pytest.raises(TransferAborted):
         ends.step()
 
 
@@ -253,7 +253,7 @@ def test_partial_snapshot_is_discarded_once_its_entries_are_committed_here(commi
     assert ends.incoming.last_index == (9 if is_kept else 0)
     assert content(ends.files[0]) == (b"x" * 10 if is_kept else b"")
     if not is_kept:
-        with pytest.raises(BrokenOff):
+        with pytest.raises(TransferAborted):
             ends.step()
 
 

@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING
 
 from raftkv.peers.conversion import Malformed
 from raftkv.peers.snapshot_protocol import (
-    BrokenOff,
     IncomingSnapshot,
     Offer,
     OutgoingSnapshot,
+    TransferAborted,
     arrived_to_wire,
     install_reply_to_wire,
     offer_from_wire,
@@ -281,7 +281,7 @@ class SnapshotStreams:
         with self._member.aside():
             try:
                 yield
-            except BrokenOff:
+            except TransferAborted:
                 why = "refused, as the chunks do not follow each other"
             except Malformed as error:
                 raise Violation(f"{self._member.name} finds that a snapshot is damaged: {error}") from None
