@@ -76,6 +76,10 @@ class RaftCluster:
         self._size = size
         self._settings = {**SETTINGS, **(settings or {})}
         self._has_tls = tls
+        transport = os.environ.get("RAFTKV_TRANSPORT") or self._settings.get("TRANSPORT")
+        self._uses_grpcio = str(transport).lower() == "grpcio"
+        if tls and size > 1 and self._uses_grpcio:
+            raise ValueError("the transport grpcio has no TLS between members: use size=1, or the transport builtin")
         self._users = None if users is None else {_ROOT: _ROOT, **users}
         self.ca: Path | None = None
         """The path of the CA certificate, for clients that you create yourself; None without TLS."""
@@ -101,7 +105,7 @@ class RaftCluster:
         try:
             settings = self._settings
             if self._has_tls:
-                settings = {**tls_settings(make_certificate(directory)), **settings}
+                settings = {**self._tls_settings(directory), **settings}
                 self.ca = Path(str(settings["TLS_CA"]))
             if self._users is not None:
                 settings = {"BCRYPT_COST": 4, **settings}
@@ -117,6 +121,14 @@ class RaftCluster:
             self._explain(error)
             self.close()
             raise
+
+    def _tls_settings(self, directory: Path) -> dict[str, str]:
+        has_own_files = {"TLS_CERT", "TLS_KEY", "TLS_CA"} <= self._settings.keys()
+        settings = tls_settings(Path(str(self._settings["TLS_CERT"])) if has_own_files else make_certificate(directory))
+        if self._uses_grpcio:  # it has neither TLS between members nor optional certificates of clients
+            del settings["PEER_TLS_NAME"]
+            settings["CLIENT_CERTS"] = "off"
+        return settings
 
     def _set_access(self, access: Access) -> None:
         for node in self.nodes:

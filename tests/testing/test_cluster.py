@@ -274,3 +274,23 @@ def test_cluster_uses_the_certificate_of_its_settings(tmp_path):
         client.set("key", "value")
         assert cluster.ca == own
         assert cluster.client().get("key") == b"value"
+
+
+def test_no_certificate_is_made_if_the_settings_name_the_files(tmp_path):
+    own = make_certificate(tmp_path)
+    settings = {"TLS_CERT": own, "TLS_KEY": own.with_suffix(".key"), "TLS_CA": own}
+    with RaftCluster(1, settings, tls=True) as cluster:
+        assert not [*cluster.nodes[0].data_dir.parent.glob("tls.*")]
+
+
+def test_one_node_has_tls_on_grpcio(monkeypatch):
+    monkeypatch.delenv("RAFTKV_TRANSPORT", raising=False)
+    with RaftCluster(1, {"TRANSPORT": "grpcio"}, tls=True) as cluster:
+        cluster.client().set("key", "value")
+        assert cluster.client().get("key") == b"value"
+
+
+def test_several_nodes_with_tls_on_grpcio_are_refused(monkeypatch):
+    monkeypatch.setenv("RAFTKV_TRANSPORT", "grpcio")
+    with pytest.raises(ValueError, match="grpcio has no TLS between members: use size=1"):
+        RaftCluster(tls=True)
