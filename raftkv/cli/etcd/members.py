@@ -89,9 +89,7 @@ def initial_cluster(name: str, listed: str, advertised: str) -> InitialCluster:
     """The arguments are the values of --name, --initial-cluster and --initial-advertise-peer-urls; the last two may be
     empty. Raises WrongUsage."""
     own = address_in(advertised or DEFAULT_PEER_URL, "--initial-advertise-peer-urls")
-    if not listed:
-        listed = f"{name}={advertised or DEFAULT_PEER_URL}"
-    peers = parse_peers(listed)
+    peers = parse_peers(listed or f"{name}={advertised or DEFAULT_PEER_URL}")
     found = next((peer for peer in peers if peer.name == name), None)
     if found is None:
         names = ", ".join(peer.name for peer in peers if peer.name)

@@ -53,6 +53,8 @@ class Command:
     `program`."""
     details: str = ""
     """Additional text of `HELP command`."""
+    example: str = ""
+    """Valid words after the name, for the error if too many are given."""
     complete: Callable[[tuple[bytes, ...]], tuple[bytes, ...]] = lambda given: given
     """Called by the main thread with the words, before `run`. It may ask the user for missing words."""
     waits_for: str = ""
@@ -257,8 +259,9 @@ COMMANDS: Final = {
         Command(
             *("ADD id=address", "add a member, to be started with --join; or change a member's address", _add, (1, 1)),
             changes=True,
+            example="4=10.0.0.4:50051",
         ),
-        Command("REMOVE id", "remove a member", _remove, (1, 1), changes=True),
+        Command("REMOVE id", "remove a member", _remove, (1, 1), changes=True, example="4"),
         Command(
             *("USER action", "users, and their passwords", user, (0, 3)),
             changes=True,
@@ -431,8 +434,8 @@ def advice(command: Command, given: Sequence[str]) -> str:
     if command.name == "DEL":
         has_option = any(word.startswith("--") for word in given)
         return ("" if has_option else ", and quotes around a key with blanks in it") + f"; {_DELETE_SEVERAL}"
-    if command.name in ("ADD", "REMOVE"):  # an address there is the member's, not the one to connect to
-        return f", as in {command.name} " + ("4=10.0.0.4:50051" if command.name == "ADD" else "4")
+    if command.example:  # before the next hint: an address after ADD or REMOVE is the member's, not one to connect to
+        return f", as in {command.name} {command.example}"
     for word in filter(LIKE_AN_ADDRESS.fullmatch, given):
         if not command.names_key or "." in word or word.startswith("localhost:"):  # a key such as user:1 is none
             return f"; the address goes before the command: {program_name()} {word} {command.short_usage}"

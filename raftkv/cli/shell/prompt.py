@@ -106,7 +106,7 @@ class CompletionWords(Completer):
             case "id=address":
                 words = (f"{id}={address}" for id, address in sorted(self._addresses.items()))
             case "command":
-                return [name for name in COMMANDS if name.startswith(typed.upper())]
+                return self._words_after([], typed)
             case _:
                 words = ()
         return [word for word in words if word.startswith(typed)]
