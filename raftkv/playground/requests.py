@@ -75,8 +75,9 @@ class PlaygroundRequests:
         def done(reply: bytes, status: RpcError) -> None:
             self._end(request, *_outcome(reply, status, value))
 
-        asked = ServeClientRequest(get=key.encode())
-        if value is not None:
+        if value is None:
+            asked = ServeClientRequest(get=key.encode())
+        else:
             asked = ServeClientRequest(request=f"SET {key} {value}")
         if node.is_running:
             PLAIN.call(node.address, "ServeClient", asked.SerializeToString(), done, silence_s=_SECONDS)
