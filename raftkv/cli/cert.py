@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import Parser, path, whole_number
-from raftkv.cli.certificates import load_ca, new_ca, new_certificate
 from raftkv.cli.program import Failed, exit_status, print_result
+from raftkv.node.certificates import load_ca, new_ca, new_certificate
 
 _PROGRAM: Final = "raftkv cert"
 _CA_NAME: Final = "ca"

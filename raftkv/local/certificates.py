@@ -13,7 +13,7 @@ def tls_settings(cert: Path) -> dict[str, str]:
 
 def make_certificate(directory: Path) -> Path:
     """Create the self-signed certificate tls.crt and its key tls.key."""
-    from raftkv.cli.certificates import new_certificate  # here, because the import takes 30 ms
+    from raftkv.node.certificates import new_certificate  # here, because the import takes 30 ms
 
     cert = directory / "tls.crt"
     new_certificate("raftkv-test", ["localhost", "127.0.0.1", "::1"], 3650, None).save(cert, cert.with_suffix(".key"))

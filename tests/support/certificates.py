@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.cli.certificates import new_ca, new_certificate
+from raftkv.node.certificates import new_ca, new_certificate
 from raftkv.rpc.tls.files import Pair, PemFile
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
 

@@ -88,7 +88,7 @@ def _self_signed(flags: Flags, side: str, urls: Sequence[str]) -> tuple[str, str
     with suppress(TlsError):
         own_certificate(Pair(PemFile("", cert), PemFile("", key)))
         return str(cert), str(key)
-    from raftkv.cli.certificates import new_certificate  # here, because the import takes 30 ms
+    from raftkv.node.certificates import new_certificate  # here, because the import takes 30 ms
 
     years = flags.get("self-signed-cert-validity", "1")
     if not (years.isdecimal() and 0 < int(years) <= 1000):

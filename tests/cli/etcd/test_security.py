@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 
-from raftkv.cli.certificates import CertifiedKey
+from raftkv.node.certificates import CertifiedKey
 from tests.support.certificates import Authority, Files
 from tests.support.etcd_calls import Calls
 from tests.support.etcd_program import Machine
