@@ -78,12 +78,12 @@ def _make(arguments: argparse.Namespace) -> str:
         use = f"nodes and clients need {ca}; keep {ca_key} away from them"
     else:
         try:
-            authority = load_ca(ca.read_bytes(), ca_key.read_bytes())
+            issuer = load_ca(ca.read_bytes(), ca_key.read_bytes())
         except OSError as error:
             raise Failed(f"{error.filename}: {error.strerror}; run `{_PROGRAM} authority`, or give --dir") from None
         except ValueError as error:
             raise Failed(f"{ca} and {ca_key}: {error}; make a new CA in another directory") from None
-        made = new_certificate(arguments.name, arguments.hosts, min(arguments.days, authority.days_left()), authority)
+        made = new_certificate(arguments.name, arguments.hosts, min(arguments.days, issuer.days_left()), issuer)
         use = f"a client's options: --cacert {ca} --cert {cert} --key {key}"
         if arguments.hosts:
             use = f"for {', '.join(arguments.hosts)}\n"

@@ -23,7 +23,7 @@ from raftkv.doctor.report import Report, lease_wait_text
 from raftkv.view.moment import Moment
 
 
-class LockWaiter(NamedTuple):
+class LockHolder(NamedTuple):
     """The key and the fencing token of a client that holds a lock (LOCK) or has won an election (ELECT)."""
 
     key: bytes
@@ -58,7 +58,7 @@ class Results(NamedTuple):
 
 
 Row = bytes | None | Entry | HeldLock | NodeStatus | ClusterMember
-Value = str | bytes | None | int | Event | LockWaiter | Results | Report | Moment | Sequence[Row]
+Value = str | bytes | None | int | Event | LockHolder | Results | Report | Moment | Sequence[Row]
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
 
@@ -84,7 +84,7 @@ class TextPrinter:
                 self._write(b"DEL " + _words(key))
             case Event(key=key, value=bytes(new)):
                 self._write(b"SET " + _words(key, new))
-            case LockWaiter():
+            case LockHolder():
                 self._write(value.key + b"\n")
             case Results():
                 for each in (value.succeeded, *value.values):
@@ -203,7 +203,7 @@ def _words(*given: bytes) -> bytes:
 
 def _as_json(value: Value | Row) -> Any:
     match value:
-        case Entry() | Event() | HeldLock() | LockWaiter() | Results():
+        case Entry() | Event() | HeldLock() | LockHolder() | Results():
             return {name: _as_json(item) for name, item in value._asdict().items()}
         case list():
             return [_as_json(item) for item in value]

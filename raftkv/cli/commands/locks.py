@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftkv.cli.commands.programs import CHECK_INTERVAL_S, Held, NotFree, environment_of
-from raftkv.cli.responses import HeldLock, LockWaiter, Value
+from raftkv.cli.responses import HeldLock, LockHolder, Value
 from raftkv.cli.words import UsageError
 from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
@@ -82,7 +82,7 @@ def elect(
 def _held(
     client: Client, holding: Lock | Election, variable: str, name: bytes, program: Sequence[bytes], ttl: int
 ) -> Held | Iterator[Value]:
-    place = LockWaiter(holding.compare().key, holding.token)
+    place = LockHolder(holding.compare().key, holding.token)
     if not program:
         return _until_lost(holding, place)
     environment = environment_of(client)

@@ -120,12 +120,12 @@ class MemberDirectory:
         return self._complete_replacement()
 
     def _complete_replacement(self) -> Path:
-        aside = next(path for number in count(1) if not (path := self.member / f"replaced-{number}").exists())
+        replaced = next(path for number in count(1) if not (path := self.member / f"replaced-{number}").exists())
         with self._stopped(self.files):
             for path in [*self._etcds_files(), *filter(Path.exists, (self.forced, self.files))]:
-                self._move(path, aside / path.relative_to(self.member))
+                self._move(path, replaced / path.relative_to(self.member))
         self._move(self._next, self.files)
-        return aside
+        return replaced
 
     def _refuse_unfinished_restore(self) -> None:
         """Its folder is no file of an installer: the member would begin an empty cluster in place of the backup."""

@@ -40,11 +40,11 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
         cluster_id = new_cluster_id(b"", members)
     backup = read_backup(str(directory.database), lambda step, done, total: None, restored.fingerprint)
     state = backup.state
-    aside = directory.replace(
+    replaced = directory.replace(
         lambda path: make_directory(path, state, state.applied_term, cluster.own_id, members, cluster_id)
     )
     return [
-        f"has imported etcdutl's restore at revision {state.revision + 1}; the files that were here are in {aside}",
+        f"has imported etcdutl's restore at revision {state.revision + 1}; the files that were here are in {replaced}",
         *(warning for warning in backup.warnings if warning != NOT_A_SNAPSHOT),
     ]
 
@@ -87,11 +87,11 @@ def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str
     member = survivor.member_id
     members = {member: own_address or survivor.address}
     cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id)
-    aside = directory.replace(
+    replaced = directory.replace(
         lambda path: make_directory(path, survivor.state, survivor.term, member, members, cluster_id)
     )
     return [
         f"is a new cluster of one member because of {flag}, and lacks all writes after revision "
-        f"{survivor.state.revision + 1}; its earlier files are in {aside}; remove the flag, and add the other members "
-        "with empty directories"
+        f"{survivor.state.revision + 1}; its earlier files are in {replaced}; remove the flag, and add the other "
+        "members with empty directories"
     ]

@@ -107,8 +107,8 @@
       made.append(element("span", { class: "index" }, number.format(piece.from)), element("span", { class: "term" }, `term ${piece.term}`));
       if (piece.content) made.append(element("span", { class: "content" }, piece.content));
     } else {
-      const room = ((piece.to - piece.from) / range.count) * stripWidth;
-      made.append([piece.text, piece.text.replace("term ", "")].find((text) => room > LETTER_WIDTH * text.length + 10) ?? "");
+      const available = ((piece.to - piece.from) / range.count) * stripWidth;
+      made.append([piece.text, piece.text.replace("term ", "")].find((text) => available > LETTER_WIDTH * text.length + 10) ?? "");
     }
     return made;
   };
