@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
@@ -268,6 +268,7 @@ class PeerSender:
 
     def _connect(self, method: str, received: Callable[[bytes], None], ended: Ended, silence_s: float) -> TimedStream:
         limits = self._limits
+        received, ended = partial(self._guarded, received), partial(self._guarded, ended)
         return self._open(
             self.address, method, received, ended, limits.timeout, limits.max_message_bytes, silence_s, self._tls
         )
@@ -345,13 +346,16 @@ class PeerSender:
 
     # ---- called by the threads of streams ----------------------------------------------------------------------------
 
-    def _on_control_reply(self, reply: WireReply) -> None:
+    def _guarded(self, callback: Callable[[Any], None], event: bytes | RpcError) -> None:
         try:
-            self._take_reply(reply_from_wire(reply, self._peer, self._me), has_entries=False)
+            callback(event)
         except Malformed as error:
             self._note(f"{self._name} gives an impossible response: {error}")
         except BaseException as bug:
             self._fail(bug)
+
+    def _on_control_reply(self, reply: WireReply) -> None:
+        self._take_reply(reply_from_wire(reply, self._peer, self._me), has_entries=False)
 
     def _control_connected(self) -> None:
         """End the pause after a failure. A follower would otherwise keep it until its next election."""
@@ -359,16 +363,13 @@ class PeerSender:
             self._recover(has_entries=False)
 
     def _control_broken(self, status: RpcError, has_lost_requests: bool) -> None:
-        try:
-            # If the peer's machine has failed, an idle stream would not notice that before it is needed.
-            idle_since = self._clock() - self._limits.timeout
-            for appends in [*self._streams.values()]:
-                if appends.sent_at < idle_since and not appends.pending:
-                    appends.cancel()
-            if has_lost_requests:
-                self._interrupted(False, status, self._paths[False].interruptions)
-        except BaseException as bug:
-            self._fail(bug)
+        # If the peer's machine has failed, an idle stream would not notice that before it is needed.
+        idle_since = self._clock() - self._limits.timeout
+        for appends in [*self._streams.values()]:
+            if appends.sent_at < idle_since and not appends.pending:
+                appends.cancel()
+        if has_lost_requests:
+            self._interrupted(False, status, self._paths[False].interruptions)
 
     def _on_call_reply(self, call: _Call, reply_type: type[WireReply], data: bytes) -> None:
         try:
@@ -376,67 +377,59 @@ class PeerSender:
         except DecodeError:
             call.cancel()  # the same as no response
             return
-        with self._lock:
-            is_due = call in self._calls
-            self._calls.discard(call)
+        is_due = self._end_call(call)
         call.cancel()
         if is_due:
             self._on_control_reply(reply)
 
     def _call_ended(self, call: _Call, status: RpcError) -> None:
-        try:
-            with self._lock:
-                is_lost = call in self._calls
-                self._calls.discard(call)
-            if is_lost:
-                self._interrupted(False, status, call.interruption, call.sent_at)
-        except BaseException as bug:
-            self._fail(bug)
+        if self._end_call(call):
+            self._interrupted(False, status, call.interruption, call.sent_at)
+
+    def _end_call(self, call: _Call) -> bool:
+        """Returns whether the call was still waiting for its reply."""
+        with self._lock:
+            was_waiting = call in self._calls
+            self._calls.discard(call)
+        return was_waiting
 
     def _on_append_reply(self, appends: _AppendStream, data: bytes) -> None:
         try:
             reply, state_version = decode_append_reply(data, self._peer, self._me)
-            now = self._clock()
-            with self._lock:
-                if not appends.pending:
-                    return appends.cancel()  # a reply without a request
-                self.received_bytes += len(data)
-                sent_at, size = appends.pending.popleft()
-                previous, appends.replied_at = appends.replied_at, now
-                self._paths[appends.has_entries].timeout.replied(now - max(sent_at, previous), now)
-            if appends.has_entries:
-                self.link.add_request(size, sent_at, previous, now)
-            else:
-                self.round_trips.add(now - sent_at)
-            self.state_version = state_version
-            self._take_reply(reply, appends.has_entries)
         except DecodeError:
             appends.cancel()
-        except BaseException as bug:
-            self._fail(bug)
+            return
+        now = self._clock()
+        with self._lock:
+            if not appends.pending:
+                appends.cancel()  # a reply without a request
+                return
+            self.received_bytes += len(data)
+            sent_at, size = appends.pending.popleft()
+            previous, appends.replied_at = appends.replied_at, now
+            self._paths[appends.has_entries].timeout.replied(now - max(sent_at, previous), now)
+        if appends.has_entries:
+            self.link.add_request(size, sent_at, previous, now)
+        else:
+            self.round_trips.add(now - sent_at)
+        self.state_version = state_version
+        self._take_reply(reply, appends.has_entries)
 
     def _stream_ended(self, appends: _AppendStream, status: RpcError) -> None:
-        try:
-            with self._lock:
-                appends.ended = status
-                due_since = max(appends.pending[0].sent_at, appends.replied_at) if appends.pending else None
-                appends.pending.clear()
-                self._forget(appends)
-            if due_since is not None:
-                self._interrupted(appends.has_entries, status, appends.interruption, due_since)
-        except BaseException as bug:
-            self._fail(bug)
+        with self._lock:
+            appends.ended = status
+            due_since = max(appends.pending[0].sent_at, appends.replied_at) if appends.pending else None
+            appends.pending.clear()
+            self._forget(appends)
+        if due_since is not None:
+            self._interrupted(appends.has_entries, status, appends.interruption, due_since)
 
     def _take_reply(self, reply: Reply, has_entries: bool) -> None:
         if not self.has_responded or self._paths[has_entries].failure:
             self.has_responded = True
             self._recover(has_entries)
-        try:
-            require_possible(reply.term)
-        except Malformed as error:
-            self._note(f"{self._name} gives an impossible response: {error}")
-        else:
-            self._replied(reply)
+        require_possible(reply.term)
+        self._replied(reply)
 
     def _recover(self, has_entries: bool) -> None:
         path = self._paths[has_entries]
