@@ -16,8 +16,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from raftkv.client.arguments import check_type
-from raftkv.client.cluster import NOT_DONE, NOT_READ, Cluster
-from raftkv.client.errors import NotApplied, OutcomeUnknown, WrongValue
+from raftkv.client.cluster import Cluster
+from raftkv.client.errors import NOT_DONE, NOT_READ, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import NO_EFFECT, plain, received_error, split_details
 from raftkv.client.search import DISTANT_S, NOT_ASKED, Backoff, KnownMember, same_cluster
 from raftkv.protocol.addresses import AddressError, parse_members

@@ -12,7 +12,7 @@ from datetime import timedelta
 from functools import cache
 from typing import Final
 
-from raftkv.client.errors import WrongType, WrongValue
+from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.protocol.key_ranges import prefix_range
 
@@ -43,13 +43,13 @@ def checked_key(key: str | bytes) -> bytes:
     """Check the key of a read, a watch or a permission. The server checks the keys of writes."""
     checked = as_bytes("key", key)
     if not checked:
-        raise WrongValue("a key must not be empty; nothing was done")
+        raise WrongValue(f"a key must not be empty; {NOT_DONE}")
     return checked
 
 
 def checked_name(name: str | bytes) -> bytes:
     if not name:
-        raise WrongValue("a name must not be empty; nothing was done")
+        raise WrongValue(f"a name must not be empty; {NOT_DONE}")
     return as_bytes("name", name)
 
 
@@ -80,7 +80,7 @@ def encoded_amount(amount: int) -> bytes:
     """Check the amount of an increment, and encode it."""
     check_type("amount", amount, int)
     if not -(1 << 63) <= amount < 1 << 63:
-        raise WrongValue("amount must fit into 64 bits; nothing was done")
+        raise WrongValue(f"amount must fit into 64 bits; {NOT_DONE}")
     return b"%d" % amount
 
 

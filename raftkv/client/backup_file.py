@@ -17,8 +17,8 @@ from typing import BinaryIO, Final, cast
 
 import google_crc32c
 
-from raftkv.client.cluster import NOT_DONE, Cluster
-from raftkv.client.errors import NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.cluster import Cluster
+from raftkv.client.errors import NOT_DONE, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import REFUSALS, without_advice
 from raftkv.client.search import Backoff
 from raftkv.client.windows_disk import WindowsDisk
@@ -62,7 +62,7 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
     path = os.path.abspath(os.fspath(path))
     directory = os.path.dirname(path)
     if not os.path.isdir(directory):
-        raise WrongValue(f"{directory} is no directory: make it, or name a file in another one; nothing was done")
+        raise WrongValue(f"{directory} is no directory: make it, or name a file in another one; {NOT_DONE}")
     try:
         return _write(cluster, path, progress, saving)
     except StorageError as error:

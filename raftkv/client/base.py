@@ -11,7 +11,7 @@ from raftkv.client.administration import Administration
 from raftkv.client.arguments import Seconds, checked_addresses, checked_timeout
 from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.leases import LeaseRenewer
-from raftkv.client.errors import NotApplied
+from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.inheritance import TEST_ADDRESSES, keep, renewal_lock
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.store import RemoteStore
@@ -77,7 +77,7 @@ class BaseClient:
         if TEST_ADDRESSES and self._has_default_addresses and TEST_ADDRESSES.isdisjoint(self._addresses):
             raise NotApplied(
                 f"this client has the default addresses from before the test ({', '.join(self._addresses)}), not those "
-                "of the test's cluster: create it in the test or in a fixture, not at import; nothing was done",
+                f"of the test's cluster: create it in the test or in a fixture, not at import; {NOT_DONE}",
                 "FAILED_PRECONDITION",
             )
         if not self._cluster.worker.is_inherited():

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.client.access.access import PLAIN, Access
-from raftkv.client.errors import Error, NotApplied
+from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied
 from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, KnownMember, Search
 from raftkv.client.threads import why_own_thread
 from raftkv.client.waiting import NEVER, Mailbox, Wakeup
@@ -29,9 +29,6 @@ _GRACE_S: Final = 0.2
 """At the deadline, the client's thread reports that it has found no leader. A caller waits this long for the report."""
 _MAX_MESSAGES: Final = 16
 """If this many messages of a stream wait for the caller, no more are read from the connection."""
-
-NOT_READ: Final = "nothing was read"
-NOT_DONE: Final = "nothing was done"
 
 
 class Cluster:

@@ -8,6 +8,10 @@ sent, and the client could not find out its result.
 from __future__ import annotations
 
 from enum import Enum
+from typing import Final
+
+NOT_READ: Final = "nothing was read"
+NOT_DONE: Final = "nothing was done"
 
 
 class Error(Exception):

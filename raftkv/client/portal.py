@@ -20,8 +20,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from raftkv.client.cluster import NOT_DONE
-from raftkv.client.errors import NotApplied
+from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.inheritance import keep
 from raftkv.client.store import RemoteStore
 from raftkv.client.threads import why_own_thread
@@ -101,7 +100,7 @@ class _LoopThread(JobThread):
         except RuntimeError as error:
             failure = str(error)
         if failure:
-            raise NotApplied(f"{failure}; nothing was done", "RESOURCE_EXHAUSTED")
+            raise NotApplied(f"{failure}; {NOT_DONE}", "RESOURCE_EXHAUSTED")
 
     def end(self) -> None:
         """Cancel all coroutines, and end the thread. Any thread may call this at any time; it never blocks."""

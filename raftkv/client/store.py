@@ -21,8 +21,8 @@ from weakref import WeakMethod
 from google.protobuf.message import Message
 
 from raftkv.client.arguments import Seconds, checked_ttl
-from raftkv.client.cluster import NOT_DONE, NOT_READ, Cluster
-from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.cluster import Cluster
+from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import Kind, received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again

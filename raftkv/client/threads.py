@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from raftkv.client.errors import NotApplied
+from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.rpc.sockets.portable import start_thread
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ def start(function: Callable[..., T], *arguments: Any) -> Future[T]:
     try:
         start_thread("call", work)
     except RuntimeError as error:
-        raise NotApplied(f"{error}; nothing was done", "RESOURCE_EXHAUSTED") from None
+        raise NotApplied(f"{error}; {NOT_DONE}", "RESOURCE_EXHAUSTED") from None
     return outcome
 
 

@@ -14,8 +14,7 @@ from google.protobuf.message import Message
 
 from raftkv.client.arguments import as_bytes, check_type, checked_range
 from raftkv.client.base import BaseClient
-from raftkv.client.cluster import NOT_READ
-from raftkv.client.errors import NotApplied, WrongValue
+from raftkv.client.errors import NOT_READ, NotApplied, WrongValue
 from raftkv.client.failures import Kind
 from raftkv.client.keys.transactions import Text
 from raftkv.client.threads import in_thread

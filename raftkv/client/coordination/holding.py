@@ -14,10 +14,9 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final, TypeVar, cast
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
-from raftkv.client.cluster import NOT_DONE
 from raftkv.client.coordination.leases import INHERITED, LeaseRenewer, OnLost
 from raftkv.client.coordination.wait_queue import Ticket
-from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
 from raftkv.client.inheritance import keep
 from raftkv.client.portal import CALLING_THREAD, Blocking, Portal
 from raftkv.client.search import Backoff, gave_up

@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any, Final, Literal, cast
 
 from raftkv.client.clock import now
-from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
 from raftkv.client.failures import REFUSALS
 from raftkv.client.outage import STALL
 from raftkv.client.portal import Blocking, Portal
@@ -53,8 +53,8 @@ _CLOSE_S: Final = 1.0
 _LOG: Final = logging.getLogger(__name__)
 
 INHERITED: Final = (
-    "not held: it was acquired before a fork (or a patch by gevent or eventlet), and stays with the parent process; "
-    "nothing was done"
+    "not held: it was acquired before a fork (or a patch by gevent or eventlet), "
+    f"and stays with the parent process; {NOT_DONE}"
 )
 
 OnLost = Callable[[], object]
@@ -282,7 +282,7 @@ class LeaseRenewer:
         """Raise NotApplied if the client is closed. Otherwise a task that waits for a lock would get a new lease after
         `close` has revoked its old one."""
         if self._is_closed:
-            raise NotApplied("the client is closed; nothing was done", "CANCELLED")
+            raise NotApplied(f"the client is closed; {NOT_DONE}", "CANCELLED")
 
     async def revoke(self, lease: AsyncLease) -> None:
         """End the lease. Returns when the cluster has ended it, at the latest when it has expired or after the client's

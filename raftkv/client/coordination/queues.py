@@ -23,7 +23,7 @@ from raftkv.client.coordination.holding import AsyncHolding, Holding, caller, un
 from raftkv.client.coordination.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.stop import Stop, unless_stopped
 from raftkv.client.coordination.wait_queue import Ticket
-from raftkv.client.errors import NotApplied, NotHeld, WrongValue
+from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec
 from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import Absent, Delete, Get, Operation, Put, Unchanged, transaction_request
@@ -49,7 +49,7 @@ class _Jobs(Generic[V]):
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
         if {b".jobs", b".taken"} & {*name.split(b"/")}:
-            text = "the parts .jobs and .taken of a name are reserved for the keys of queues; nothing was done"
+            text = f"the parts .jobs and .taken of a name are reserved for the keys of queues; {NOT_DONE}"
             raise WrongValue(text)
         self.renewer, self.name, self.ttl, self.max_attempts = renewer, name, ttl, max_attempts
         self.codec, self.codec_choice = Codec[V](codec), codec

@@ -15,9 +15,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from raftkv.client.cluster import NOT_DONE
 from raftkv.client.coordination.leases import LeaseRenewer
-from raftkv.client.errors import Error, NotApplied, NotHeld
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
 from raftkv.client.store import RemoteStore
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import bounds, key_of

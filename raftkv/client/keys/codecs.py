@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, Literal, TypeVar
 
 from raftkv.client.arguments import as_bytes
-from raftkv.client.errors import WrongType, WrongValue
+from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
 
 V = TypeVar("V")
 Functions = tuple[Callable[[V], str | bytes], Callable[[bytes], V]]
@@ -34,7 +34,7 @@ class Codec(Generic[V]):
             data = self._encode(value)
         except Exception as error:
             kind = WrongType if isinstance(error, TypeError) else WrongValue
-            raise kind(f"the value can't be encoded: {error}; nothing was done") from error
+            raise kind(f"the value can't be encoded: {error}; {NOT_DONE}") from error
         return as_bytes("the result of encode", data)
 
     def decode(self, key: bytes, data: bytes) -> V:

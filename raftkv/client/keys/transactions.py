@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Any, Protocol
 
 from raftkv.client.arguments import NO_END, Seconds, as_bytes, range_of_prefix
-from raftkv.client.errors import NotHeld, WrongType, WrongValue
+from raftkv.client.errors import NOT_DONE, NotHeld, WrongType, WrongValue
 from raftkv.client.keys.entries import Entry, entry_of
 from raftkv.wire.etcd.rpc_pb2 import (
     Compare,
@@ -150,7 +150,7 @@ def put_request(key: Text, value: Text, lease: HasId | int | None) -> PutRequest
 def _lease_id(lease: HasId | int) -> int:
     id = getattr(lease, "id", lease)
     if getattr(lease, "_is_inherited", False):
-        raise NotHeld("the lease was granted before a fork, and stays with the parent process; nothing was done")
+        raise NotHeld(f"the lease was granted before a fork, and stays with the parent process; {NOT_DONE}")
     if not isinstance(id, int):
         raise WrongType(f"lease must be a lease or its id, not {type(lease).__name__}")
     if not id:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongValue
+from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import received_error
 from raftkv.client.waiting import NEVER, Mailbox, call_soon
 
@@ -96,7 +96,7 @@ class PendingCall:
         """Create the call's error. Its class and text say whether a write may have been applied."""
         if self.kind == WRITE and self.in_doubt:
             return received_error(OutcomeUnknown, code, text, "the write may have been applied")
-        consequence = "the write was not applied" if self.kind == WRITE else "nothing was read"
+        consequence = "the write was not applied" if self.kind == WRITE else NOT_READ
         return received_error(WrongValue if code == "INVALID_ARGUMENT" else NotApplied, code, text, consequence)
 
     def wait(self, timeout: float | None) -> bool:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final, TypeVar, overload
 
 from raftkv.client.arguments import Seconds, as_bytes, check_function, checked_max_age
-from raftkv.client.errors import Error, NotApplied
+from raftkv.client.errors import NOT_READ, Error, NotApplied
 from raftkv.client.inheritance import WITH_CALLBACKS, keep
 from raftkv.client.portal import Portal
 from raftkv.client.threads import in_thread
@@ -61,7 +61,7 @@ class _Copy(Mapping[bytes, bytes]):
 
     def _resume(self) -> None:
         """Let an inherited mirror catch up, or raise NotApplied."""
-        text = "the mirror was begun before a fork: write `await mirror` once in this process; nothing was read"
+        text = f"the mirror was begun before a fork: write `await mirror` once in this process; {NOT_READ}"
         raise NotApplied(text, "FAILED_PRECONDITION")
 
     def _current(self) -> dict[bytes, bytes]:
