@@ -35,9 +35,10 @@ class Access:
         metadata: Sequence[tuple[str, str]] = (),
         *,
         transport: str = BUILTIN,
+        arguments: dict[str, Any] | None = None,
     ) -> None:
         """`metadata`: further headers of all calls. If there is a user, its token is sent instead."""
-        self.arguments: dict[str, Any] = {}
+        self.arguments = arguments or {}
         """The arguments of `make_access`. The command-line client hands them on to the program that it runs while it
         holds a lock or a lease. If they contain the password, it is kept up to date."""
         self.login: Login | None = None
@@ -95,10 +96,9 @@ def make_access(
         raise WrongValue("key is given without cert, the certificate that it belongs to")
     files = [_checked_path(name, path) for name, path in (("ca", ca), ("cert", cert), ("key", key))]
     has_tls = tls or any(files)
-    access = Access(_make_tls(*files) if has_tls else None, *_checked_login(user, password), transport=chosen)
-    access.arguments = {"ca": ca, "cert": cert, "key": key, "tls": has_tls, "user": user, "password": password}
-    access.arguments |= {"transport": chosen}
-    return access
+    given = {"ca": ca, "cert": cert, "key": key, "user": user, "password": password}
+    connector, login = _make_tls(*files) if has_tls else None, _checked_login(user, password)
+    return Access(connector, *login, transport=chosen, arguments={**given, "tls": has_tls, "transport": chosen})
 
 
 def _checked_path(name: str, path: FilePath | None) -> Path | None:
