@@ -11,6 +11,7 @@ Or the caller's function may update the same key, and so wait for its own turn t
 from __future__ import annotations
 
 import asyncio
+import inspect
 import random
 import time
 from collections.abc import Callable
@@ -43,6 +44,8 @@ class Update:
         function may be slow, or update the same key, and would then delay other updates for no reason."""
         if not callable(change):
             raise WrongType(f"change must be a function of the value, not {type(change).__name__}")
+        if inspect.iscoroutinefunction(change):
+            raise WrongType("change must be a plain function, not a coroutine function: write `def`, not `async def`")
         self._entry: Entry | None = None
         """The key when it was last read."""
         self._key = checked_key(key)

@@ -93,6 +93,14 @@ def test_update_without_a_function_is_a_type_error(client):
         client.update("kept", "x")
 
 
+def test_update_names_a_coroutine_function_as_the_cause(client):
+    async def change(value):
+        return "1"
+
+    with pytest.raises(WrongType, match="not a coroutine function"):
+        client.update("kept", change)
+
+
 def test_items_are_sorted_and_begin_with_the_prefix(client):
     for key in ("items/b", "items/a", "items0", "items/c"):
         client.set(key, key[-1])
