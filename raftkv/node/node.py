@@ -157,7 +157,7 @@ class NodeRuntime:
             machine,
             random.Random(os.urandom(16)),
             self.now(),
-            self._send,
+            self._count_and_send,
             log.info,
             snapshot_policy(config),
             self._snapshot_thread,
@@ -481,6 +481,11 @@ class NodeRuntime:
 
     def step(self, inputs: list[Input], now: float) -> None:
         self._replica.step(filter(self._peers.accepts, inputs), now)
+
+    def _count_and_send(self, message: Message) -> None:
+        if self._recorder.is_counting:
+            self._recorder.count(message)
+        self._send(message)
 
     def _send(self, message: Message) -> None:
         if isinstance(message, InstallSnapshot):

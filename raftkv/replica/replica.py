@@ -146,7 +146,6 @@ class Replica:
         self._storage = storage
         self._damage = storage.damage
         self.send = send
-        """May be replaced by a wrapper, for example to count the messages."""
         self._note = note
         self._writers: dict[int, tuple[int, Caller]] = {}
         """Log index -> (term, caller). All have the same term, because a leader that steps down responds to all of

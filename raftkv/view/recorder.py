@@ -1,16 +1,14 @@
 """Records the events of a member. While clients ask for the member's state and events (member_view.py), the recorder
 also counts the messages that the member sends.
 
-The events come from the algorithm itself (`Member.report`). To count messages, the recorder replaces `Replica.send` by
-a method that counts and sends. A few seconds after the last request, it restores the original, so that counting costs
-nothing while no client needs it.
+The events come from the algorithm itself (`Member.report`). Counting ends a few seconds after the last request, so that
+it does not slow a member that nobody watches.
 """
 
 from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from raftkv.raft.messages import (
@@ -62,8 +60,9 @@ class Recorder:
         self.sent: dict[Flow, tuple[int, int]] = {}
         """How many messages have been sent since `counted_since`, and how many entries were in them."""
         self.counted_since = 0.0
+        self.is_counting = False
+        """Whether the node has to call `count` for each message that it sends."""
         self._replica = replica
-        self._send: Callable[[Message], None] = replica.send
         self._watched_until = 0.0
         self._last_number = 0
         replica.raft.on_event = self.note
@@ -88,14 +87,12 @@ class Recorder:
     def watch(self, now: float) -> None:
         """Count messages from now on, until nobody has called this for `ATTENTION_S`. Safe from any thread."""
         self._watched_until = now + ATTENTION_S
-        if self._replica.send != self._count:
-            self.sent, self.counted_since = {}, now
-            self._replica.send = self._count
+        if not self.is_counting:
+            self.sent, self.counted_since, self.is_counting = {}, now, True
 
-    def _count(self, message: Message) -> None:
-        self._send(message)
+    def count(self, message: Message) -> None:
         if self._replica.raft.now > self._watched_until:
-            self._replica.send = self._send
+            self.is_counting = False
         kind, entries, is_refusal = describe(message)
         flow = Flow(message.recipient, kind, is_refusal)
         count, total = self.sent.get(flow, (0, 0))

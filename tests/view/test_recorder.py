@@ -20,7 +20,20 @@ def cluster():
 
 @pytest.fixture
 def recorders(cluster):
-    return {id: Recorder(member.running) for id, member in cluster.members.items()}
+    return {id: recorder_of(member.running) for id, member in cluster.members.items()}
+
+
+def recorder_of(replica):
+    """Joins them as a node does."""
+    recorder, send = Recorder(replica), replica.send
+
+    def count_and_send(message):
+        if recorder.is_counting:
+            recorder.count(message)
+        send(message)
+
+    replica.send = count_and_send
+    return recorder
 
 
 def kinds(recorder):
@@ -95,17 +108,14 @@ def test_view_has_only_the_events_that_the_reader_lacks(cluster, recorders):
 
 def test_messages_are_counted_only_while_a_page_is_open(cluster, recorders):
     cluster.run_until_serving()
-    replica = cluster.members[1].running
-    unwatched = replica.send
     cluster.run(1.0)
     assert view(cluster, recorders[1])["sent"] == []
-    assert replica.send != unwatched
     cluster.run(1.0)
     sent = view(cluster, recorders[1])["sent"]
     assert {(recipient, kind) for recipient, kind, *_ in sent} == {(2, "heartbeat"), (3, "heartbeat")}
     assert all(8 < count < 12 for *_, count, _ in sent)
     cluster.run(ATTENTION_S + 1)
-    assert replica.send == unwatched
+    assert not recorders[1].is_counting
 
 
 def test_counts_restart_when_a_page_is_opened_again(cluster, recorders):
