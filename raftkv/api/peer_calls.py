@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 
 from raftkv.api.listener import Listener
 from raftkv.peers import control_stream
-from raftkv.peers.append_format import KnownLeader, decode_request, encode_reply
+from raftkv.peers.append_format import KnownLeader, decode_request
 from raftkv.peers.conversion import (
     Malformed,
     WireReply,
@@ -36,8 +36,7 @@ from raftkv.peers.probe import identify, seems_stopped
 from raftkv.peers.snapshot_protocol import offer_from_wire
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.protocol.addresses import AddressError, check_address
-from raftkv.protocol.versions import STATE_VERSION
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, Reply
+from raftkv.raft.messages import AppendEntries, InstallSnapshotReply, Reply
 from raftkv.replica.inputs import SeemsStopped, Served
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, fail_call
@@ -124,7 +123,7 @@ class PeerCalls:
             if refusal:
                 done(self._misdirected(request, call, refusal))
             else:
-                self._waiting[number] = lambda reply: done(_abandoned() if reply is None else self._to_wire(reply))
+                self._waiting[number] = lambda reply: done(_abandoned() if reply is None else self.to_wire(reply))
                 self._host.delegate(message)
 
         if isinstance(request, wire.RequestVoteRequest) and request.address:
@@ -193,11 +192,10 @@ class PeerCalls:
         submit = self._host.enqueue if may_wait else self._host.delegate
         submit(request)
 
-    def encode(self, reply: AppendEntriesReply) -> bytes:
-        membership, host = self._host.membership, self._host
-        return encode_reply(
-            reply, membership.incarnation, membership.directory_joined, STATE_VERSION, host.wants_commits
-        )
+    def to_wire(self, reply: Reply) -> WireReply:
+        assert not isinstance(reply, InstallSnapshotReply), "the receiver responds to these"
+        membership = self._host.membership
+        return reply_to_wire(reply, membership.incarnation, membership.directory_joined, self._host.wants_commits)
 
     def check_leader(self, leader: int) -> None:
         """A stream of this leader has ended. If its process seems to have ended too, tell the algorithm."""
@@ -245,11 +243,6 @@ class PeerCalls:
     def _identify(self, address: str, timeout: float, done: Callable[[bytes], None]) -> None:
         membership = self._host.membership
         identify(membership.tls, membership.transport, address, timeout, done)
-
-    def _to_wire(self, reply: Reply) -> WireReply:
-        assert not isinstance(reply, InstallSnapshotReply), "the receiver responds to these"
-        membership = self._host.membership
-        return reply_to_wire(reply, membership.incarnation, membership.directory_joined, self._host.wants_commits)
 
 
 def _abandoned() -> RpcError:
@@ -400,6 +393,5 @@ class AppendStream:
         if reply is None:
             fail_call(self._call, _abandoned())
             return
-        assert isinstance(reply, AppendEntriesReply)
-        self._call.send(data := self._peers.encode(reply))
+        self._call.send(data := self._peers.to_wire(reply).SerializeToString())
         self._peers.sent_bytes[reply.recipient] += len(data)

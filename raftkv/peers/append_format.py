@@ -1,4 +1,4 @@
-"""Encodes and decodes AppendEntries and its reply, which each write needs at the leader and at a follower.
+"""Encodes and decodes AppendEntries, which each write needs at the leader and at a follower.
 
 The compiled form uses protocol/protobuf.py. In plain Python, protobuf's library is faster, except for large entries,
 which it copies three times more.
@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.compiling import IS_COMPILED
 from raftkv.protocol import protobuf
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply
+from raftkv.raft.messages import AppendEntries
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.wire import raft_pb2 as wire
 
@@ -142,67 +142,3 @@ def entry_from_wire(entry: wire.LogEntry, index: int) -> Entry:
     if kind is None:
         return Entry(index, entry.term, EntryKind.TEXT, entry.operation.encode(), entry.time_ms)
     return Entry(index, entry.term, kind, entry.payload, entry.time_ms)
-
-
-def encode_reply(
-    reply: AppendEntriesReply, incarnation: bytes, joined: int, state_version: int, wants_commits: bool
-) -> bytes:
-    if IS_COMPILED:
-        numbers = [0, reply.term, int(reply.success), reply.conflicting_term, reply.conflicting_index]
-        numbers += [reply.match_index, reply.rejected_index, reply.round, 0, joined, state_version, int(wants_commits)]
-        return protobuf.encode_append_reply(numbers, incarnation)
-    return wire.AppendEntriesReply(
-        term=reply.term,
-        success=reply.success,
-        conflicting_term=reply.conflicting_term,
-        conflicting_index=reply.conflicting_index,
-        match_index=reply.match_index,
-        rejected_index=reply.rejected_index,
-        round=reply.round,
-        incarnation=incarnation,
-        joined=joined,
-        state_version=state_version,
-        wants_commits=wants_commits,
-    ).SerializeToString()
-
-
-def decode_append_reply(data: bytes, sender: int, me: int) -> tuple[AppendEntriesReply, int]:
-    """Return the reply and its `state_version`. The caller still has to check the term (`require_possible`). Raises
-    DecodeError."""
-    decoded = protobuf.decode_append_reply(data) if IS_COMPILED else None
-    if decoded is None:
-        message = wire.AppendEntriesReply.FromString(data)
-        return append_reply_from_wire(message, sender, me), message.state_version
-    _, term, success, other_term, other_index, matched, rejected, round, _, joined, version, wants = decoded[0]
-    reply = AppendEntriesReply(
-        sender,
-        me,
-        term,
-        success != 0,
-        round,
-        matched,
-        rejected,
-        other_term,
-        other_index,
-        wants != 0,
-        incarnation=decoded[1],
-        joined=joined,
-    )
-    return reply, version
-
-
-def append_reply_from_wire(reply: wire.AppendEntriesReply, sender: int, me: int) -> AppendEntriesReply:
-    return AppendEntriesReply(
-        sender=sender,
-        recipient=me,
-        term=reply.term,
-        success=reply.success,
-        round=reply.round,
-        match_index=reply.match_index,
-        rejected_index=reply.rejected_index,
-        conflicting_term=reply.conflicting_term,
-        conflicting_index=reply.conflicting_index,
-        incarnation=reply.incarnation,
-        joined=reply.joined,
-        wants_commits=reply.wants_commits,
-    )

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.peers.append_format import append_reply_from_wire, append_request_from_wire, encode_reply, encode_request
+from raftkv.peers.append_format import append_request_from_wire, encode_request
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.messages import (
     AppendEntries,
@@ -150,8 +150,19 @@ def reply_to_wire(reply: Reply, incarnation: bytes = b"", joined: int = 0, wants
     """`incarnation` is the random id of the replying member's data directory, and `joined` the index of the entry that
     added the member."""
     if isinstance(reply, AppendEntriesReply):
-        data = encode_reply(reply, incarnation, joined, STATE_VERSION, wants_commits)
-        return wire.AppendEntriesReply.FromString(data)
+        return wire.AppendEntriesReply(
+            term=reply.term,
+            success=reply.success,
+            conflicting_term=reply.conflicting_term,
+            conflicting_index=reply.conflicting_index,
+            match_index=reply.match_index,
+            rejected_index=reply.rejected_index,
+            round=reply.round,
+            incarnation=incarnation,
+            joined=joined,
+            state_version=STATE_VERSION,
+            wants_commits=wants_commits,
+        )
     if isinstance(reply, TimeoutNowReply):
         return wire.TimeoutNowReply(term=reply.term, accepted=reply.accepted)
     return wire.RequestVoteReply(
@@ -168,7 +179,20 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
     """Raises Malformed."""
     require_possible(reply.term)
     if isinstance(reply, wire.AppendEntriesReply):
-        return append_reply_from_wire(reply, sender, me)
+        return AppendEntriesReply(
+            sender=sender,
+            recipient=me,
+            term=reply.term,
+            success=reply.success,
+            round=reply.round,
+            match_index=reply.match_index,
+            rejected_index=reply.rejected_index,
+            conflicting_term=reply.conflicting_term,
+            conflicting_index=reply.conflicting_index,
+            incarnation=reply.incarnation,
+            joined=reply.joined,
+            wants_commits=reply.wants_commits,
+        )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)
     if reply.remaining_lease > MAX_REMAINING_LEASE_MS:

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from raftkv.peers.append_format import decode_append_reply, encode_request
+from raftkv.peers.append_format import encode_request
 from raftkv.peers.control_stream import ControlStream
 from raftkv.peers.conversion import (
     Malformed,
@@ -30,7 +30,6 @@ from raftkv.peers.conversion import (
     encoded_identity,
     reply_from_wire,
     request_to_wire,
-    require_possible,
 )
 from raftkv.peers.link import LinkEstimate, SilenceTimeout
 from raftkv.peers.membership import Membership
@@ -193,7 +192,7 @@ class PeerSender:
             limits.timeout,
             self.link,
             clock,
-            self._on_control_reply,
+            self._take_reply,
             self._control_connected,
             self._control_broken,
         )
@@ -354,9 +353,6 @@ class PeerSender:
         except BaseException as bug:
             self._fail(bug)
 
-    def _on_control_reply(self, reply: WireReply) -> None:
-        self._take_reply(reply_from_wire(reply, self._peer, self._me), has_entries=False)
-
     def _control_connected(self) -> None:
         """End the pause after a failure. A follower would otherwise keep it until its next election."""
         if self._paths[False].failure == _UNREACHABLE:
@@ -380,7 +376,7 @@ class PeerSender:
         is_due = self._end_call(call)
         call.cancel()
         if is_due:
-            self._on_control_reply(reply)
+            self._take_reply(reply)
 
     def _call_ended(self, call: _Call, status: RpcError) -> None:
         if self._end_call(call):
@@ -395,7 +391,7 @@ class PeerSender:
 
     def _on_append_reply(self, appends: _AppendStream, data: bytes) -> None:
         try:
-            reply, state_version = decode_append_reply(data, self._peer, self._me)
+            reply = wire.AppendEntriesReply.FromString(data)
         except DecodeError:
             appends.cancel()
             return
@@ -412,7 +408,7 @@ class PeerSender:
             self.link.add_request(size, sent_at, previous, now)
         else:
             self.round_trips.add(now - sent_at)
-        self.state_version = state_version
+        self.state_version = reply.state_version
         self._take_reply(reply, appends.has_entries)
 
     def _stream_ended(self, appends: _AppendStream, status: RpcError) -> None:
@@ -424,12 +420,11 @@ class PeerSender:
         if due_since is not None:
             self._interrupted(appends.has_entries, status, appends.interruption, due_since)
 
-    def _take_reply(self, reply: Reply, has_entries: bool) -> None:
+    def _take_reply(self, reply: WireReply, has_entries: bool = False) -> None:
         if not self.has_responded or self._paths[has_entries].failure:
             self.has_responded = True
             self._recover(has_entries)
-        require_possible(reply.term)
-        self._replied(reply)
+        self._replied(reply_from_wire(reply, self._peer, self._me))
 
     def _recover(self, has_entries: bool) -> None:
         path = self._paths[has_entries]

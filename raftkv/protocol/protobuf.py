@@ -1,8 +1,8 @@
 """Encodes and decodes the most frequent messages as protobuf's library does. All hand-written protobuf is here.
 
 The library looks up each field by its name. The functions for etcd's API take a third to two thirds of its time even in
-plain Python. Those for AppendEntries are faster only if they are compiled (a tenth more puts, one in flight) or the
-entries are large. A decoder returns None for anything unusual or malformed, and leaves it to the library.
+plain Python. Those for AppendEntries are faster only if the entries are large (a tenth more puts of 64 KB) or they are
+compiled. A decoder returns None for anything unusual or malformed, and leaves it to the library.
 
 Before each field stands its tag: the field's number in the .proto file times 8, plus 2 for text, bytes or a message.
 """
@@ -145,34 +145,6 @@ def _decode_entry(data: bytes, position: int, end: int) -> LogEntry:
     if position != end:
         raise IndexError("a field goes beyond its entry")
     return term, operation, payload, time_ms
-
-
-def encode_append_reply(numbers: list[int], incarnation: bytes) -> bytes:
-    begin, end = list[int](), list[int]()
-    _add_all(begin, numbers, 1, 8)
-    _add(begin, 0x42, len(incarnation))
-    _add_all(end, numbers, 9, 12)
-    return b"".join((bytes(begin), incarnation, bytes(end)))
-
-
-def decode_append_reply(data: bytes) -> tuple[list[int], bytes] | None:
-    """Return the numbers and the incarnation."""
-    numbers, incarnation, position = [0] * 12, b"", 0
-    try:
-        while position < len(data):
-            tag = data[position]
-            number, position = _number(data, position + 1)
-            if tag == 0x42:
-                incarnation = data[position : position + number]
-                position += number
-            elif tag & 7 == 0 and 0x08 <= tag <= 0x58 and tag != 0x40:
-                numbers[tag >> 3] = number
-            else:
-                return None
-    except IndexError:
-        return None
-    numbers[10] &= 0xFFFFFFFF  # state_version is a uint32
-    return (numbers, incarnation) if position == len(data) else None
 
 
 def _add_all(fields: list[int], numbers: list[int], first: int, end: int) -> None:

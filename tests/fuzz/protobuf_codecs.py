@@ -19,18 +19,12 @@ _NUMBERS = struct.Struct("<QQQQq")
 def examples() -> list[bytes]:
     entries = [wire.LogEntry(term=3, payload=b"p" * 130, time_ms=1 << 40), wire.LogEntry(operation="CHECKED")]
     numbers = {"prev_log_index": 300, "prev_log_term": 2, "leader_commit": 9, "lease_duration": 2000, "round": 7}
-    conflict = {"conflicting_term": 1, "conflicting_index": 2, "rejected_index": 3, "round": 1 << 62, "joined": 4}
-    messages = [
-        wire.AppendEntriesRequest(term=3, leader_id=2, entries=entries, **numbers),
-        wire.AppendEntriesReply(term=3, success=True, match_index=300, incarnation=b"d" * 16, wants_commits=True),
-        wire.AppendEntriesReply(state_version=(1 << 32) - 1, **conflict),
-    ]
-    return [*(message.SerializeToString() for message in messages), join(_NUMBERS.pack(1, 2, 3, 4, -5), b"k", b"v")]
+    request = wire.AppendEntriesRequest(term=3, leader_id=2, entries=entries, **numbers)
+    return [request.SerializeToString(), join(_NUMBERS.pack(1, 2, 3, 4, -5), b"k", b"v")]
 
 
 def check(data: bytes) -> None:
     _check_request(data)
-    _check_reply(data)
     if len(parts := split(data)) == 3 and len(parts[0]) == _NUMBERS.size and parts[1]:
         _check_range(*parts)
 
@@ -40,14 +34,6 @@ def _check_request(data: bytes) -> None:
     if decoded is not None and all(entry[1].isascii() for entry in decoded[1]):  # its caller knows only such names
         expected = wire.AppendEntriesRequest.FromString(data)
         assert protobuf.encode_append_request(*decoded, b"") == expected.SerializeToString()
-
-
-def _check_reply(data: bytes) -> None:
-    if (decoded := protobuf.decode_append_reply(data)) is not None:
-        numbers, incarnation = decoded
-        numbers[2], numbers[11] = bool(numbers[2]), bool(numbers[11])
-        expected = wire.AppendEntriesReply.FromString(data)
-        assert protobuf.encode_append_reply(numbers, incarnation) == expected.SerializeToString()
 
 
 def _check_range(numbers: bytes, key: bytes, value: bytes) -> None:

@@ -1,12 +1,11 @@
-"""AppendEntries and its reply have the same bytes as from protobuf's library, and are decoded as it would, whether
-hand-written code or the library does the work."""
+"""AppendEntries has the same bytes as from protobuf's library, and is decoded as it would, whether hand-written
+code or the library does the work."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 import pytest
-from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,12 +13,10 @@ from raftkv.compiling import IS_COMPILED
 from raftkv.peers import append_format
 from raftkv.peers.append_format import (
     KnownLeader,
-    decode_append_reply,
     decode_request,
-    encode_reply,
     encode_request,
 )
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply
+from raftkv.raft.messages import AppendEntries
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.wire import raft_pb2 as wire
 
@@ -111,45 +108,3 @@ def test_requests_of_another_sender_are_not_taken_for_those_of_the_known_leader(
     assert decode_request(encode_request(request, other), 1, 5, LEADER) is None
     both = other + FIELD
     assert decode_request(encode_request(replace(request, sender=2), both), 1, 5, LEADER) is None
-
-
-replies = st.builds(
-    AppendEntriesReply,
-    *(st.just(2), st.just(1), a_count, st.booleans(), a_count, a_count, a_count, a_count, a_count, st.booleans()),
-    incarnation=st.binary(max_size=16),
-    joined=a_count,
-)
-
-
-@given(replies, st.integers(0, 2**32 - 1))
-def test_reply_has_the_bytes_of_the_library_and_is_decoded_to_itself(reply: AppendEntriesReply, version: int) -> None:
-    data = encode_reply(reply, reply.incarnation, reply.joined, version, reply.wants_commits)
-    by_library = wire.AppendEntriesReply(
-        term=reply.term,
-        success=reply.success,
-        conflicting_term=reply.conflicting_term,
-        conflicting_index=reply.conflicting_index,
-        match_index=reply.match_index,
-        rejected_index=reply.rejected_index,
-        round=reply.round,
-        incarnation=reply.incarnation,
-        joined=reply.joined,
-        state_version=version,
-        wants_commits=reply.wants_commits,
-    )
-    assert data == by_library.SerializeToString()
-    assert decode_append_reply(data, 2, 1) == (reply, version)
-
-
-def test_state_version_has_32_bits_as_in_the_library() -> None:
-    data = bytes.fromhex("508480808010")
-    assert decode_append_reply(data, 2, 1)[1] == wire.AppendEntriesReply.FromString(data).state_version == 4
-
-
-def test_unusual_reply_is_left_to_the_library() -> None:
-    usual = wire.AppendEntriesReply(term=1, match_index=300, incarnation=b"d" * 16).SerializeToString()
-    assert decode_append_reply(usual + b"\x68\x01", 2, 1) == decode_append_reply(usual, 2, 1)
-    assert decode_append_reply(usual + b"\x08" + b"\xff" * 9 + b"\x01", 2, 1)[0].term == 2**64 - 1
-    for data in (usual[:-1], usual + b"\x58"):
-        with pytest.raises(DecodeError):
-            decode_append_reply(data, 2, 1)

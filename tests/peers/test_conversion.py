@@ -19,6 +19,7 @@ from raftkv.peers.conversion import (
     request_from_wire,
     request_to_wire,
 )
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -112,6 +113,12 @@ def test_timeout_now_with_an_impossible_term_is_malformed(term: int) -> None:
 @given(st.builds(AppendEntriesReply, st.just(2), st.just(1), a_count, st.booleans(), u64, u64, u64, u64, u64))
 def test_append_entries_reply_survives_the_wire(message: AppendEntriesReply) -> None:
     assert _through_the_wire(message) == message
+
+
+def test_append_entries_reply_has_the_version_of_its_sender_and_its_wish_for_commits() -> None:
+    reply = reply_to_wire(AppendEntriesReply(2, 1, 3, True, 4, 5), wants_commits=True)
+    assert reply.state_version == STATE_VERSION
+    assert reply_from_wire(reply, sender=2, me=1).wants_commits
 
 
 @given(st.builds(RequestVoteReply, st.just(2), st.just(1), a_count, st.booleans(), st.booleans(), a_remaining_lease))
