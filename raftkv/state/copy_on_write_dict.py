@@ -127,12 +127,6 @@ class CopyOnWriteDict:
             self.delete(key)
         return records
 
-    def items(self) -> Iterator[tuple[bytes, bytes]]:
-        for below, start in zip(self.below.parts, _STARTS, strict=False):
-            on_top = self.on_top[start]
-            both = below if on_top is below else {**below, **on_top}
-            yield from ((key, record) for key, record in both.items() if record)
-
     def keys(self) -> list[bytes]:
         found: list[bytes] = []
         for below, start in zip(self.below.parts, _STARTS, strict=False):

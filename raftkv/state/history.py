@@ -80,11 +80,6 @@ class History:
     def __len__(self) -> int:
         return self._starts[-1] + len(self.new_keys)
 
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, History):
-            return False
-        return self.compacted == other.compacted and list(self.changes(0)) == list(other.changes(0))
-
     @property
     def last_revision(self) -> int:
         """The revision of the last change. During a transaction, it may be one higher than the store's."""

@@ -2,6 +2,9 @@
 
     create revision u64 | mod revision u64 | version u64 | value | lease i64, if the highest bit of the version is set
 
+Revisions count from 0, so each is one less than etcd's. The version is the number of writes since the key was created,
+including the first. A deletion has version 0; only the history has such records.
+
 An object with five fields would take a quarter more memory (360 MB instead of 280 for a million keys of 16 bytes with
 values of 100). The garbage collector would also visit each object, which stops the node for 200 ms at a million keys.
 Snapshots contain the records in this encoding.
@@ -10,7 +13,7 @@ Snapshots contain the records in this encoding.
 from __future__ import annotations
 
 import struct
-from typing import Final, NamedTuple
+from typing import Final
 
 _HEAD: Final = struct.Struct("<QQQ")
 _LEASE: Final = struct.Struct("<q")
@@ -27,21 +30,6 @@ pack_head: Final = _HEAD.pack
 unpack_head: Final = _HEAD.unpack_from
 
 
-class Record(NamedTuple):
-    """A decoded record. Revisions count from 0, so each is one less than etcd's."""
-
-    value: bytes
-    create_revision: int
-    """The store's revision after the key was created."""
-    mod_revision: int
-    """The store's revision after the key was last written."""
-    version: int
-    """The number of writes since the key was created, including the first. 0: the key was deleted; only the
-    history has such records."""
-    lease: int = 0
-    """0: none."""
-
-
 def encode_record(value: bytes, created: int, modified: int, version: int, lease: int) -> bytes:
     if lease:
         return pack_head(created, modified, version | LEASED) + value + _LEASE.pack(lease)
@@ -52,11 +40,6 @@ def is_record(data: bytes) -> bool:
     """Whether the bytes are long enough for the fields that they claim to have."""
     size = len(data)
     return size >= VALUE_AT - LEASE_AT or (size >= VALUE_AT and data[FLAGS_AT] < 0x80)
-
-
-def decode_record(record: bytes) -> Record:
-    created, modified, version = unpack_head(record)
-    return Record(value_of(record), created, modified, version & ~LEASED, lease_of(record))
 
 
 def value_of(record: bytes) -> bytes:

@@ -10,10 +10,10 @@ from raftkv.__main__ import main
 from raftkv.api.etcd.database.bolt_file import encode_database
 from raftkv.api.etcd.database.contents import encode_revision
 from raftkv.cli.restore import read_backup
-from raftkv.state.record import decode_record
 from raftkv.wire.etcd import auth_pb2
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from tests.etcd.snapshots import SAMPLES, unpacked
+from tests.support.machines import decode_record
 
 FILES = unpacked(SAMPLES[-1])
 SNAPSHOT = FILES["snapshot"]

@@ -16,13 +16,12 @@ from raftkv.raft.types import Configuration, Entry, EntryKind, HardState, LogPos
 from raftkv.state import snapshot_format
 from raftkv.state.auth.auth import Auth, AuthRole, User
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import decode_record
 from raftkv.state.term_settings import encode_settings
 from raftkv.storage import metadata, segment_format
 from raftkv.storage.interface import Identity, StorageError
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.fuzz.parts import join, split
-from tests.support.machines import digest_of
+from tests.support.machines import decode_record, digest_of
 from tests.support.request_machine import SETTINGS, Machine
 from tests.support.snapshots import BytesSource
 

@@ -38,7 +38,7 @@ def state_machine(replica: Replica) -> dict[str, Any]:
     return {
         "applied_index": machine.applied_index,
         "revision": machine.revision,
-        "keys": {_text(key): _text(value_of(record)) for key, record in sorted(machine._records.items())},
+        "keys": {_text(key): _text(value_of(record)) for key, record in sorted(machine.copy_records().items())},
         "sessions": {str(id >> 16): plain(session) for id, session in machine._sessions.items()},
     }
 

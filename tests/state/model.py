@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 
 from raftkv.protocol.operations import Code, Malformed, Operation, Result, Status, decode_batch
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.state.record import Record
 from raftkv.state.term_settings import TermSettings, decode_settings
 from raftkv.state.text_commands import parse_text
+from tests.support.machines import Record
 
 
 @dataclass

@@ -82,12 +82,12 @@ def test_frozen_and_merged_dict_works_like_a_dict(seed):
             records.merge(rng.randrange(20))
         assert records.get(key) == plain.get(key)
         if n % 50 == 0:
-            assert dict(records.items()) == plain
+            assert dict(records.copy().items()) == plain
             assert sorted(records.keys()) == sorted(plain)
     records.thaw()
     records.merge(1000)
     assert records.is_merged
-    assert dict(records.below.items()) == dict(records.items()) == plain
+    assert dict(records.below.items()) == dict(records.copy().items()) == plain
 
 
 def test_merge_stops_after_so_many_keys():
@@ -122,10 +122,10 @@ def test_write_during_a_merge_is_neither_lost_nor_undone():
         for n in range(20, 30):
             write(records, b"%d" % n, b"newer")
         wanted = {b"%d" % n: b"new" if n % 3 == 2 and n < 20 else b"newer" for n in range(30) if n % 3 != 1 or n >= 20}
-        assert dict(records.items()) == wanted
+        assert dict(records.copy().items()) == wanted
         records.merge(30)
         assert records.is_merged
-        assert dict(records.below.items()) == dict(records.items()) == wanted
+        assert dict(records.below.items()) == dict(records.copy().items()) == wanted
 
 
 def test_reader_without_the_lock_never_misses_a_record_during_a_merge():

@@ -68,7 +68,8 @@ def test_history_begins_in_the_same_way_after_a_restart_from_an_early_snapshot()
     early = StateMachine()
     restored = StateMachine()
     restored.restore(decode(BytesSource(encoded(early)[1]))[1])
-    assert restored.history == early.history
+    assert restored.history.compacted == early.history.compacted
+    assert [*restored.history.changes(0)] == [*early.history.changes(0)]
 
 
 def test_revision_that_exceeds_the_limits_is_compacted_once(monkeypatch):

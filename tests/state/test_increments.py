@@ -10,10 +10,10 @@ from raftkv.protocol.requests import RequestKind, put_operation, request_operati
 from raftkv.raft.types import EntryKind
 from raftkv.state.entries import proposal_of
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import Record, decode_record
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.machines import Record, decode_record
 from tests.support.state_driver import DONE, MALFORMED, NO_SPACE, SETTINGS, Driver, set_
 
 

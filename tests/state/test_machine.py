@@ -231,7 +231,7 @@ class NotIterable(ShardedDict):
 def test_freeze_and_thaw_do_not_iterate_over_all_records(driver):
     """With a million records that would block the node for 50 ms."""
     driver.batch(*(set_(b"key-%d" % n, b"old") for n in range(1000)))
-    driver.machine._records = CopyOnWriteDict(NotIterable(driver.machine._records.items()))
+    driver.machine._records = CopyOnWriteDict(NotIterable(driver.machine.copy_records().items()))
     driver.machine.freeze()
     driver.batch(set_(b"key-1", b"new"), delete(b"key-2"), set_(b"another", b"new"))
     assert driver.machine.get(b"key-1") == b"new"

@@ -6,9 +6,8 @@ import pytest
 
 from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import Record
 from raftkv.state.store import KEY_OVERHEAD_BYTES
-from tests.support.machines import record_of
+from tests.support.machines import Record, record_of
 from tests.support.state_driver import (
     DONE,
     NO_SPACE,

@@ -4,12 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from hashlib import blake2b
+from typing import NamedTuple
 
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.auth.auth_format import encode_auth
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import Record, decode_record
+from raftkv.state.record import LEASED, lease_of, unpack_head, value_of
 from raftkv.state.store import Store
+
+
+class Record(NamedTuple):
+    """A decoded record. Revisions count from 0, so each is one less than etcd's."""
+
+    value: bytes
+    create_revision: int
+    """The store's revision after the key was created."""
+    mod_revision: int
+    """The store's revision after the key was last written."""
+    version: int
+    """The number of writes since the key was created, including the first. 0: the key was deleted; only the
+    history has such records."""
+    lease: int = 0
+    """0: none."""
+
+
+def decode_record(record: bytes) -> Record:
+    created, modified, version = unpack_head(record)
+    return Record(value_of(record), created, modified, version & ~LEASED, lease_of(record))
 
 
 def record_of(store: Store, key: bytes) -> Record | None:
@@ -33,7 +54,7 @@ def _canonical_form(machine: StateMachine) -> Iterator[tuple[object, ...]]:
     if limits.max_state_bytes:  # without a limit, the digest must be that of earlier versions
         yield limits.max_state_bytes, machine.state_bytes
     yield len(machine), len(machine._sessions)
-    yield from sorted(machine._records.items())
+    yield from sorted(machine.copy_records().items())
     if machine.etcd_api_enabled:  # members of an earlier version have none of this
         yield limits.max_history_changes, limits.max_history_bytes, machine.history.compacted
         yield from machine.history.changes(0)

@@ -12,9 +12,8 @@ from raftkv.protocol.operations import Code, Fields, Result
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.etcd.leases import decode_renewals
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import Record
 from tests.simulation.world import Violation, World
-from tests.support.machines import record_of
+from tests.support.machines import Record, record_of
 
 State = Mapping[bytes, Record]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable
 
-from raftkv.state.record import Record
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from tests.simulation.etcd.committed import KeyRange, State
+from tests.support.machines import Record
 
 _JUDGES: dict[int, Callable[[object, object], bool]] = {
     rpc.Compare.EQUAL: operator.eq,

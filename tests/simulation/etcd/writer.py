@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.state.record import Record
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.linearizability.etcd import observe
 from tests.linearizability.history import Call, Kind, Recorder
 from tests.simulation.etcd.clients import ALL_KEYS, KEYS, KV, Client, on_one_line
 from tests.simulation.etcd.model import Transaction, without_headers
 from tests.simulation.world import Violation
+from tests.support.machines import Record
 
 
 class Writer(Client):

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from raftkv.client.coordination.holding import AsyncHolding
-from raftkv.state.record import Record
 from tests.simulation.etcd.committed import CommittedChanges, State
 from tests.simulation.programs.process import Process
 from tests.simulation.programs.surroundings import inside
 from tests.simulation.world import Violation
+from tests.support.machines import Record
 
 LOCKS = b"lock a", b"lock b"
 ELECTIONS = (b"election",)

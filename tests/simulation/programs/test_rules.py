@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.state.record import Record
 from tests.simulation.etcd.committed import CommittedChanges
 from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, Rules
 from tests.simulation.world import Violation, World
+from tests.support.machines import Record
 
 NAME = LOCKS[0]
 

@@ -20,7 +20,7 @@ from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED, History
 from raftkv.state.machine import FrozenState
-from raftkv.state.record import decode_record, deletion_at, encode_record, lease_of
+from raftkv.state.record import deletion_at, encode_record, lease_of, unpack_head, value_of, version_of
 from raftkv.state.store import count_state_bytes
 from raftkv.state.term_settings import TermSettings
 from raftkv.storage.disk import READ_BYTES
@@ -156,6 +156,7 @@ def _attach_keys(records: ShardedDict, leases: dict[int, LeaseRecord]) -> int:
             if id in leases:
                 leases[id].keys.add(key)
             else:
-                orphans.append((key, encode_record(*decode_record(record)[:4], lease=0)))
+                created, modified, _ = unpack_head(record)
+                orphans.append((key, encode_record(value_of(record), created, modified, version_of(record), lease=0)))
     records.update(orphans)
     return len(orphans)
