@@ -147,10 +147,7 @@ class CopyOnWriteDict:
             part.update(below)
             on_top = self.on_top[start]
             if on_top is not below:
-                part.update(on_top)
-                if not all(on_top.values()):
-                    for key in [key for key, record in on_top.items() if not record]:
-                        del part[key]
+                self._copy_down(list(on_top), on_top, part)
         return copy
 
     @property

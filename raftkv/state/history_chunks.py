@@ -9,6 +9,8 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from heapq import merge
 from itertools import accumulate, repeat
 from typing import Final
@@ -50,28 +52,21 @@ class ChunkIndex:
         return zip(map(self._keys.__getitem__, places), repeat(rank), map(self._previous.__getitem__, places))
 
 
+@dataclass(eq=False)
 class Chunk:
     """Consecutive changes, in three parallel sequences. `size` is their share of `History.size`."""
 
-    __slots__ = ("_key_bytes", "index", "is_dropped", "keys", "previous", "records", "size")
+    keys: Sequence[bytes]
+    records: Sequence[bytes]
+    previous: Sequence[bytes | None]
+    size: int
+    index: ChunkIndex | None = None
+    is_dropped: bool = False
 
-    def __init__(
-        self, keys: Sequence[bytes], records: Sequence[bytes], previous: Sequence[bytes | None], size: int
-    ) -> None:
-        self.keys = keys
-        self.records = records
-        self.previous = previous
-        self.size = size
-        self.index: ChunkIndex | None = None
-        self.is_dropped = False
-        self._key_bytes = -1
-
-    @property
+    @cached_property
     def memory(self) -> int:
         """`size`, plus the bytes by which the keys are longer than `size` assumes. Safe from any thread."""
-        if self._key_bytes < 0:
-            self._key_bytes = sum(map(len, self.keys))
-        return self.size + max(self._key_bytes - _USUAL_KEY_BYTES * len(self.keys), 0)
+        return self.size + max(sum(map(len, self.keys)) - _USUAL_KEY_BYTES * len(self.keys), 0)
 
     def build_index(self) -> ChunkIndex:
         """Safe from any thread: two that do this at once get equal results."""

@@ -72,7 +72,8 @@ def _within(keys: list[bytes], start: bytes, end: bytes | None) -> list[bytes]:
 
 
 class SortedKeys:
-    """Keys in sorted chunks."""
+    """Keys in sorted chunks. Unless it is a `KeyIndex`, this is a copy for a thread without the replica's lock. That
+    thread may read very many keys, so it pauses after each chunk."""
 
     __slots__ = ("_chunks", "_first")
 
@@ -84,7 +85,7 @@ class SortedKeys:
     def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         """The keys from `start` up to but not including `end` (None: up to the last one), sorted. The index must not
         change during the iteration."""
-        return chain.from_iterable(self._slices(start, end))
+        return chain.from_iterable(_with_pauses(self._slices(start, end)))
 
     def _slices(self, start: bytes, end: bytes | None) -> Iterator[list[bytes]]:
         number, place = self._place_of(start)
@@ -114,15 +115,6 @@ class SortedKeys:
         None. A `KeyIndex` does so if the range has no end, few keys, or so many that a new CreationOrder would cost too
         much."""
         return None
-
-
-class _FrozenKeys(SortedKeys):
-    """A copy for a thread without the replica's lock, which may read very many keys."""
-
-    __slots__ = ()
-
-    def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
-        return chain.from_iterable(_with_pauses(self._slices(start, end)))
 
 
 def _with_pauses(chunks: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
@@ -167,7 +159,7 @@ class KeyIndex(SortedKeys):
         many keys than for few, but the changed keys of the range have to be inserted first."""
         self._prepare(start, end)
         self._shared = set(map(id, self._chunks))
-        return _FrozenKeys(self._chunks.copy(), self._first.copy())
+        return SortedKeys(self._chunks.copy(), self._first.copy())
 
     def copy(self) -> list[bytes]:
         """Copy all keys, unsorted and with duplicates. This takes 10 ms for a million."""
@@ -217,7 +209,9 @@ class KeyIndex(SortedKeys):
                 if not is_listed:
                     chunk.insert(place, key)
                     if len(chunk) > 2 * _CHUNK_KEYS:
-                        self._split(number)
+                        chunks.insert(number + 1, chunk[_CHUNK_KEYS:])
+                        first.insert(number + 1, chunk[_CHUNK_KEYS])
+                        del chunk[_CHUNK_KEYS:]
             elif is_listed:
                 del chunk[place]
                 if not chunk and number:
@@ -227,13 +221,6 @@ class KeyIndex(SortedKeys):
             order.note(keys)
             if len(order.changed) > _MAX_NOTED:
                 del self._orders[bounds]  # it has not been read for long
-
-    def _split(self, number: int) -> None:
-        chunk = self._chunks[number]
-        upper = chunk[_CHUNK_KEYS:]
-        del chunk[_CHUNK_KEYS:]
-        self._chunks.insert(number + 1, upper)
-        self._first.insert(number + 1, upper[0])
 
     def _prepare(self, start: bytes, end: bytes | None) -> None:
         """Bring the index up to date for a range: insert its new keys, and remove the deleted ones."""
@@ -246,7 +233,7 @@ class KeyIndex(SortedKeys):
 
     def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         self._prepare(start, end)
-        return super().keys(start, end)
+        return chain.from_iterable(self._slices(start, end))
 
     def count(self, start: bytes, end: bytes | None) -> int:
         self._prepare(start, end)

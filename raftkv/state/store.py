@@ -74,9 +74,7 @@ class Found(NamedTuple):
 
     def values(self) -> list[bytes | None]:
         """Copies of the values; None for a key that does not exist."""
-        return [
-            record and (record[VALUE_AT:] if record[FLAGS_AT] < 0x80 else value_of(record)) for record in self.records
-        ]
+        return [record and value_of(record) for record in self.records]
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -301,7 +299,9 @@ class Store:
             self.state_bytes -= count_state_bytes(len(some), sum(map(len, some)) + sum(map(len, records)))
             self._key_count -= len(some)
             if self.leases:
-                self._detach_all(some, records)
+                for key, record in zip(some, records, strict=True):
+                    if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
+                        self.leases.detach(lease, key)
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
             deleted += records
         if is_range:
@@ -309,11 +309,6 @@ class Store:
         else:
             self.index.changed += keys
         return deleted
-
-    def _detach_all(self, keys: list[bytes], records: list[bytes]) -> None:
-        for key, record in zip(keys, records, strict=True):
-            if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
-                self.leases.detach(lease, key)
 
     def require_space(self, puts: list[tuple[bytes, int]]) -> None:
         """Raise RpcError if these writes would exceed the limit. `puts` has each key and the size of its new

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import pairwise
 from typing import Any, Final
 
 from raftkv.protocol.protobuf import key_value_head, lease_field
@@ -49,8 +50,8 @@ class KeyValues:
         keys: list[bytes] = []  # with a list of a million pairs, the garbage collector would stop all threads for 0.1 s
         records: list[bytes] = []
         self._keys, self._records = keys, records
-        self._ends: list[int] = []
-        """The position after each piece."""
+        self._bounds = [0]
+        """The position of each piece, and the end of the last one."""
         self.size = 0
         """About the size of the encoding, in bytes."""
         self.largest_piece = 0
@@ -68,9 +69,9 @@ class KeyValues:
 
     def _end_piece(self, size: int) -> None:
         end = len(self._keys)
-        if self._ends and end // _KEYS_BETWEEN_PAUSES > self._ends[-1] // _KEYS_BETWEEN_PAUSES:
+        if end // _KEYS_BETWEEN_PAUSES > self._bounds[-1] // _KEYS_BETWEEN_PAUSES:
             let_others_run()
-        self._ends.append(end)
+        self._bounds.append(end)
         self.size += size
         self.largest_piece = max(self.largest_piece, size)
 
@@ -82,22 +83,18 @@ class KeyValues:
         return self._encode(0, len(self._keys))
 
     def pieces(self) -> Iterator[bytes]:
-        begin = 0
-        for end in self._ends:
+        for begin, end in pairwise(self._bounds):
             yield b"".join(self._encode(begin, end))
-            begin = end
 
     def sizes(self) -> Iterator[int]:
         """The exact size of each piece. This copies no values."""
-        begin = 0
-        for end in self._ends:
+        for begin, end in pairwise(self._bounds):
             total = 0
             for key, record in zip(self._keys[begin:end], self._records[begin:end], strict=True):
                 value_bytes = value_size_of(record) if self._with_value else 0
                 head, lease = _around_value(self._tag, key, record, value_bytes)
                 total += len(head) + value_bytes + len(lease)
             yield total
-            begin = end
 
     def _encode(self, begin: int, end: int) -> list[Any]:
         parts: list[Any] = []

@@ -22,8 +22,7 @@ def check_puts(store: Store, requests: list[rpc.PutRequest]) -> None:
         if (request.ignore_value or request.ignore_lease) and store.find(request.key) is None:
             raise errors.KEY_NOT_FOUND.new()
         check_lease(store, request.lease)
-    if requests:
-        store.require_space([(each.key, _written_size(store, each)) for each in requests])
+    store.require_space([(each.key, _written_size(store, each)) for each in requests])
 
 
 def _written_size(store: Store, request: rpc.PutRequest) -> int:
