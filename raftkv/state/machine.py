@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from raftkv.compiling import mypyc_attr
@@ -29,7 +30,7 @@ from raftkv.state.etcd.leases import LeaseRecord, Leases, decode_renewals
 from raftkv.state.history import History
 from raftkv.state.hooks import NO_HOOKS, Hooks
 from raftkv.state.pauses import in_pieces
-from raftkv.state.profiles import Profiles, Schemes, with_profile, with_schemes, without_removed
+from raftkv.state.profiles import Profiles, Schemes, with_announced, without_removed
 from raftkv.state.sessions import SessionRecord, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
 from raftkv.state.term_settings import TermSettings, decode_settings, decode_version
@@ -198,8 +199,7 @@ class StateMachine(Store):
         version = decode_version(payload)
         require_known_version(version, "the cluster's log")
         self.cluster_version = max(self.cluster_version, version)
-        self.profiles = with_profile(self.profiles, payload)
-        self.schemes = with_schemes(self.schemes, payload)
+        self.profiles, self.schemes = with_announced(self.profiles, self.schemes, payload)
         try:
             settings = decode_settings(payload)
         except Malformed:
@@ -270,11 +270,11 @@ class StateMachine(Store):
             return [MALFORMED]
         execute: Execute
         if auth_revision == UNCHECKED:
-            execute = self._refuse_unchecked if self.auth.enabled else self._execute
+            execute = partial(self._refuse, _UNCHECKED) if self.auth.enabled else self._execute
         elif self.auth.enabled and auth_revision < self.auth.restricted_at:
-            execute = self._refuse_outdated
+            execute = partial(self._refuse, _OUTDATED)
         else:
-            execute = self._execute_checked
+            execute = partial(self._execute, is_checked=True)
         if session:
             observer = self._session_observer()
             if observer is not None and observer.session != session:
@@ -303,27 +303,21 @@ class StateMachine(Store):
         self.has_renewals = True
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
-        if _PUT in codes or _REQUEST in codes:
-            from raftkv.state.etcd.requests import execute_request  # so that importing machine.py needs no protobuf
+        if _PUT not in codes and _REQUEST not in codes:
+            return self.execute(operations)
+        from raftkv.state.etcd.requests import execute_request  # so that importing machine.py needs no protobuf
 
-            return [
-                execute_request(self, each, is_checked) if each[0] in (_PUT, _REQUEST) else self.execute([each])[0]
-                for each in operations
-            ]
-        return self.execute(operations)
-
-    def _execute_checked(self, codes: bytes, operations: list[Fields]) -> list[Result]:
         before = self.auth
-        results = self._execute(codes, operations, is_checked=True)
+        results = [
+            execute_request(self, each, is_checked) if each[0] in (_PUT, _REQUEST) else self.execute([each])[0]
+            for each in operations
+        ]
         if self.auth is not before:
             self._auth_changed()
         return results
 
-    def _refuse_unchecked(self, _: bytes, operations: list[Fields]) -> list[Result]:
-        return [_UNCHECKED] * len(operations)
-
-    def _refuse_outdated(self, _: bytes, operations: list[Fields]) -> list[Result]:
-        return [_OUTDATED] * len(operations)
+    def _refuse(self, result: Result, _: bytes, operations: list[Fields]) -> list[Result]:
+        return [result] * len(operations)
 
     def _open_session(self, index: int, position: int) -> Result:
         if position >= _POSITIONS_PER_ENTRY:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from raftkv.protocol.json_fields import MALFORMED, number, text
@@ -53,16 +54,6 @@ def encode_profile(member: int, profile: Profile) -> bytes:
     return _MEMBER_PREFIX + json.dumps(profiles_to_json({member: profile})).encode()
 
 
-def with_profile(profiles: Profiles, payload: bytes) -> Profiles:
-    """The profiles after a SETTINGS entry, which may have another kind of payload."""
-    if not payload.startswith(_MEMBER_PREFIX):
-        return profiles
-    try:
-        return {**profiles, **profiles_from_json(json.loads(payload[len(_MEMBER_PREFIX) :]))}
-    except MALFORMED:
-        return profiles
-
-
 def without_removed(profiles: Profiles, payload: bytes) -> Profiles:
     """The profiles after a CONFIGURATION entry. A later member with the id of a removed one has a name of its own."""
     try:
@@ -81,11 +72,11 @@ def encode_schemes(schemes: Schemes) -> bytes:
     return _SCHEMES_PREFIX + json.dumps(sorted(schemes.items())).encode()
 
 
-def with_schemes(schemes: Schemes, payload: bytes) -> Schemes:
-    """The schemes after a SETTINGS entry, which may have another kind of payload."""
-    if not payload.startswith(_SCHEMES_PREFIX):
-        return schemes
-    try:
-        return {**schemes, **schemes_from_json(json.loads(payload[len(_SCHEMES_PREFIX) :]))}
-    except MALFORMED:
-        return schemes
+def with_announced(profiles: Profiles, schemes: Schemes, payload: bytes) -> tuple[Profiles, Schemes]:
+    """The profiles and the schemes after a SETTINGS entry, which may have another kind of payload."""
+    with suppress(*MALFORMED):
+        if payload.startswith(_MEMBER_PREFIX):
+            profiles = {**profiles, **profiles_from_json(json.loads(payload.removeprefix(_MEMBER_PREFIX)))}
+        elif payload.startswith(_SCHEMES_PREFIX):
+            schemes = {**schemes, **schemes_from_json(json.loads(payload.removeprefix(_SCHEMES_PREFIX)))}
+    return profiles, schemes

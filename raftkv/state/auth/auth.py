@@ -62,12 +62,11 @@ class Auth:
         """What the user may do; None if there is no such user."""
         known = self._rights.get(user)
         if known is None and user in self.users:
-            known = self._rights[user] = self._rights_of(self.users[user])
+            names = self.users[user].roles
+            roles = [self.roles[name] for name in names if name in self.roles]  # the role `root` need not exist
+            grants = [grant for role in roles for grant in role.permissions.items()]
+            known = self._rights[user] = Rights(ROOT in names, grants)
         return known
-
-    def _rights_of(self, user: User) -> Rights:
-        roles = [self.roles[name] for name in user.roles if name in self.roles]  # the role `root` need not exist
-        return Rights(ROOT in user.roles, [grant for role in roles for grant in role.permissions.items()])
 
 
 NO_AUTH: Final = Auth()
