@@ -102,11 +102,6 @@ def _version_for(state: FrozenState) -> int:
     return 3 if state.auth != NO_AUTH else 2 if state.settings.max_history_changes else 1
 
 
-def _frame_checksum(kind: int, offset: int, body: bytes) -> int:
-    checksum: int = google_crc32c.extend(google_crc32c.value(_PLACE.pack(kind, offset)), body)
-    return checksum
-
-
 def _frames(state: FrozenState, configuration: bytes) -> Iterator[tuple[int, Iterable[bytes]]]:
     """Yield the kind and the parts of each frame."""
     yield _HEADER, [_encode_header(state, configuration)]
@@ -120,35 +115,27 @@ def _frames(state: FrozenState, configuration: bytes) -> Iterator[tuple[int, Ite
         yield _AUTH, [encode_auth(state.auth)]
     for body in _encode_sessions(state):
         yield _SESSIONS, [body]
-    yield _TRAILER, [_json({"records": len(state.records), "sessions": len(state.sessions)})]
-
-
-def _json(fields: dict[str, Any]) -> bytes:
-    return json.dumps(fields).encode()
+    yield _TRAILER, [json.dumps({"records": len(state.records), "sessions": len(state.sessions)}).encode()]
 
 
 def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
     settings = b"" if state.settings == BEFORE_SETTINGS else encode_settings(state.settings)
-    return _json(
-        {
-            "last": [state.applied_index, state.applied_term],
-            "terms": state.term_starts,
-            "time_ms": state.time_ms,
-            "configuration": configuration.hex(),
-            "revision": state.revision,
-            "cluster_id": state.cluster_id.hex(),
-            "settings": settings.hex(),
-            **({"cluster_version": state.cluster_version} if state.cluster_version else {}),
-            **({"has_renewals": True} if state.has_renewals else {}),
-            **({"profiles": profiles_to_json(state.profiles)} if state.profiles else {}),
-            **({"schemes": sorted(state.schemes.items())} if state.schemes else {}),
-            **(
-                {"compacted": state.history.compacted, "alarms": sorted(state.alarms)}
-                if state.settings.max_history_changes
-                else {}
-            ),
-        }
-    )
+    fields = {
+        "last": [state.applied_index, state.applied_term],
+        "terms": state.term_starts,
+        "time_ms": state.time_ms,
+        "configuration": configuration.hex(),
+        "revision": state.revision,
+        "cluster_id": state.cluster_id.hex(),
+        "settings": settings.hex(),
+        **({"cluster_version": state.cluster_version} if state.cluster_version else {}),
+        **({"has_renewals": True} if state.has_renewals else {}),
+        **({"profiles": profiles_to_json(state.profiles)} if state.profiles else {}),
+        **({"schemes": sorted(state.schemes.items())} if state.schemes else {}),
+    }
+    if state.settings.max_history_changes:
+        fields |= {"compacted": state.history.compacted, "alarms": sorted(state.alarms)}
+    return json.dumps(fields).encode()
 
 
 def _encode_records(state: FrozenState) -> Iterator[bytes]:
@@ -237,7 +224,8 @@ def _read_frames(source: SnapshotContent) -> Iterator[tuple[int, int, bytes]]:
             raise damaged(source.name, offset, "the snapshot is cut off")
         kind, length, checksum = _FRAME.unpack(head)
         body = source.read(offset + _FRAME.size, length) if offset + length <= source.size else b""
-        if len(body) != length or checksum != _frame_checksum(kind, offset, body):
+        of_place = google_crc32c.value(_PLACE.pack(kind, offset))
+        if len(body) != length or checksum != google_crc32c.extend(of_place, body):
             raise damaged(source.name, offset, "this part of the snapshot can't be read")
         if kind not in _ORDER[_ORDER.index(last_kind) :] or (last_kind == 0) != (kind == _HEADER):
             raise damaged(source.name, offset, f"a frame of kind {kind} after one of kind {last_kind}")

@@ -11,7 +11,7 @@ limits.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from typing import Final
 
 from raftkv.protocol.operations import Malformed
@@ -48,17 +48,9 @@ limits are written in version 2, as in the NO-OPs of all releases."""
 
 
 def encode_settings(settings: TermSettings) -> bytes:
-    version = 3 if settings.max_history_changes else 2
-    history = (settings.max_history_changes, settings.max_history_bytes) if version == 3 else ()
-    return _SETTINGS[version].pack(
-        version,
-        settings.cluster_id,
-        settings.max_sessions,
-        settings.session_timeout_ms,
-        settings.max_unanswered,
-        settings.max_state_bytes,
-        *history,
-    )
+    if settings.max_history_changes:
+        return _SETTINGS[3].pack(3, *astuple(settings))
+    return _SETTINGS[2].pack(2, *astuple(settings)[:-2])
 
 
 def encode_version(state_version: int) -> bytes:
