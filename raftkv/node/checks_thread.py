@@ -117,7 +117,10 @@ class ChecksThread:
                 began, jobs = time.monotonic(), self._hashes or self._file_checks
                 if began >= tick_at:
                     tick_at = began + TICK
-                    self._every_tick()
+                    self._with_lock(self._tick)
+                    if self._wants_alarm:
+                        self._wants_alarm = False
+                        self._server.raise_corrupt_alarm()
                 elif jobs:
                     # A hash waits for no disk. If the wait for a busy processor counted as work, the state would stay
                     # frozen many times as long, while the log grows.
@@ -132,12 +135,6 @@ class ChecksThread:
                 steps.close()
         except BaseException as error:
             self._fail(error)
-
-    def _every_tick(self) -> None:
-        self._with_lock(self._tick)
-        if self._wants_alarm:
-            self._wants_alarm = False
-            self._server.raise_corrupt_alarm()
 
     def _hash(self, job: HashJob) -> _Steps:
         hash = yield from hash_state(job.state)

@@ -165,7 +165,8 @@ class RaftNode:
             try:
                 place = locate(start)
                 if start.founders is None and canonical(place.address) != canonical(self.address):
-                    raise CannotJoin(_elsewhere(self.id, place.address))
+                    fix = f"choose another id, or move the member first with client.add_member({self.id}, address)"
+                    raise CannotJoin(f"cannot join the cluster: its node {self.id} is at {place.address}; {fix}")
                 self._node, _, notes = build_node(start, place, self._fail, lambda done, total: None)
             except (CannotJoin, CannotListen, StorageError) as error:
                 raise OSError(str(error)) from error
@@ -230,8 +231,3 @@ class RaftNode:
 def _remove_quietly(client: Client, member: int) -> None:
     with suppress(Error):  # it stays a learner, and the next start finds it
         client.remove_member(member)
-
-
-def _elsewhere(member: int, address: str) -> str:
-    fix = f"choose another id, or move the member first with client.add_member({member}, address)"
-    return f"cannot join the cluster: its node {member} is at {address}; {fix}"

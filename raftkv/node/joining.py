@@ -205,12 +205,19 @@ def find_place(member: int, known: Identity | None, addresses: Iterable[str], op
     if place is None:
         raise NotAMember(member, listed(status.members))
     is_lost = not options.repairs and place.disk != NO_INCARNATION
+    or_replace = f"or remove the node and add it again (REMOVE {member}, ADD {member}=<address>)"
     if is_lost and known is None and (place.is_wiped or not place.is_learner):
-        raise CannotJoin(_explain_lost_directory(place))
+        why = (
+            "has lost its directory already" if place.is_wiped else "has a vote, so it should have a directory already"
+        )
+        raise CannotJoin(
+            f"cannot join the cluster: node {member} {why}, and REPAIR is off; start it with that directory "
+            f"(--data-dir), {or_replace}"
+        )
     if is_lost and known is not None and place.disk not in (b"", known.incarnation) and place.joined >= known.joined:
         raise CannotJoin(
             f"cannot join the cluster: the vote of node {member} belongs to another data directory; start the node "
-            f"with that directory, or remove the node and add it again (REMOVE {member}, ADD {member}=<address>)"
+            f"with that directory, {or_replace}"
         )
     if known is not None and known.members and not known.cluster_id and place.joined:
         raise CannotJoin(
@@ -218,16 +225,6 @@ def find_place(member: int, known: Identity | None, addresses: Iterable[str], op
             "added later; give this node a new directory"
         )
     return _new_place(place, status)
-
-
-def _explain_lost_directory(place: wire.Member) -> str:
-    """Why a member that already had a directory may not start with a new one."""
-    lost = "has lost its directory already" if place.is_wiped else "has a vote, so it should have a directory already"
-    advice = (
-        "start it with that directory (--data-dir), or remove the node and add it again "
-        f"(REMOVE {place.id}, ADD {place.id}=<address>)"
-    )
-    return f"cannot join the cluster: node {place.id} {lost}, and REPAIR is off; {advice}"
 
 
 def _as_committed(member: int, cluster: Cluster, deadline: float) -> wire.StatusReply:

@@ -43,10 +43,7 @@ class InputProcessor(Protocol[Input]):
 
 def _take_all(arrived: deque[Input]) -> list[Input]:
     """Empty the queue. Inputs that arrive meanwhile stay in it."""
-    items = []
-    for _ in range(len(arrived)):
-        items.append(arrived.popleft())  # before Python 3.12, a comprehension would be one more call
-    return items
+    return [arrived.popleft() for _ in range(len(arrived))]
 
 
 class ReplicaLock(Generic[Input]):

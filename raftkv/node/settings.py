@@ -21,28 +21,22 @@ _ENTRY_OVERHEAD: Final = 10
 takes less than 50."""
 
 
-def term_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
-    """The settings that a new leader's first entry passes to all state machines."""
+def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
+    """The settings that a leader passes to all state machines."""
     return TermSettings(
         cluster_id,
         config.max_sessions,
         int(config.session_timeout * 1000),
         config.max_unanswered,
         config.max_state_bytes,
-    )
-
-
-def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
-    """Return `term_settings` plus the limits of the history."""
-    return replace(
-        term_settings(config, cluster_id),
-        max_history_changes=config.max_history_revisions,
-        max_history_bytes=config.max_history_bytes,
+        config.max_history_revisions,
+        config.max_history_bytes,
     )
 
 
 def core_config(config: NodeConfig, nonce: bytes) -> Config:
     """`nonce` has to be new at each start. That of a cluster's first leader becomes the cluster's id."""
+    without_history = replace(full_settings(config, nonce), max_history_changes=0, max_history_bytes=0)
     return Config(
         election_timeout=config.election_timeout,
         heartbeat_interval=config.heartbeat_interval,
@@ -53,7 +47,7 @@ def core_config(config: NodeConfig, nonce: bytes) -> Config:
         thrifty_timeout=config.patience,
         repairs=config.repair,
         append_timeout=config.peer_timeout,
-        term_settings=encode_settings(term_settings(config, nonce)),
+        term_settings=encode_settings(without_history),
     )
 
 

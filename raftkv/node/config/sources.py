@@ -98,8 +98,7 @@ def _parse_variables(environment: Mapping[str, str]) -> dict[str, Any]:
         if key.lower() in FIELDS and key.isupper():
             settings[key.lower()] = fields.parse(variable, FIELDS[key.lower()], written)
         elif not _OF_KUBERNETES.fullmatch(f"{key}={written}"):
-            near = _similar(key, [*FIELDS, *ARGUMENTS])
-            raise ConfigError(f"unknown variable {variable}" + (f": do you mean {PREFIX}{near}?" if near else ""))
+            raise ConfigError(f"unknown variable {variable}{_suggestion(key, [*FIELDS, *ARGUMENTS], PREFIX)}")
     return settings
 
 
@@ -145,10 +144,10 @@ def _unquoted(written: str) -> str:
 def _parse(key: str, written: str) -> Any:
     if key.lower() in FIELDS:
         return fields.parse(key, FIELDS[key.lower()], written)
-    near = _similar(key, FIELDS)
-    raise ConfigError(f"unknown key {key}" + (f": do you mean {near}?" if near else ""))
+    raise ConfigError(f"unknown key {key}{_suggestion(key, FIELDS)}")
 
 
-def _similar(key: str, names: Collection[str]) -> str:
-    """The known key that is most likely meant; empty if there is none like it."""
-    return next(iter(difflib.get_close_matches(key.upper(), [name.upper() for name in names], n=1, cutoff=0.65)), "")
+def _suggestion(key: str, names: Collection[str], prefix: str = "") -> str:
+    """The end of a message, with the known key that is most likely meant; empty if there is none like it."""
+    near = difflib.get_close_matches(key.upper(), [name.upper() for name in names], n=1, cutoff=0.65)
+    return f": do you mean {prefix}{near[0]}?" if near else ""
