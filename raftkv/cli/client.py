@@ -80,8 +80,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             elif sys.stdin.isatty() and sys.stdout.isatty():
                 _run_prompt(shell, arguments.timeout)
             else:
-                shell.program_input = DEVNULL
-                _run_lines(shell, _lines_of(sys.stdin, program), arguments.stop_at_error)
+                _run_lines(shell, _lines_of(sys.stdin, program), arguments.stop_at_error, program_input=DEVNULL)
     except KeyboardInterrupt as interruption:
         return interruption.args[0] if interruption.args else INTERRUPTED
     except NotText as error:
@@ -208,9 +207,9 @@ def _password_of(user: str) -> str:
 # ---- commands from a script ------------------------------------------------------------------------------------------
 
 
-def _run_lines(shell: Shell, lines: Iterable[str], stops_at_error: bool) -> None:
+def _run_lines(shell: Shell, lines: Iterable[str], stops_at_error: bool, program_input: int | None = None) -> None:
     for line in lines:
-        request = shell.run(line)
+        request = shell.run(line, program_input=program_input)
         if (request is not None and request.command.name == "EXIT") or (stops_at_error and shell.status):
             return
 
@@ -239,7 +238,6 @@ def _run_prompt(shell: Shell, timeout: float) -> None:
     print(_greeting(rows, timeout), flush=True)
     known = CompletionWords()
     known.remember_members(rows)
-    shell.learn = known.learn
     prompt = make_prompt(known)
     while True:
         try:
@@ -250,7 +248,7 @@ def _run_prompt(shell: Shell, timeout: float) -> None:
             return
         for line in pasted(text):
             try:
-                request = shell.run(line)
+                request = shell.run(line, known.learn)
             except Terminated:
                 raise
             except KeyboardInterrupt:

@@ -43,17 +43,17 @@ class Shell:
         """Clients that are being closed, which may take a second."""
         self._out = out
         self._printer = JsonPrinter(out) if as_json else TextPrinter(out)
-        self.learn: Callable[[ParsedCommand, Value], object] = lambda request, value: None
-        """Lets the prompt learn the words that it completes. Called after each command that has a single response, with
-        the request and the response (None if the command failed)."""
         self.status = 0
-        self.program_input: int | None = None
-        """The standard input of programs that a command runs; None: that of this program."""
         self._noted: set[str] = set()
 
-    def run(self, line: str) -> ParsedCommand | None:
+    def run(
+        self, line: str, learn: Callable[[ParsedCommand, Value], object] | None = None, program_input: int | None = None
+    ) -> ParsedCommand | None:
         """Run a line, and write the response. Returns the request, or None if the line is blank or not a valid command.
-        Raises KeyboardInterrupt for Ctrl-C, after a response that says whether a write may have been applied."""
+        Raises KeyboardInterrupt for Ctrl-C, after a response that says whether a write may have been applied.
+
+        `learn` gets the request and its response (None after a failure), if there is a single one. `program_input` is
+        the standard input of a program that the command runs; None: that of this program."""
         request: ParsedCommand | None = None
         value: Value | Iterator[Value] | Held | ObservedCluster = None
         try:
@@ -69,7 +69,7 @@ class Shell:
                 if isinstance(value, Iterator):
                     self.call(self._print_each, value, meanwhile=self._check_output, signals=signals)
                 elif isinstance(value, Held):
-                    self._run_program(value)
+                    self._run_program(value, program_input)
                 elif isinstance(value, ObservedCluster):
                     self._show(value)
                 else:
@@ -84,8 +84,8 @@ class Shell:
                 by = "a signal" if interruption.args and interruption.args != (INTERRUPTED,) else "Ctrl-C"
                 self._fail(_interrupted(request, interruption.__cause__, by), request)
             raise
-        if request is not None and not isinstance(value, Iterator | Held | ObservedCluster):
-            self.learn(request, value)
+        if learn and request is not None and not isinstance(value, Iterator | Held | ObservedCluster):
+            learn(request, value)
         return request
 
     def call(
@@ -132,10 +132,10 @@ class Shell:
             else:
                 cluster.show(self._out)
 
-    def _run_program(self, held: Held) -> None:
+    def _run_program(self, held: Held, program_input: int | None) -> None:
         output = 2 if isinstance(self._printer, JsonPrinter) else None  # standard error
         try:
-            status, received = run_program(held, self.program_input, output)
+            status, received = run_program(held, program_input, output)
         finally:
             with suppress(Error):  # the lease was lost, or will expire
                 self.call(lambda _: held.release())
