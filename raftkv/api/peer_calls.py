@@ -20,7 +20,7 @@ from raftkv.api.listener import Listener
 from raftkv.peers import control_stream
 from raftkv.peers.append_format import KnownLeader, decode_request
 from raftkv.peers.conversion import (
-    Malformed,
+    MalformedMessage,
     WireReply,
     WireRequest,
     append_entries_from_wire,
@@ -137,7 +137,7 @@ class PeerCalls:
         self._require_member(call)
         try:
             self._host.membership.admit(request)
-        except (Malformed, MisdirectedRequest) as error:  # not logged: the sender's next request will be
+        except (MalformedMessage, MisdirectedRequest) as error:  # not logged: the sender's next request will be
             raise RpcError(StatusCode.FAILED_PRECONDITION, str(error)) from None
         self._host.note_reachable(request.candidate_id)
         if request.address:
@@ -176,7 +176,7 @@ class PeerCalls:
             if request is not None:
                 try:
                     return check_append_entries(request), leader
-                except Malformed as error:
+                except MalformedMessage as error:
                     raise invalid(str(error)) from None
         message = wire.AppendEntriesRequest.FromString(data)
         identity = encoded_identity(message.identity)
@@ -227,7 +227,7 @@ class PeerCalls:
             decoded = decode(request, membership.me, number)
             self._host.note_admitted(request)
             return number, decoded
-        except Malformed as error:
+        except MalformedMessage as error:
             raise invalid(str(error)) from None
         except MisdirectedRequest as misdirected:
             raise self._misdirected(request, call, str(misdirected)) from None

@@ -21,7 +21,7 @@ class Error(Exception):
     _has_timed_out = False
     """The call was repeated until its deadline, so `code` only says how the last attempt has failed."""
     _kind: Enum | None = None
-    """A `Kind` of failures.py."""
+    """A `FailureKind` of failures.py."""
     _consequence = ""
     """The last part of the message, if it is known apart from `_reason`."""
 

@@ -31,7 +31,7 @@ def plain(text: str) -> str:
     return text.rpartition("etcdserver: ")[2].removeprefix("mvcc: ")
 
 
-class Kind(Enum):
+class FailureKind(Enum):
     """The failures that the client has to tell apart from others with the same status. A failure is of the first kind
     one of whose texts occurs in its details."""
 
@@ -96,12 +96,12 @@ _KNOWN_FAILURES: Final = {
 name or port from a stopped server."""
 
 
-def kind_of(details: str) -> Kind | None:
-    return next((kind for kind in Kind for part in kind.value if part in details), None)
+def kind_of(details: str) -> FailureKind | None:
+    return next((kind for kind in FailureKind for part in kind.value if part in details), None)
 
 
 def is_token_refused(details: str) -> bool:
-    return kind_of(details) is Kind.TOKEN_REFUSED
+    return kind_of(details) is FailureKind.TOKEN_REFUSED
 
 
 def received_error(error_type: type[Error], code: str, details: str, consequence: str) -> Error:
@@ -143,4 +143,4 @@ def count_refusals(code: StatusCode, details: str, has_user: bool, before: int) 
     is the result for the attempt before."""
     if code in REFUSALS and not (has_user and is_token_refused(details)):
         return CERTAIN
-    return before + 1 if kind_of(details) is Kind.NOT_TLS else 0
+    return before + 1 if kind_of(details) is FailureKind.NOT_TLS else 0

@@ -23,7 +23,7 @@ from google.protobuf.message import Message
 from raftkv.client.arguments import Seconds, checked_ttl
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.failures import Kind, received_error
+from raftkv.client.failures import FailureKind, received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
 from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
@@ -214,7 +214,7 @@ class RemoteStore:
         try:
             granted = rpc.LeaseGrantResponse.FromString(await self._call("LeaseGrant", request, NOT_DONE))
         except NotApplied as refused:
-            if refused._kind is not Kind.LEASE_EXISTS:
+            if refused._kind is not FailureKind.LEASE_EXISTS:
                 raise
             # An earlier attempt has granted it, and its response was lost: no other client uses this random id.
             granted = rpc.LeaseGrantResponse(ID=lease, TTL=await self.keep_alive(lease))

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from raftkv.client.arguments import as_bytes, check_type, checked_range
 from raftkv.client.base import BaseClient
 from raftkv.client.errors import NOT_READ, NotApplied, WrongValue
-from raftkv.client.failures import Kind
+from raftkv.client.failures import FailureKind
 from raftkv.client.keys.transactions import Text
 from raftkv.client.threads import in_thread
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -51,7 +51,7 @@ class Users:
         try:
             self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
         except NotApplied as refused:
-            if refused._kind is not Kind.ROOT_ROLE_MISSING:
+            if refused._kind is not FailureKind.ROOT_ROLE_MISSING:
                 raise
             self._change("UserGrantRole", rpc.AuthUserGrantRoleRequest(user="root", role="root"), deadline)
             self._change("AuthEnable", rpc.AuthEnableRequest(), deadline)
@@ -141,7 +141,7 @@ class Users:
             try:
                 found[name] = self._read(method, request, response)
             except NotApplied as refused:
-                if refused._kind is not Kind.NO_SUCH_USER_OR_ROLE:
+                if refused._kind is not FailureKind.NO_SUCH_USER_OR_ROLE:
                     raise
         return found
 

@@ -29,7 +29,7 @@ WireRequest = wire.AppendEntriesRequest | wire.RequestVoteRequest | wire.Timeout
 WireReply = wire.AppendEntriesReply | wire.RequestVoteReply | wire.TimeoutNowReply
 
 
-class Malformed(ValueError):
+class MalformedMessage(ValueError):
     """A message that no correct member sends."""
 
 
@@ -71,10 +71,10 @@ def request_to_wire(request: Request, identity: wire.Identity, address: str = ""
 
 def request_from_wire(request: WireRequest, me: int, call: int) -> Request:
     """Convert a peer's request. `call` is the number of the call in which it arrived. The algorithm's reply has the
-    same number, to show which call to respond. Raises Malformed."""
+    same number, to show which call to respond. Raises MalformedMessage."""
     require_possible(request.term)
     if request.term == 0:
-        raise Malformed("terms are counted from 1")
+        raise MalformedMessage("terms are counted from 1")
     if isinstance(request, wire.AppendEntriesRequest):
         return append_entries_from_wire(request, me, call)
     if isinstance(request, wire.RequestVoteRequest):
@@ -83,23 +83,23 @@ def request_from_wire(request: WireRequest, me: int, call: int) -> Request:
 
 
 def append_entries_from_wire(request: wire.AppendEntriesRequest, me: int, call: int) -> AppendEntries:
-    """Raises Malformed."""
+    """Raises MalformedMessage."""
     identity = request.identity
     return check_append_entries(append_request_from_wire(request, me, call, identity.incarnation, identity.joined))
 
 
 def check_append_entries(message: AppendEntries) -> AppendEntries:
-    """Return the request if a correct leader can have sent it. Raises Malformed."""
+    """Return the request if a correct leader can have sent it. Raises MalformedMessage."""
     prev = message.prev
     require_possible(message.term, prev.index + len(message.entries), message.leader_commit, message.round)
     _check_position(prev)
     if message.lease_duration_ms > MAX_LEASE_MS:
-        raise Malformed(f"a lease of {message.lease_duration_ms} ms is longer than any leader may ask for")
+        raise MalformedMessage(f"a lease of {message.lease_duration_ms} ms is longer than any leader may ask for")
     if message.term == 0 or (message.entries and message.entries[0].term == 0):
-        raise Malformed("terms are counted from 1")
+        raise MalformedMessage("terms are counted from 1")
     terms = [prev.term, *[entry.term for entry in message.entries], message.term]
     if terms != sorted(terms):
-        raise Malformed(f"the terms of a log never go back, nor beyond the leader's: {terms}")
+        raise MalformedMessage(f"the terms of a log never go back, nor beyond the leader's: {terms}")
     return message
 
 
@@ -108,14 +108,18 @@ def _request_vote_from_wire(request: wire.RequestVoteRequest, me: int, call: int
     _check_position(last)
     require_possible(request.last_log_index)
     if last.term > request.term:
-        raise Malformed(f"a log that ends in term {last.term} can't belong to a candidate of term {request.term}")
+        raise MalformedMessage(
+            f"a log that ends in term {last.term} can't belong to a candidate of term {request.term}"
+        )
     released = None
     if request.released_leader:
         released = Leadership(request.released_leader, request.released_term)
         if request.pre_vote:
-            raise Malformed("a pre-vote must not name a leader that has transferred its leadership")
+            raise MalformedMessage("a pre-vote must not name a leader that has transferred its leadership")
         if not 1 <= released.term < request.term:
-            raise Malformed(f"a leader of term {released.term} can't transfer its leadership to term {request.term}")
+            raise MalformedMessage(
+                f"a leader of term {released.term} can't transfer its leadership to term {request.term}"
+            )
     return RequestVote(
         request.candidate_id,
         me,
@@ -135,12 +139,12 @@ def require_possible(*numbers: int) -> None:
     the fields of the messages."""
     for number in numbers:
         if number > _MAX_COUNT:
-            raise Malformed(f"{number} is not a term, an index or a round that a cluster can have reached")
+            raise MalformedMessage(f"{number} is not a term, an index or a round that a cluster can have reached")
 
 
 def _check_position(position: LogPosition) -> None:
     if (position.term == 0) != (position.index == 0):
-        raise Malformed(f"there is no log position with term {position.term} and index {position.index}")
+        raise MalformedMessage(f"there is no log position with term {position.term} and index {position.index}")
 
 
 # ---- replies ---------------------------------------------------------------------------------------------------------
@@ -176,7 +180,7 @@ def reply_to_wire(reply: Reply, incarnation: bytes = b"", joined: int = 0, wants
 
 
 def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
-    """Raises Malformed."""
+    """Raises MalformedMessage."""
     require_possible(reply.term)
     if isinstance(reply, wire.AppendEntriesReply):
         return AppendEntriesReply(
@@ -197,7 +201,7 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)
     if reply.remaining_lease > MAX_REMAINING_LEASE_MS:
         # A leader elected with this vote might wait that long before it serves. Ignoring the vote does less harm.
-        raise Malformed(f"no promise of a lease can have {reply.remaining_lease} ms left")
+        raise MalformedMessage(f"no promise of a lease can have {reply.remaining_lease} ms left")
     return RequestVoteReply(
         sender=sender,
         recipient=me,

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final
 
-from raftkv.peers.conversion import Malformed, WireRequest
+from raftkv.peers.conversion import MalformedMessage, WireRequest
 from raftkv.protocol.addresses import canonical
 from raftkv.raft.types import Configuration
 from raftkv.rpc.tls.client import Connector
@@ -113,10 +113,10 @@ class Membership:
         )
 
     def admit(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
-        """Check the sender and the recipient. Raises MisdirectedRequest or Malformed."""
+        """Check the sender and the recipient. Raises MisdirectedRequest or MalformedMessage."""
         claimed, header = sender_of(request), request.identity
         if header.sender and header.sender != claimed:
-            raise Malformed(f"a request of node {claimed} can't come from node {header.sender}")
+            raise MalformedMessage(f"a request of node {claimed} can't come from node {header.sender}")
         if header.protocol > self.protocol:
             # Check this before the fields below: in a later version, they may have another meaning.
             raise MisdirectedRequest(

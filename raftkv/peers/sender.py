@@ -23,7 +23,7 @@ from google.protobuf.message import DecodeError
 from raftkv.peers.append_format import encode_request
 from raftkv.peers.control_stream import ControlStream
 from raftkv.peers.conversion import (
-    Malformed,
+    MalformedMessage,
     Reply,
     Request,
     WireReply,
@@ -348,7 +348,7 @@ class PeerSender:
     def _guarded(self, callback: Callable[[Any], None], event: bytes | RpcError) -> None:
         try:
             callback(event)
-        except Malformed as error:
+        except MalformedMessage as error:
             self._note(f"{self._name} gives an impossible response: {error}")
         except BaseException as bug:
             self._fail(bug)

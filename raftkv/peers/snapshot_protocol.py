@@ -26,7 +26,7 @@ from typing import Final
 
 import google_crc32c
 
-from raftkv.peers.conversion import Malformed, require_possible
+from raftkv.peers.conversion import MalformedMessage, require_possible
 from raftkv.raft.configuration import MalformedConfiguration, decode_configuration
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.raft.types import LogPosition, SnapshotMeta
@@ -87,13 +87,13 @@ class OutgoingSnapshot:
         )
 
     def on_reply(self, reply: wire.InstallSnapshotReply) -> list[wire.InstallSnapshotRequest]:
-        """Process a response, and return the chunks to send next, in order. Raises Malformed, StorageError."""
+        """Process a response, and return the chunks to send next, in order. Raises MalformedMessage, StorageError."""
         if reply.done:
             self.final_reply = install_reply_from_wire(reply, self._message)
             return []
         limit = self._sent if self._has_begun else self._reader.size
         if reply.next_offset > limit:
-            raise Malformed(f"the node claims to have {reply.next_offset} bytes of {limit}")
+            raise MalformedMessage(f"the node claims to have {reply.next_offset} bytes of {limit}")
         if not self._has_begun:
             self._has_begun = True
             self._sent = reply.next_offset
@@ -129,20 +129,20 @@ class Offer:
 
 def offer_from_wire(request: wire.InstallSnapshotRequest, me: int, call: int) -> Offer:
     """Decode the first request of a stream. `call` identifies the call; the algorithm's reply will have the same
-    number. Raises Malformed."""
+    number. Raises MalformedMessage."""
     require_possible(request.term, request.last_index, request.size, request.time_ms)
     if not 0 < request.last_term <= request.term or not request.last_index:
-        raise Malformed(
+        raise MalformedMessage(
             f"a leader of term {request.term} can't have a snapshot up to entry {request.last_index} of term "
             f"{request.last_term}"
         )
     if not request.size:
-        raise Malformed("the size of the snapshot is 0")
+        raise MalformedMessage("the size of the snapshot is 0")
     if request.configuration:
         try:
             decode_configuration(request.configuration)
         except MalformedConfiguration as error:
-            raise Malformed(f"a configuration that can't be read: {error}") from None
+            raise MalformedMessage(f"a configuration that can't be read: {error}") from None
     last = LogPosition(request.last_term, request.last_index)
     snapshot = SnapshotMeta(last, request.time_ms, request.configuration)
     message = InstallSnapshot(request.leader_id, me, request.term, snapshot, call=call)
@@ -175,8 +175,8 @@ class IncomingSnapshot:
         """Append a chunk. Returns the offset up to which the snapshot has arrived.
 
         Raises TransferAborted if a newer stream has taken over, if the file was discarded, or if a chunk before this
-        one is missing. Raises Malformed if the chunk is damaged. Raises StorageError if it can't be written; then the
-        file is discarded.
+        one is missing. Raises MalformedMessage if the chunk is damaged. Raises StorageError if it can't be written;
+        then the file is discarded.
         """
         data, end = request.data, request.offset + len(request.data)
         with self._lock:
@@ -186,7 +186,7 @@ class IncomingSnapshot:
             if request.offset != writer.size:
                 raise TransferAborted(f"a chunk begins at {request.offset} instead of {writer.size}")
             if end > offer.size or google_crc32c.value(data) != request.data_checksum:
-                raise Malformed(f"the chunk at {request.offset} is damaged")
+                raise MalformedMessage(f"the chunk at {request.offset} is damaged")
             try:
                 writer.write(data)
             except BaseException:
@@ -203,12 +203,12 @@ class IncomingSnapshot:
 
     def finish(self, stream: int) -> SnapshotWriter:
         """Make the complete snapshot durable, and return its file. Raises TransferAborted like `is_complete`. If the
-        checksum is wrong (Malformed) or the disk fails (StorageError), the file is discarded."""
+        checksum is wrong (MalformedMessage) or the disk fails (StorageError), the file is discarded."""
         with self._lock:
             writer, offer = self._require(stream)
             if writer.checksum != offer.checksum:
                 self._discard()
-                raise Malformed("what has arrived is not the snapshot that was offered")
+                raise MalformedMessage("what has arrived is not the snapshot that was offered")
             self._writer = self._offer = None
         try:
             writer.finish()
@@ -270,7 +270,7 @@ def install_reply_to_wire(
 
 
 def install_reply_from_wire(reply: wire.InstallSnapshotReply, request: InstallSnapshot) -> InstallSnapshotReply:
-    """Decode the last response to a stream that began with `request`. Raises Malformed."""
+    """Decode the last response to a stream that began with `request`. Raises MalformedMessage."""
     require_possible(reply.term, reply.match_index)
     return InstallSnapshotReply(
         request.recipient,

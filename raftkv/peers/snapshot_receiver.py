@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from raftkv.peers.conversion import Malformed
+from raftkv.peers.conversion import MalformedMessage
 from raftkv.peers.membership import Membership
 from raftkv.peers.snapshot_protocol import (
     IncomingSnapshot,
@@ -95,7 +95,7 @@ class SnapshotReceiver:
             yield self._final(wait(_INSTALL_TIMEOUT))
         except TransferAborted as aborted:
             raise RpcError(StatusCode.ABORTED, str(aborted)) from None
-        except Malformed as malformed:
+        except MalformedMessage as malformed:
             raise RpcError(StatusCode.DATA_LOSS, str(malformed)) from None
         except StorageError as error:
             self._note(f"can't take in a snapshot: {error}")

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
 
-from raftkv.peers.conversion import Malformed
+from raftkv.peers.conversion import MalformedMessage
 from raftkv.peers.link import SilenceTimeout
 from raftkv.peers.membership import Membership
 from raftkv.peers.sender import REFUSALS
@@ -143,7 +143,7 @@ class SnapshotSenders:
                 else:
                     outcome = f"refused the snapshot: term {response.term} has begun"
                 self._note(f"{name} has {outcome}")
-            except (_TransferFailed, StorageError, Malformed, DecodeError, ValueError) as error:
+            except (_TransferFailed, StorageError, MalformedMessage, DecodeError, ValueError) as error:
                 if not self._closed:
                     self._note(f"the snapshot for {name} has not arrived: {error}")
                 if isinstance(error, _TransferFailed) and transfer.is_refused:
@@ -201,7 +201,7 @@ class _Transfer:
 
     def run(self) -> InstallSnapshotReply:
         """Send the whole snapshot, and return the reply of the follower's Raft algorithm. Raises _TransferFailed,
-        StorageError, Malformed, DecodeError."""
+        StorageError, MalformedMessage, DecodeError."""
         # `checksum_of` raises if this member's own file is damaged, before the follower could be blamed for that.
         outgoing = OutgoingSnapshot(self._message, self._reader, checksum_of(self._reader), self._identity)
         stream = self._stream = self._open(

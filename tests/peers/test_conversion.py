@@ -12,7 +12,7 @@ from raftkv.node.config import NodeConfig
 from raftkv.peers.conversion import (
     MAX_LEASE_MS,
     MAX_REMAINING_LEASE_MS,
-    Malformed,
+    MalformedMessage,
     Reply,
     reply_from_wire,
     reply_to_wire,
@@ -94,19 +94,21 @@ def test_timeout_now_reply_survives_the_wire(message: TimeoutNowReply) -> None:
 @pytest.mark.parametrize(("term", "released_term"), [(5, 0), (5, 5), (5, 6)])
 def test_released_leader_must_have_an_earlier_term(term: int, released_term: int) -> None:
     request = wire.RequestVoteRequest(term=term, candidate_id=2, released_leader=3, released_term=released_term)
-    with pytest.raises(Malformed, match=f"a leader of term {released_term} can't transfer its leadership to term 5"):
+    with pytest.raises(
+        MalformedMessage, match=f"a leader of term {released_term} can't transfer its leadership to term 5"
+    ):
         request_from_wire(request, 1, call=9)
 
 
 def test_pre_vote_can_not_release_a_leader() -> None:
     request = wire.RequestVoteRequest(term=5, candidate_id=2, released_leader=3, released_term=4, pre_vote=True)
-    with pytest.raises(Malformed, match="a pre-vote must not name a leader that has transferred its leadership"):
+    with pytest.raises(MalformedMessage, match="a pre-vote must not name a leader that has transferred its leadership"):
         request_from_wire(request, 1, call=9)
 
 
 @pytest.mark.parametrize("term", [0, 2**63])
 def test_timeout_now_with_an_impossible_term_is_malformed(term: int) -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         request_from_wire(wire.TimeoutNowRequest(term=term, leader_id=2), 1, call=9)
 
 
@@ -167,14 +169,14 @@ def test_impossible_terms_and_positions_are_malformed(prev: tuple[int, int], ter
     request = wire.AppendEntriesRequest(
         term=term, leader_id=2, prev_log_term=prev[0], prev_log_index=prev[1], entries=entries
     )
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         request_from_wire(request, 1, 1)
 
 
 @pytest.mark.parametrize(("term", "last"), [(0, (0, 0)), (2, (3, 1)), (2, (0, 1)), (2, (1, 0))])
 def test_impossible_vote_request_is_malformed(term: int, last: tuple[int, int]) -> None:
     request = wire.RequestVoteRequest(term=term, candidate_id=2, last_log_term=last[0], last_log_index=last[1])
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         request_from_wire(request, 1, 1)
 
 
@@ -184,19 +186,19 @@ def test_number_that_no_cluster_can_have_reached_is_malformed(field: str) -> Non
     request = wire.AppendEntriesRequest(term=1, leader_id=2, prev_log_term=1, prev_log_index=1)
     request_from_wire(request, 1, 1)
     setattr(request, field, 2**63)
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         request_from_wire(request, 1, 1)
 
 
 def test_reply_with_an_impossible_term_is_malformed() -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         reply_from_wire(wire.RequestVoteReply(term=2**63), sender=2, me=1)
 
 
 @pytest.mark.parametrize("remaining_ms", [MAX_REMAINING_LEASE_MS + 1, 2**64 - 1])
 def test_vote_with_an_endless_lease_is_malformed(remaining_ms: int) -> None:
     reply = wire.RequestVoteReply(term=2, vote_granted=True, remaining_lease=remaining_ms)
-    with pytest.raises(Malformed, match=f"{remaining_ms} ms left"):
+    with pytest.raises(MalformedMessage, match=f"{remaining_ms} ms left"):
         reply_from_wire(reply, sender=2, me=1)
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.peers.conversion import Malformed, Request, request_to_wire
+from raftkv.peers.conversion import MalformedMessage, Request, request_to_wire
 from raftkv.peers.membership import PROTOCOL, Membership, MisdirectedRequest
 from raftkv.raft.messages import RequestVote
 from raftkv.raft.types import ORIGIN
@@ -107,7 +107,7 @@ def test_request_from_an_id_that_is_no_peer_is_refused(claimed: int) -> None:
 
 def test_request_with_two_senders_is_malformed() -> None:
     request = wire.AppendEntriesRequest(term=1, leader_id=3, identity=PEER.identity_for(1))
-    with pytest.raises(Malformed, match="node 3 can't come from node 2"):
+    with pytest.raises(MalformedMessage, match="node 3 can't come from node 2"):
         MEMBERS.admit(request)
 
 

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.peers.conversion import Malformed
+from raftkv.peers.conversion import MalformedMessage
 from raftkv.peers.snapshot_protocol import (
     IncomingSnapshot,
     Offer,
@@ -278,7 +278,7 @@ def test_damaged_chunk_is_refused(damage: Callable[[wire.InstallSnapshotRequest]
     ends = Ends(b"x" * 50)
     ends.connect()
     damage(ends.under_way[0])
-    with pytest.raises(Malformed, match="the chunk at 0 is damaged"):
+    with pytest.raises(MalformedMessage, match="the chunk at 0 is damaged"):
         ends.step()
     ends.connect()
     assert ends.run() == ends.data
@@ -289,7 +289,7 @@ def test_wrong_checksum_of_the_whole_snapshot_is_refused() -> None:
     ends.connect()
     ends.under_way[1].data = b"y" * 10
     ends.under_way[1].data_checksum = google_crc32c.value(b"y" * 10)
-    with pytest.raises(Malformed, match="not the snapshot that was offered"):
+    with pytest.raises(MalformedMessage, match="not the snapshot that was offered"):
         ends.run()
     assert ends.connect() == 0, "the file was discarded"
 
@@ -324,7 +324,7 @@ def test_impossible_first_request_is_malformed(change: dict[str, Any]) -> None:
     request = OutgoingSnapshot(MESSAGE, reader_of(b"x"), 1, wire.Identity()).first()
     for field, value in change.items():
         setattr(request, field, value)
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         offer_from_wire(request, me=2, call=7)
 
 
@@ -342,5 +342,5 @@ def test_impossible_response_is_malformed(replies: list[wire.InstallSnapshotRepl
     *possible, impossible = replies
     for reply in possible:
         outgoing.on_reply(reply)
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedMessage):
         outgoing.on_reply(impossible)

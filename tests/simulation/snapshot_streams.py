@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from raftkv.peers.conversion import Malformed
+from raftkv.peers.conversion import MalformedMessage
 from raftkv.peers.snapshot_protocol import (
     IncomingSnapshot,
     Offer,
@@ -283,7 +283,7 @@ class SnapshotStreams:
                 yield
             except TransferAborted:
                 why = "refused, as the chunks do not follow each other"
-            except Malformed as error:
+            except MalformedMessage as error:
                 raise Violation(f"{self._member.name} finds that a snapshot is damaged: {error}") from None
             except StorageError:
                 why = "refused, as the disk failed"

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.client.failures import Kind, is_token_refused, kind_of
+from raftkv.client.failures import FailureKind, is_token_refused, kind_of
 from raftkv.protocol.member_call import MemberCall, OpenedStream
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -120,9 +120,9 @@ class Login:
             token = None
             if status.code is StatusCode.OK:
                 token = self._token = AuthenticateResponse.FromString(message).token
-            elif kind_of(status.details) is Kind.AUTH_DISABLED:
+            elif kind_of(status.details) is FailureKind.AUTH_DISABLED:
                 token = self._token = ""
-            elif kind_of(status.details) is Kind.WRONG_PASSWORD:
+            elif kind_of(status.details) is FailureKind.WRONG_PASSWORD:
                 status = RpcError(StatusCode.UNAUTHENTICATED, f"wrong name or password of user {self._user!r}")
             self.asked.discard(address)
             self._asks_until = 0.0

@@ -21,7 +21,7 @@ from google.protobuf.message import DecodeError
 from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
-from raftkv.client.failures import Kind, kind_of
+from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline.calls import METHOD, PENDING, PendingCall, notify
 from raftkv.client.pipeline.futures import publish
@@ -293,7 +293,7 @@ class Driver:
             self._session.back_off("UNAVAILABLE" if code is StatusCode.OK else code.name, text, time.monotonic())
             self._search.suspect(connection.leader)
             is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
-            if is_exhausted and kind_of(details) is Kind.MESSAGE_TOO_LARGE:
+            if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:
                 self._session.request_was_too_large(text)
             # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server
             # may have processed the others.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from raftkv.client.failures import Kind, kind_of, plain
+from raftkv.client.failures import FailureKind, kind_of, plain
 from raftkv.client.pipeline.calls import GET, WRITE, PendingCall, RequestOutcome
 from raftkv.protocol.errors import ERRORS
 from raftkv.protocol.operations import (
@@ -66,6 +66,6 @@ def write_error(number: int) -> tuple[str, str]:
 def rejection(leader: str, reason: str) -> tuple[str, str]:
     """The status and text for a single operation or key that the leader has REFUSED."""
     kind = kind_of(reason)
-    if kind is Kind.OUTDATED_MEMBER:
+    if kind is FailureKind.OUTDATED_MEMBER:
         return "FAILED_PRECONDITION", f"a member {TOO_OLD}"
-    return "PERMISSION_DENIED" if kind is Kind.DENIED else "INVALID_ARGUMENT", f"{leader}: {reason}"
+    return "PERMISSION_DENIED" if kind is FailureKind.DENIED else "INVALID_ARGUMENT", f"{leader}: {reason}"

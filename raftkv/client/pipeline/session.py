@@ -31,7 +31,7 @@ from itertools import chain
 from math import inf
 from typing import Final
 
-from raftkv.client.failures import NO_EFFECT, Kind, kind_of, plain
+from raftkv.client.failures import NO_EFFECT, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
 from raftkv.client.pipeline.calls import CANCELLED, GET, KEYS, METHOD, PENDING, READ, WRITE, PendingCall
 from raftkv.client.pipeline.responses import CODE_NAMES
@@ -517,7 +517,7 @@ class ClientSession:
         if code in NO_EFFECT or code == "RESOURCE_EXHAUSTED":
             _had_no_effect(calls)
         if code in ("INVALID_ARGUMENT", "PERMISSION_DENIED") and len(calls) == 1:
-            if kind_of(reply.details) is Kind.UNKNOWN_OPERATION:
+            if kind_of(reply.details) is FailureKind.UNKNOWN_OPERATION:
                 code, text = "FAILED_PRECONDITION", f"{stream.address} {TOO_OLD}"
             self.fail(calls[0], code, text)
             stream.is_draining |= request.kind == WRITE
@@ -526,7 +526,7 @@ class ClientSession:
             self.failure = code, text
             stream.reads_paused_until = now + stream.reads_backoff.next_seconds()
         elif code == "INVALID_ARGUMENT" and calls:
-            if kind_of(reply.details) is Kind.TOO_MANY_BYTES:
+            if kind_of(reply.details) is FailureKind.TOO_MANY_BYTES:
                 self._max_bytes = request.size // 2
             else:
                 self._max_calls = len(calls) // 2

@@ -21,7 +21,7 @@ from weakref import WeakMethod
 
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
-from raftkv.client.failures import Kind, kind_of, plain, received_error
+from raftkv.client.failures import FailureKind, kind_of, plain, received_error
 from raftkv.client.outage import STALL
 from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.store import RemoteStore
@@ -364,7 +364,7 @@ class RemoteWatchHub:
         return leader is not None and leader.address != address
 
     def _refusal(self, watcher: RemoteWatcher, reason: str) -> Error:
-        if kind_of(reason) is not Kind.DENIED:
+        if kind_of(reason) is not FailureKind.DENIED:
             return received_error(NotApplied, "FAILED_PRECONDITION", plain(reason), "")
         user = self._store.cluster.access.arguments.get("user")  # etcd's text names neither the user nor the keys
         who = f"user {quoted(user.encode())}" if user else "the certificate's user"
