@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
@@ -84,7 +84,7 @@ class Gate:
     def __init__(self, admission: Admission, methods: Methods, run: Run) -> None:
         """All methods have been registered. `run` passes work to the thread that reads the clients' connections."""
         self.admission = admission
-        self.streams: dict[AnyCall, Kind] = {}
+        self.streams: dict[tuple[AnyCall, Kind], None] = {}
         """Needs no lock, since single operations on a dict are atomic."""
         self.run = run
         for path, tally in methods.tallies.items():
@@ -97,12 +97,9 @@ class Gate:
         self.admission.tick()
         self.admission.wake()
         if not self.admission.is_serving:
-            verdicts: dict[tuple[Kind, bool], object] = {}
-            for call, kind in list(self.streams.items()):
-                case = kind, _requires_leader(call)
-                if case not in verdicts:
-                    verdicts[case] = self.admission.verdict(kind, case[1], is_open=True)
-                if isinstance(verdict := verdicts[case], RpcError):
+            verdict_of = cache(partial(self.admission.verdict, is_open=True))  # there may be thousands of streams
+            for call, kind in list(self.streams):
+                if isinstance(verdict := verdict_of(kind, _requires_leader(call)), RpcError):
                     fail_call(call, verdict)
 
 
@@ -129,17 +126,9 @@ class _GatedMethod:
 
     def serve(self, call: Any) -> Receiver:
         if self._is_stream and self.kind is not None:
-            self._track(call, self.kind)
+            self.gate.streams[call, self.kind] = None
+            at_end(call, partial(self.gate.streams.pop, (call, self.kind), None))
         return self._begin(call)
-
-    def _track(self, call: AnyCall, kind: Kind) -> None:
-        streams = self.gate.streams
-
-        def forget() -> None:
-            streams.pop(call, None)
-
-        streams[call] = kind
-        at_end(call, forget)
 
     def refuse(self, call: AnyCall, failure: RpcError) -> RpcError:
         self._tally.count(call)

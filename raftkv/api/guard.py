@@ -6,6 +6,7 @@ A method that skips this is open to anyone. tests/api/access/test_every_call.py 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from raftkv.rpc import StatusCode
@@ -32,15 +33,10 @@ class Guard:
         except RpcError as denied:
             raise refusal_of(path, denied) from None
 
-    def require(self, path: str, caller: Caller, permissions: Iterable[Permission]) -> None:
-        """Check the caller once."""
-        _check(path, Authorization(caller, permissions))
-
     def keep_requiring(self, path: str, call: AnyCall, caller: Caller, permissions: Iterable[Permission] = ()) -> None:
         """Check the caller now, and after each change of users or roles until the call ends. A call that began without
         a user ends when authentication is enabled."""
-        authorization = Authorization(caller, permissions)
-        self.keep_checking(call, lambda: _check(path, authorization))
+        self.keep_checking(call, partial(check_authorization, path, Authorization(caller, permissions)))
 
     def keep_checking(self, call: AnyCall, check: Callable[[], None]) -> None:
         """Like `keep_requiring`, with a function that raises RpcError to end the call."""
@@ -61,7 +57,7 @@ class Guard:
                 fail_call(call, refusal)
 
 
-def _check(path: str, authorization: Authorization) -> None:
+def check_authorization(path: str, authorization: Authorization) -> None:
     try:
         authorization.check()
     except RpcError as denied:

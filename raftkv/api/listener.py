@@ -40,7 +40,7 @@ from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import Http1Refusal, ServerConnection
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Methods, Run
-from raftkv.rpc.sockets.ports import SHARED, Audience, Port
+from raftkv.rpc.sockets.ports import Audience, Port
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.rpc.transports import BUILTIN
 from raftkv.storage.interface import StorageError
@@ -125,6 +125,10 @@ class Listener:
         self._transfers = 4 * peers
         """The limit on the number of calls with snapshots, and also on that of calls with backups. It is higher than
         the number of threads, since a new call may begin before the node notices the end of the old one."""
+        self.run_in_background = self.pool("client")
+        """Does work for a client. An exception stops the node."""
+        self.run_call: Run = partial(self._submit, "client", self._note_bug)
+        """Does the work of a call in the same pool. An exception is handled as in any other call."""
         self.methods = Methods(self._note_bug)
         descriptors = _raise_descriptor_limit()
         connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
@@ -144,7 +148,7 @@ class Listener:
             run_queued,
             speak_http2,
         )
-        self.listen_unix = self._rpc.listen_unix
+        self.listen, self.listen_unix, self.responds = self._rpc.listen, self._rpc.listen_unix, self._rpc.responds
         self._speak_http1 = speak_http1
         assert self._rpc.default_loop is not None
         self.client_loop = self._rpc.default_loop
@@ -164,10 +168,6 @@ class Listener:
     def needs_proof(self) -> bool:
         """Whether only connections with a member's certificate may make the calls of members."""
         return self._tls is not None and self._tls.needs_proof
-
-    def listen(self, address: str, port: Port = SHARED) -> int:
-        """Listen on one more address, and return its port's number. Raises CannotListen. Calls wait until `start`."""
-        return self._rpc.listen(address, port)
 
     @property
     def hosts(self) -> list[str]:
@@ -197,19 +197,6 @@ class Listener:
     def pool(self, name: str) -> Run:
         """Return a function that does work in a thread of this pool. An exception stops the node."""
         return partial(self._submit, name, self._fail)
-
-    def run_in_background(self, work: Callable[[], None]) -> None:
-        """Do work for a client in a thread of the pool "client". An exception stops the node."""
-        self._submit("client", self._fail, work)
-
-    def run_call(self, work: Callable[[], None]) -> None:
-        """Do the work of a call in a thread of the pool "client". An exception is handled as in any other call
-        (`_note_bug`)."""
-        self._submit("client", self._note_bug, work)
-
-    def responds(self, seconds: float) -> bool:
-        """Whether all threads that read connections respond within this time."""
-        return self._rpc.responds(seconds)
 
     def drain(self, seconds: float, close_streams: Callable[[], None] = lambda: None) -> None:
         """Accept no more connections, and wait until the calls of clients get a response, at most for `seconds`. Calls

@@ -291,17 +291,15 @@ class PeerApi:
 
     def _install(self, requests: Conversation, call: PeerCall) -> Generator[Message, None, None]:
         first = wire.InstallSnapshotRequest.FromString(next(requests, b""))
-        is_known = False
 
         def decode(data: bytes) -> wire.InstallSnapshotRequest:
             size = len(data)
             self._peers.received_bytes[first.leader_id] += size
             return wire.InstallSnapshotRequest.FromString(data)
 
-        for reply in self._peers.install_snapshot(first, map(decode, requests), call):
-            if not is_known:
+        for number, reply in enumerate(self._peers.install_snapshot(first, map(decode, requests), call)):
+            if number == 0:
                 self.replace_stream((first.leader_id, "snapshots"), call)
-            is_known = True
             yield reply
 
     def replace_stream(self, purpose: object, call: PeerCall) -> None:

@@ -142,12 +142,8 @@ def _at_once(call: Any, response: LargeResponse) -> Iterator[bytes]:
     yield from ()
 
 
-def _measure(response: LargeResponse) -> Iterator[bytes]:
-    return (b"" for _ in response.measure())
-
-
 def _in_pieces(call: Call, response: LargeResponse) -> Iterator[bytes]:
-    yield from _measure(response)
+    yield from (b"" for _ in response.measure())
     size = response.encoded_size()
     if size > MAX_MESSAGE_BYTES:
         _fail(call, response, response_too_large(size, MAX_MESSAGE_BYTES))
@@ -159,7 +155,7 @@ def _in_pieces(call: Call, response: LargeResponse) -> Iterator[bytes]:
 
 def _whole(call: Any, response: LargeResponse) -> Iterator[bytes]:
     """grpcio takes only whole messages."""
-    yield from _measure(response)
+    yield from (b"" for _ in response.measure())
     whole = io.BytesIO()  # unlike `join`, it needs the memory only once
     for piece in response.pieces():
         whole.write(piece)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Generator, Iterator
 from functools import partial
 from typing import Any, Final, cast
 
@@ -15,7 +15,6 @@ from raftkv.api.etcd.database.bolt_file import MAX_KEY_BYTES, Buckets, encode_da
 from raftkv.api.etcd.database.contents import DatabaseContents, changes_in, copy_at, encode_revision, hash_of
 from raftkv.api.etcd_names import VERSION, alarm_name
 from raftkv.protocol.requests import RequestKind, request_operation
-from raftkv.raft.types import Configuration
 from raftkv.replica.inputs import NotLeader, NotTransferred, Transferred, TransferRequest
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -41,14 +40,12 @@ class Maintenance:
         self._rules = server.limits.members
         self._backend = server.backend
         self._kv = server.kv
+        self._read_locally = server.read_locally
         self._in_background = in_background(server.run_in_background)
 
-    def _is_learner(self, configuration: Configuration) -> bool:
-        me = self._host.member_id
-        return me in configuration.held if self._rules.max_learners else me not in configuration.voters
-
     def status(self, _: rpc.StatusRequest, caller: Caller, respond: Respond) -> None:
-        status, counts = self._host.status(), self._host.count()
+        status, counts, me = self._host.status(), self._host.count(), self._host.member_id
+        configuration = status.configuration
         errors = [] if status.leader_id else [failures.NO_LEADER.details]
         alarms = sorted(self._host.state.alarms.copy())  # this copy is atomic
         errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in alarms]
@@ -64,7 +61,7 @@ class Maintenance:
                 raftTerm=status.term,
                 raftAppliedIndex=status.applied_index,
                 errors=errors,
-                isLearner=self._is_learner(status.configuration),
+                isLearner=me in configuration.held if self._rules.max_learners else me not in configuration.voters,
                 storageVersion="3.6.0",
             )
         )
@@ -140,12 +137,9 @@ class Maintenance:
                     raise
         return (yield partial(self._backend.read, copy, caller, serializable=True))
 
-    def snapshot(
-        self, read: Callable[[Callable[[StateMachine], DatabaseContents]], DatabaseContents | None]
-    ) -> Iterator[Message]:
-        """Yield the state as a database file of etcd, in pieces, and its checksum at the end. `read` calls a function
-        with the state, and returns its result, or None if it could not read the state."""
-        contents = read(lambda machine: copy_at(machine, machine.revision))
+    def snapshot(self, *_: object) -> Generator[Message, None, None]:
+        """Yield the state as a database file of etcd, in pieces, and its checksum at the end."""
+        contents = self._read_locally(lambda machine: copy_at(machine, machine.revision))
         if contents is None:
             raise failures.TIMED_OUT.new()
         if any(len(name.encode()) > MAX_KEY_BYTES for name in (*contents.auth.users, *contents.auth.roles)):

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from google.protobuf.message import Message
 
@@ -56,7 +55,7 @@ class EtcdApi:
         methods.bidirectional(_OBSERVE, self._begin_observe, loop)
         methods.bidirectional(_WATCH, self._begin_watch, loop)
         run = listener.pool("backup")
-        methods.streaming(_SNAPSHOT, rpc.SnapshotRequest, self._snapshot, run, self._admit_snapshot, loop)
+        methods.streaming(_SNAPSHOT, rpc.SnapshotRequest, self._maintenance.snapshot, run, self._admit_snapshot, loop)
 
     def _unary_methods(self) -> dict[str, tuple[type[Message], Method]]:
         """Path -> (type of the request, method), for methods with one request and one response."""
@@ -135,6 +134,3 @@ class EtcdApi:
     def _admit_snapshot(self, call: Call) -> None:
         self._guard.keep_requiring(_SNAPSHOT, call, self._guard.identify(_SNAPSHOT, call), [Administer()])
         self._listener.long_calls.admit(call)
-
-    def _snapshot(self, *_: Any) -> Generator[Message, None, None]:
-        yield from self._maintenance.snapshot(self._server.read_locally)

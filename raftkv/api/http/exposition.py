@@ -7,6 +7,7 @@ break this rule. Their type is "untyped", which `promtool check metrics` accepts
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -25,16 +26,13 @@ class Metric(NamedTuple):
     """What follows the name in a line, such as labels -> the value."""
 
 
-def gauge(name: str, series: Series, help: str) -> Metric:
-    return Metric(name, "gauge", help, series if isinstance(series, Mapping) else {"": series})
+def _metric(kind: str, name: str, series: Series, help: str) -> Metric:
+    return Metric(name, kind, help, series if isinstance(series, Mapping) else {"": series})
 
 
-def counter(name: str, series: Series, help: str) -> Metric:
-    return Metric(name, "counter", help, series if isinstance(series, Mapping) else {"": series})
-
-
-def untyped(name: str, series: Series, help: str) -> Metric:
-    return Metric(name, "untyped", help, series if isinstance(series, Mapping) else {"": series})
+gauge = partial(_metric, "gauge")
+counter = partial(_metric, "counter")
+untyped = partial(_metric, "untyped")
 
 
 def histogram(name: str, series: Durations | Mapping[str, Durations], help: str) -> Metric:

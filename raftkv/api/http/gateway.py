@@ -32,51 +32,29 @@ from raftkv.wire.etcd import election_pb2, lock_pb2, rpc_pb2  # noqa: F401 (they
 log = logging.getLogger("raftkv")
 
 _SERVICES: Final = {
-    "kv": ("etcdserverpb.KV", "range=Range put=Put deleterange=DeleteRange txn=Txn compaction=Compact"),
-    "lease": (
-        "etcdserverpb.Lease",
-        "grant=LeaseGrant revoke=LeaseRevoke timetolive=LeaseTimeToLive leases=LeaseLeases keepalive=LeaseKeepAlive",
-    ),
-    "kv/lease": (
-        "etcdserverpb.Lease",
-        "revoke=LeaseRevoke timetolive=LeaseTimeToLive leases=LeaseLeases keepalive=LeaseKeepAlive",
-    ),
-    "cluster/member": (
-        "etcdserverpb.Cluster",
-        "add=MemberAdd remove=MemberRemove update=MemberUpdate list=MemberList promote=MemberPromote",
-    ),
-    "maintenance": (
-        "etcdserverpb.Maintenance",
-        "alarm=Alarm status=Status defragment=Defragment hash=Hash hashkv=HashKV snapshot=Snapshot "
-        "transfer-leadership=MoveLeader downgrade=Downgrade",
-    ),
-    "auth": (
-        "etcdserverpb.Auth",
-        "enable=AuthEnable disable=AuthDisable status=AuthStatus authenticate=Authenticate",
-    ),
-    "auth/user": (
-        "etcdserverpb.Auth",
-        "add=UserAdd get=UserGet list=UserList delete=UserDelete changepw=UserChangePassword grant=UserGrantRole "
-        "revoke=UserRevokeRole",
-    ),
-    "auth/role": (
-        "etcdserverpb.Auth",
-        "add=RoleAdd get=RoleGet list=RoleList delete=RoleDelete grant=RoleGrantPermission revoke=RoleRevokePermission",
-    ),
-    "lock": ("v3lockpb.Lock", "lock=Lock unlock=Unlock"),
-    "election": (
-        "v3electionpb.Election",
-        "campaign=Campaign proclaim=Proclaim leader=Leader observe=Observe resign=Resign",
-    ),
+    "kv": ("etcdserverpb.KV/", "Range Put DeleteRange Txn"),
+    "lease": ("etcdserverpb.Lease/Lease", "Grant Revoke TimeToLive Leases KeepAlive"),
+    "kv/lease": ("etcdserverpb.Lease/Lease", "Revoke TimeToLive Leases KeepAlive"),
+    "cluster/member": ("etcdserverpb.Cluster/Member", "Add Remove Update List Promote"),
+    "maintenance": ("etcdserverpb.Maintenance/", "Alarm Status Defragment Hash HashKV Snapshot Downgrade"),
+    "auth": ("etcdserverpb.Auth/Auth", "Enable Disable Status"),
+    "auth/user": ("etcdserverpb.Auth/User", "Add Get List Delete"),
+    "auth/role": ("etcdserverpb.Auth/Role", "Add Get List Delete"),
+    "lock": ("v3lockpb.Lock/", "Lock Unlock"),
+    "election": ("v3electionpb.Election/", "Campaign Proclaim Leader Observe Resign"),
 }
-"""Start of the path -> (gRPC service, pairs of the rest of the path and the method)."""
+"""Start of a path -> (start of its gRPC method, the names with which both end). A path has them in lower case."""
 PATHS: Final = {
+    **{f"{path}/{name.lower()}": start + name for path, (start, names) in _SERVICES.items() for name in names.split()},
     "watch": "etcdserverpb.Watch/Watch",
-    **{
-        f"{beginning}/{rest}": f"{service}/{method}"
-        for beginning, (service, methods) in _SERVICES.items()
-        for rest, method in (pair.split("=") for pair in methods.split())
-    },
+    "kv/compaction": "etcdserverpb.KV/Compact",
+    "maintenance/transfer-leadership": "etcdserverpb.Maintenance/MoveLeader",
+    "auth/authenticate": "etcdserverpb.Auth/Authenticate",
+    "auth/user/changepw": "etcdserverpb.Auth/UserChangePassword",
+    "auth/user/grant": "etcdserverpb.Auth/UserGrantRole",
+    "auth/user/revoke": "etcdserverpb.Auth/UserRevokeRole",
+    "auth/role/grant": "etcdserverpb.Auth/RoleGrantPermission",
+    "auth/role/revoke": "etcdserverpb.Auth/RoleRevokePermission",
 }
 _TOO_DEEP: Final = "the request is nested too deep"
 _BASE64_DIGITS: Final = string.ascii_letters + string.digits + "+/"
@@ -98,7 +76,7 @@ _FIELD_TYPES: Final = {
     FieldDescriptor.TYPE_ENUM: ("", _NUMBER),
 }
 """Type of a field -> its name in etcd's errors, and the types of its values in JSON. Each enum has its own name."""
-_PREFIXES: Final = ("/v3/", "/v3beta/")
+PREFIXES: Final = ("/v3/", "/v3beta/")
 
 _HTTP_STATUSES: Final = {
     **dict.fromkeys((3, 9, 11), 400),
@@ -124,9 +102,6 @@ class Gateway:
         self.find = find
         self._run_in_background = run_in_background
 
-    def serves(self, path: str) -> bool:
-        return path.startswith(_PREFIXES)
-
     def handle(self, request: HttpRequest, response: Response) -> None:
         path = PATHS.get(request.path.split("/", 2)[2], "")
         method = self.find(f"/{path}")
@@ -137,7 +112,7 @@ class Gateway:
         else:
             description = descriptor_pool.Default().FindMethodByName(f"raftkv.{path.replace('/', '.')}")
             call = _JsonCall(response, description, request, self._run_in_background)
-            response.at_end(call.end)
+            response.session.at_end(call.end)
             if len(request.body) < _LARGE_BYTES:
                 _carry_out(method, call, request.body, description)
             else:
@@ -153,15 +128,9 @@ def _carry_out(method: Method, call: _JsonCall, body: bytes, description: Method
         receiver.closed()
     except ValueError as error:
         # etcd's gateway gives no status to an error in a stream of requests, so clients get UNKNOWN
-        call.fail(
-            RpcError(StatusCode.UNKNOWN if description.client_streaming else StatusCode.INVALID_ARGUMENT, str(error))
-        )
+        call.finish(StatusCode.UNKNOWN if description.client_streaming else StatusCode.INVALID_ARGUMENT, str(error))
     except RpcError as error:
         fail_call(call, error)
-
-
-_HEADERS: Final = headers.RequestHeaders("", None, "identity", {})
-_HEADERS_WITH_LEADER: Final = headers.RequestHeaders("", None, "identity", {b"hasleader": b"true"})
 
 
 class _JsonCall(HttpCaller):
@@ -172,18 +141,14 @@ class _JsonCall(HttpCaller):
     would promise too much."""
 
     def __init__(
-        self,
-        response: Response,
-        method: MethodDescriptor,
-        request: HttpRequest,
-        run_in_background: RunInBackground,
+        self, response: Response, method: MethodDescriptor, request: HttpRequest, run_in_background: RunInBackground
     ) -> None:
         super().__init__(request)
         self._run_in_background = run_in_background
         self._response = response
         self._response_type = GetMessageClass(method.output_type)
         requires_leader = (b"grpc-metadata-hasleader", b"true") in request.headers
-        self.request = _HEADERS_WITH_LEADER if requires_leader else _HEADERS
+        self.request = headers.RequestHeaders("", None, "identity", {b"hasleader": b"true"} if requires_leader else {})
         self.code = StatusCode.CANCELLED
         self._lock = threading.Lock()  # guards the rest
         self._has_begun = False
@@ -192,7 +157,7 @@ class _JsonCall(HttpCaller):
 
     @property
     def account(self) -> Account:
-        return self._response.account
+        return self._response.session.account
 
     def is_active(self) -> bool:
         return not self._is_over
@@ -210,8 +175,7 @@ class _JsonCall(HttpCaller):
     def release(self, size: int) -> None: ...
 
     def send(self, data: bytes, sent: Callable[[], None] | None = None) -> None:
-        self._begin()
-        self._response.send(_dump({"result": self._decode(data)}) + b"\n", sent)
+        self.send_json(_dump({"result": self._decode(data)}) + b"\n", sent)
 
     def respond(self, data: bytes) -> None:
         def convert() -> None:
@@ -240,7 +204,7 @@ class _JsonCall(HttpCaller):
             yield b"]" + following
         self.finish()
 
-    def send_json(self, piece: bytes, sent: Callable[[], None]) -> None:
+    def send_json(self, piece: bytes, sent: Callable[[], None] | None) -> None:
         self._begin()
         self._response.send(piece, sent)
 
@@ -252,33 +216,22 @@ class _JsonCall(HttpCaller):
             self.cancel()
 
     def cancel(self) -> None:
-        self._response.abort()
+        self._response.session.abort()
         self.end()
 
     def finish(self, code: StatusCode = StatusCode.OK, details: str = "", had_no_effect: bool = False) -> None:
         self.code = code
+        number = code.value[0]
+        status = _HTTP_STATUSES.get(number, 500)
         if code is StatusCode.OK:
             self._begin()
             self._response.end()
-            self.end()
-        else:
-            self.fail(RpcError(code, details))
-
-    def fail(self, failure: RpcError) -> None:
-        status = _HTTP_STATUSES.get(failure.status, 500)
-        if self._has_begun:
-            error = {
-                "code": failure.status,
-                "grpc_code": failure.status,
-                "http_code": status,
-                "message": failure.details,
-            }
-            error["http_status"] = HTTPStatus(status).phrase
-            self._response.send(_dump({"error": error}) + b"\n")
+        elif self._has_begun:
+            error = {"code": number, "grpc_code": number, "http_code": status, "message": details}
+            self._response.send(_dump({"error": {**error, "http_status": HTTPStatus(status).phrase}}) + b"\n")
             self._response.end()
         else:
-            body = {"error": failure.details, "message": failure.details, "code": failure.status}
-            self._response.respond(status, _dump(body))
+            self._response.respond(status, _dump({"error": details, "message": details, "code": number}))
         self.end()
 
     def end(self) -> None:

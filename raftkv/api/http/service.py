@@ -8,7 +8,7 @@ from functools import partial
 
 from raftkv.api.admission import KINDS
 from raftkv.api.etcd_names import CLUSTER_VERSION, VERSION
-from raftkv.api.http.gateway import Gateway
+from raftkv.api.http.gateway import PREFIXES, Gateway
 from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.metrics import Metrics
 from raftkv.api.http.origins import Origins, names_one_of
@@ -52,7 +52,7 @@ class HttpApi:
         return Http2Exchange(call, self._handler_at(call.port), self._max_body_bytes, self._cors_headers)
 
     def _is_call(self, request: HttpRequest) -> bool:
-        return self._has_gateway and self._gateway.serves(request.path)
+        return self._has_gateway and request.path.startswith(PREFIXES)
 
     def _cors_headers(self, request: HttpRequest) -> Headers:
         return self._origins.cors_headers(request) if self._is_call(request) else ANY_SITE

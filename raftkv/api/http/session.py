@@ -55,10 +55,16 @@ class Responder(Protocol):
     """Sends responses in one version of HTTP. Their parts are h11's events for both versions."""
 
     @property
-    def account(self) -> Account: ...
+    def account(self) -> Account:
+        """Counts the connections and the memory of all clients at this client's address."""
+
     def send(self, response: Response, *events: h11.Event, sent: Callable[[], None] | None = None) -> None: ...
-    def abort(self) -> None: ...
-    def at_end(self, function: Callable[[], None]) -> None: ...
+
+    def abort(self) -> None:
+        """End at once, and drop what is unsent. The client notices that the response is incomplete."""
+
+    def at_end(self, function: Callable[[], None]) -> None:
+        """Call the function if the client disconnects before the end of the response. With HTTP/2, also after it."""
 
 
 class Response:
@@ -67,25 +73,16 @@ class Response:
 
     def __init__(self, session: Responder, is_head: bool, cors_headers: Headers) -> None:
         """`cors_headers` tell browsers which sites' pages may read the response."""
-        self._session = session
+        self.session = session
         self._is_head = is_head
         self._cors_headers = cors_headers
-
-    def at_end(self, function: Callable[[], None]) -> None:
-        """Call the function if the client disconnects before the end of the response. With HTTP/2, also after it."""
-        self._session.at_end(function)
-
-    @property
-    def account(self) -> Account:
-        """Counts the connections and the memory of all clients at this client's address."""
-        return self._session.account
 
     def respond(
         self, status: int, body: bytes, content_type: str = "application/json", headers: Headers | None = None
     ) -> None:
         """`headers` are sent besides Content-Type and Content-Length. None means `cors_headers`."""
         headers = self._cors_headers if headers is None else headers
-        self._session.send(
+        self.session.send(
             self,
             h11.Response(
                 status_code=status,
@@ -102,19 +99,15 @@ class Response:
     def begin(self) -> None:
         """Begin a stream of pieces. Each is sent at once, as an HTTP chunk."""
         headers = [*self._cors_headers, ("Content-Type", "application/json")]
-        self._session.send(self, h11.Response(status_code=200, headers=headers))
+        self.session.send(self, h11.Response(status_code=200, headers=headers))
 
     def send(self, piece: bytes, sent: Callable[[], None] | None = None) -> None:
         """Send a piece. `sent` is called at once if few bytes are unsent, otherwise when the socket has accepted the
         piece, which takes longer if the client reads slowly."""
-        self._session.send(self, h11.Data(data=piece), sent=sent)
+        self.session.send(self, h11.Data(data=piece), sent=sent)
 
     def end(self) -> None:
-        self._session.send(self, h11.EndOfMessage())
-
-    def abort(self) -> None:
-        """End at once, and drop what is unsent. The client notices that the response is incomplete."""
-        self._session.abort()
+        self.session.send(self, h11.EndOfMessage())
 
 
 Handle = Callable[[HttpRequest, Response], None]

@@ -11,13 +11,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from itertools import chain
 from typing import Any, Final, NoReturn
 
 from raftkv.api.guard import refusal_of
 from raftkv.api.native import text_form
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.key_lists import encode_keys
+from raftkv.api.native.key_lists import encode_with_keys
 from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
 from raftkv.protocol import errors
 from raftkv.protocol.errors import ERRORS
@@ -79,7 +78,7 @@ class UnaryCall(NativeRequests):
             elif request.HasField("get"):
                 self._get(request.get, lambda value: self._success(values=[] if value is None else [value]))
             elif request.HasField("keys"):
-                self._list(request.keys, self._with_keys)
+                self._list(request.keys, lambda keys: join_slowly(encode_with_keys(keys, self._success())))
             else:
                 self._serve_text(request.request)
         except RpcError as error:
@@ -205,9 +204,6 @@ class UnaryCall(NativeRequests):
 
     def _with_results(self, results: Sequence[Result]) -> wire.ServeClientReply:
         return self._success(results=[wire.OperationResult(status=r.status, value=r.value) for r in results])
-
-    def _with_keys(self, keys: Sequence[bytes]) -> bytes:
-        return join_slowly(chain([self._success().SerializeToString()], encode_keys(wire.ServeClientReply, keys)))
 
     def _redirect(self, leader_id: int) -> wire.ServeClientReply:
         """The response if this member does not lead: nothing has been done. `leader_id` is 0 if none is known."""

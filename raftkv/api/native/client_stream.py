@@ -91,9 +91,7 @@ class ClientStream:
     def closed(self) -> None:
         with self._lock:
             self._has_client_finished = True
-            is_done = self._is_done()
-        if is_done:
-            self._end()
+        self._end_if_done()
 
     # ---- capacity ----------------------------------------------------------------------------------------------------
 
@@ -119,14 +117,12 @@ class ClientStream:
                 # requests.
                 if not self._waiting or not self._has_capacity() or self._call.is_ending:
                     self._is_catching_up = False
-                    is_done = self._is_done()
                     break
                 data = self._waiting.popleft()
                 self._unsent += 1
             self._call.release(len(data) + HEAD_BYTES)
             self._call.attempt(partial(self._take, data))
-        if is_done:
-            self._end()
+        self._end_if_done()
 
     def sent(self, size: int) -> None:
         """Release the `size` bytes of a response that has been sent. Then process waiting requests, or end the call."""
@@ -140,25 +136,23 @@ class ClientStream:
                 self._stalled_since = time.monotonic()
             is_due = bool(self._waiting) and not self._is_catching_up and self._has_capacity()
             self._is_catching_up = self._is_catching_up or is_due
-            is_done = (self._is_closed or self._has_client_finished) and self._is_done()
         if size:
             self._context.response_budget.release(size, self.account)
         if is_due:
             self._context.run_in_background(self._catch_up)
-        elif is_done:
-            self._end()
+        else:
+            self._end_if_done()
 
     # ---- the end -----------------------------------------------------------------------------------------------------
 
-    def _is_done(self) -> bool:
-        """Whether no more requests can come, and all have their responses. Returns True only once. The caller holds the
-        lock."""
-        if self._unsent or self._has_ended or not (self._is_closed or self._has_client_finished):
-            return False
-        self._has_ended = not (self._waiting or self._is_catching_up)
-        return self._has_ended
-
-    def _end(self) -> None:
+    def _end_if_done(self) -> None:
+        """End the call if no more requests can come, and all have their responses."""
+        if not (self._is_closed or self._has_client_finished):
+            return
+        with self._lock:
+            if self._has_ended or self._unsent or self._waiting or self._is_catching_up:
+                return
+            self._has_ended = True
         if self._is_closed:
             self._call.finish(StatusCode.UNAVAILABLE, "the node is stopping")
         else:
@@ -169,9 +163,7 @@ class ClientStream:
         with self._lock:
             self._is_closed = True
             self._waiting.clear()
-            is_done = self._is_done()
-        if is_done:
-            self._end()
+        self._end_if_done()
 
     def _abandon(self) -> None:
         """The call has ended: release its memory in the budget."""

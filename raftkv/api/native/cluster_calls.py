@@ -113,9 +113,9 @@ class ClusterCalls:
         change = _requested_change(request, self._host.membership.addresses)
         match self._server.member_changes.propose(change, time_to_wait(call, self._timeout)):
             case Applied():
-                return self._change_reply(self._host.membership.me, success=True)
+                success, leader_id = True, self._host.membership.me
             case NotLeader(leader_id):
-                return self._change_reply(leader_id, success=False)
+                success = False
             case Refused() as refused:
                 code = StatusCode.RESOURCE_EXHAUSTED if refused.try_again else StatusCode.FAILED_PRECONDITION
                 raise RpcError(code, refused.reason)
@@ -123,8 +123,6 @@ class ClusterCalls:
                 raise RpcError(StatusCode.UNAVAILABLE, f"{reason}; {_UNKNOWN}")
             case _:
                 raise RpcError(StatusCode.DEADLINE_EXCEEDED, f"no response from a quorum in time; {_UNKNOWN}")
-
-    def _change_reply(self, leader_id: int, success: bool) -> wire.ChangeMembershipReply:
         address = self._server.directory.client_address(leader_id)
         return wire.ChangeMembershipReply(success=success, leader_id=leader_id, leader_address=address)
 

@@ -4,10 +4,11 @@ for longer than an election timeout."""
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 from raftkv.state.key_index import sorted_in_pieces
 from raftkv.state.pauses import let_others_run
+from raftkv.wire import raft_pb2 as wire
 
 _STEP_KEYS: Final = 2000
 
@@ -22,7 +23,8 @@ def keys_with_prefix(keys: Sequence[bytes], prefix: bytes) -> list[bytes]:
     return sorted_in_pieces(found, let_others_run)
 
 
-def encode_keys(reply_type: Any, keys: Sequence[bytes]) -> Iterator[bytes]:
-    """Encode the field `values` of a reply, in pieces."""
+def encode_with_keys(keys: Sequence[bytes], reply: wire.ClientReply | wire.ServeClientReply) -> Iterator[bytes]:
+    """Encode the reply with the keys as its field `values`, in pieces."""
+    yield reply.SerializeToString()
     for begin in range(0, len(keys), _STEP_KEYS):
-        yield reply_type(values=keys[begin : begin + _STEP_KEYS]).SerializeToString()
+        yield type(reply)(values=keys[begin : begin + _STEP_KEYS]).SerializeToString()

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from raftkv.api.guard import Guard
+from raftkv.api.guard import Guard, check_authorization
 from raftkv.api.listener import Listener
 from raftkv.api.native import client_calls, stream_requests
 from raftkv.api.native.backup import Backups
@@ -17,6 +17,7 @@ from raftkv.api.native.context import ClientContext
 from raftkv.peers.membership import JOINING_KEY
 from raftkv.rpc.call import Call, Receiver, at_end
 from raftkv.rpc.methods import Conversation
+from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import Administer
 from raftkv.server.server import Server
@@ -65,7 +66,7 @@ class NativeApi:
         path, guard, listener = f"/RaftNode/{name}", self._guard, self._listener
 
         def respond_to_root(request: Message, call: Call) -> Message:
-            guard.require(path, guard.identify(path, call), [Administer()])
+            check_authorization(path, Authorization(guard.identify(path, call), [Administer()]))
             return handler(request, call)
 
         run = listener.pool("client")

@@ -31,7 +31,7 @@ from google.protobuf.message import DecodeError, Message
 from raftkv.api.guard import refusal_of
 from raftkv.api.native.client_stream import ClientStream
 from raftkv.api.native.context import ClientContext
-from raftkv.api.native.key_lists import encode_keys
+from raftkv.api.native.key_lists import encode_with_keys
 from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
 from raftkv.api.native.session_ids import SessionIds
 from raftkv.protocol import errors
@@ -139,14 +139,14 @@ class StreamRequests(NativeRequests):
                     raise denied(PERMISSION_DENIED)
             # To save time, the usual requests are not checked for the fields that only other requests have.
             batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
-            if batch and not keys and not has_prefix:
-                self._write(request, batch)
-            elif keys and not batch and not has_prefix:
-                self.read_keys(request.id, keys, len(data), partial(self._respond_with_keys, request.id, len(keys)))
-            elif has_prefix and not batch and not keys:
-                self.list_keys(request.id, request.keys, partial(self._respond_with_list, request.id))
-            elif batch or keys or has_prefix:
+            if bool(batch) + bool(keys) + has_prefix > 1:
                 raise invalid(_ONE_FIELD)
+            if batch:
+                self._write(request, batch)
+            elif keys:
+                self.read_keys(request.id, keys, len(data), partial(self._respond_with_keys, request.id, len(keys)))
+            elif has_prefix:
+                self.list_keys(request.id, request.keys, partial(self._respond_with_list, request.id))
             elif request.read_index or request.keep_alive or request.time_to_live:
                 self._serve_member(request)
             elif request.call:
@@ -248,7 +248,7 @@ class StreamRequests(NativeRequests):
     def _respond_with_list(self, id: int, keys: Sequence[bytes]) -> None:
         size = size_of_list(keys)
         self.context.response_budget.reserve(size, self.account)
-        self.stream.respond(wire.ClientReply(id=id), size, partial(_with_keys, keys))
+        self.stream.respond(wire.ClientReply(id=id), size, partial(encode_with_keys, keys))
 
     # ---- other requests ----------------------------------------------------------------------------------------------
 
@@ -324,11 +324,6 @@ def _measure(response: LargeResponse) -> int:
     for _ in response.measure():
         let_others_run()
     return response.encoded_size()
-
-
-def _with_keys(keys: Sequence[bytes], reply: wire.ClientReply) -> Iterator[bytes]:
-    yield reply.SerializeToString()
-    yield from encode_keys(wire.ClientReply, keys)
 
 
 def _with_responses(large: list[LargeResponse], reply: wire.ClientReply) -> Iterator[bytes]:

@@ -28,12 +28,10 @@ from raftkv.wire.standard import reflection_pb2 as wire
 
 _MODULES: Final = (raft_pb2, kv_pb2, auth_pb2, rpc_pb2, lock_pb2, election_pb2, health_pb2, reflection_pb2)
 """Each module comes after those that it imports."""
-_VERSIONS: Final = ("v1", "v1alpha")
-_NOT_FOUND: Final = StatusCode.NOT_FOUND.value[0]
 
 
 def register_reflection(methods: Methods, loop: Loop) -> None:
-    for version in _VERSIONS:
+    for version in ("v1", "v1alpha"):
         path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
         methods.bidirectional(
             path, lambda call: OrderedStreamHandler(call, wire.ServerReflectionRequest, _respond), loop
@@ -58,7 +56,7 @@ def _respond(request: wire.ServerReflectionRequest, respond: Respond) -> None:
     try:
         _fill_in(response, request)
     except KeyError:
-        response.error_response.error_code = _NOT_FOUND
+        response.error_response.error_code = StatusCode.NOT_FOUND.value[0]
         response.error_response.error_message = "not found"
     respond(response)
 

@@ -17,6 +17,7 @@ class Server:
         self.background = []
         self.requests = []
         self.statuses = []
+        self.session = self
         self._gateway = Gateway(lambda path: Method(self.begin), self.background.append)
 
     def begin(self, call):

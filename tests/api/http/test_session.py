@@ -126,7 +126,7 @@ def test_response_is_ended_if_the_client_disconnects_while_it_begins(connection)
 
     def respond(request, response):
         session.closed()
-        response.at_end(lambda: ended.append(request.path))
+        response.session.at_end(lambda: ended.append(request.path))
 
     session = Http1Connection(connection, respond)
     session.received(REQUEST % 1)

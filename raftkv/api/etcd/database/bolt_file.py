@@ -174,7 +174,7 @@ class _DataPages:
         """Yield leaves with these elements, and levels of branches above them. Returns the id of the root."""
         children = []
         for some in _split(items):
-            children.append((_first_key(some), self.count))
+            children.append((some[0][0] if some else b"", self.count))
             yield self._page(_LEAF, len(some), _leaf(some, flags))
         while len(children) > 1:
             groups = [*_split((key, page.to_bytes(8, "little")) for key, page in children)]
@@ -182,13 +182,9 @@ class _DataPages:
                 groups[-2:] = [groups[-2] + groups[-1]]
             children = []
             for some in groups:
-                children.append((_first_key(some), self.count))
+                children.append((some[0][0], self.count))
                 yield self._page(_BRANCH, len(some), _branch(some))
         return children[0][1]
-
-
-def _first_key(items: list[tuple[bytes, bytes]]) -> bytes:
-    return items[0][0] if items else b""
 
 
 def _split(items: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes]]]:

@@ -58,12 +58,12 @@ def test_snapshot_with_a_name_that_etcd_cannot_store_is_refused():
     machine = Machine()
     machine.auth = replace(machine.auth, roles={"r" * (MAX_KEY_BYTES + 1): AuthRole()})
     with pytest.raises(RpcError, match="name of a user or role"):
-        next(Maintenance(Mock()).snapshot(lambda read: read(machine)))
+        next(Maintenance(Mock(read_locally=lambda read: read(machine))).snapshot())
 
 
 def test_snapshot_of_a_replica_that_does_not_respond_fails_instead_of_being_empty():
     with pytest.raises(RpcError, match="timed out"):
-        next(Maintenance(Mock()).snapshot(lambda read: None))
+        next(Maintenance(Mock(read_locally=lambda read: None)).snapshot())
 
 
 def test_snapshot_needs_no_temporary_file_and_announces_its_size(monkeypatch, tmp_path):
@@ -71,7 +71,7 @@ def test_snapshot_needs_no_temporary_file_and_announces_its_size(monkeypatch, tm
     machine, backend = Machine(), SimpleNamespace(header=lambda revision: None)
     for number in range(90):
         machine.write(b"%d" % number, bytes(9000))
-    *pieces, last = Maintenance(Mock(backend=backend)).snapshot(lambda read: read(machine))
+    *pieces, last = Maintenance(Mock(backend=backend, read_locally=lambda read: read(machine))).snapshot()
     data = b"".join(piece.blob for piece in pieces)
     assert (len(pieces[0].blob) + pieces[0].remaining_bytes, pieces[-1].remaining_bytes) == (len(data), 0)
     assert last.blob == hashlib.sha256(data).digest()
