@@ -44,10 +44,10 @@ SLOWEST_BYTES_PER_S: Final = 256 << 10
 class RequestBudget:
     """Limits the bytes of the requests that wait for the replica. Safe from any thread."""
 
-    def __init__(self, limit: int, share: int | None = None) -> None:
+    def __init__(self, limit: int, share: int) -> None:
         """`share` is the limit for one address."""
         self._limit = limit
-        self._share = limit if share is None else share
+        self._share = share
         self.used = 0
         self._lock = threading.Lock()
 
@@ -139,9 +139,7 @@ class ResponseBudget:
 
     def release(self, size: int, account: Account = MEMBERS) -> None:
         """Release the memory of a response that has been sent, or never will be."""
-        with self._lock:
-            self._used[size > SMALL_RESPONSE_BYTES] -= size
-            account.unsent -= size
+        self.charge(0, size, account)
 
     def _has_budget_for(self, size: int) -> bool:
         if size > SMALL_RESPONSE_BYTES:

@@ -17,7 +17,7 @@ from raftkv.server.backend import Backend
 from raftkv.server.failures import TOO_LARGE, too_large_message
 from raftkv.server.host import RunInBackground
 from raftkv.server.methods import Pending, Respond
-from raftkv.server.range_reads import RangeReads
+from raftkv.server.range_reads import RangeRead, RangeReads
 from raftkv.state.etcd.ranges import range_of_one_key, read_range
 from raftkv.state.etcd.responses import SMALL_BYTES, LargeResponse, range_response
 from raftkv.state.etcd.transactions import transact
@@ -34,10 +34,6 @@ class HasHeader(Protocol):
     def header(self) -> rpc.ResponseHeader: ...
 
 
-def _never(_: bool) -> bool:
-    return False
-
-
 class KV:
     """The first methods are of the type `Method`."""
 
@@ -48,7 +44,7 @@ class KV:
         run_in_background: RunInBackground,
         max_operations: int,
         max_request_bytes: int = checks.MAX_REQUEST_BYTES,
-        lacks_budget: Callable[[bool], bool] = _never,
+        lacks_budget: Callable[[bool], bool] = lambda _: False,
     ) -> None:
         """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
         `max_request_bytes` is the size of the largest write. For `lacks_budget` see `RangeReads`."""
@@ -64,7 +60,8 @@ class KV:
 
     def range(self, request: rpc.RangeRequest, caller: Caller, respond: Respond) -> None:
         checks.check_range(request)
-        self.ranges.begin([request], partial(read_range, request=request), caller, respond, request.serializable)
+        select = partial(read_range, request=request)
+        RangeRead(self.ranges, [request], select, caller, respond).begin(request.serializable)
 
     def encoded_range(
         self, request: rpc.RangeRequest, caller: Caller, respond: Respond, is_sent_whole: bool = False
@@ -76,7 +73,7 @@ class KV:
         if not key or request.ByteSize() != len(key) + (4 if is_serializable else 2):
             checks.check_range(request)
             select = partial(range_response, request=request)
-            return self.ranges.begin([request], select, caller, respond, is_serializable, is_sent_whole)
+            return RangeRead(self.ranges, [request], select, caller, respond, is_sent_whole).begin(is_serializable)
         backend = self._backend
 
         def read(machine: StateMachine) -> object:
@@ -105,7 +102,8 @@ class KV:
             ranges = [op.request_range for op in (*request.success, *request.failure)]
             is_serializable = all(each.serializable for each in ranges) and bool(ranges)
             ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
-            return self.ranges.begin(ranges, partial(transact, request=request), caller, respond, is_serializable)
+            select = partial(transact, request=request)
+            return RangeRead(self.ranges, ranges, select, caller, respond).begin(is_serializable)
         self.write(request_operation(RequestKind.TXN, request), caller.revision, respond)
         return None
 
@@ -133,25 +131,22 @@ class KV:
             elif isinstance(outcome.response, LargeResponse) and outcome.response.has_copies:
                 self.ranges.run_in_background(partial(self._read_copies, outcome.response, outcome.revision, respond))
             else:
-                self._respond(outcome.response, outcome.revision, respond)
+                respond(self._with_header(outcome.response, outcome.revision))
 
         self._backend.write(operation, auth_revision, on_outcome)
 
     def read(self, read: Callable[[StateMachine], HasHeader], caller: Caller, respond: Respond) -> None:
         """Respond with the result of `read`, which may raise RpcError."""
 
-        def on_outcome(outcome: tuple[HasHeader, int] | RpcError) -> None:
-            if isinstance(outcome, RpcError):
-                respond(outcome)
-            else:
-                self._respond(outcome[0], outcome[1], respond)
+        def read_with_header(machine: StateMachine) -> HasHeader:
+            return self._with_header(read(machine), machine.revision)
 
-        self._backend.read(lambda machine: (read(machine), machine.revision), caller, on_outcome)
+        self._backend.read(read_with_header, caller, respond)
 
     def _read_copies(self, response: LargeResponse, revision: int, respond: Respond) -> None:
         response.read_copies()
-        self._respond(response, revision, respond)
+        respond(self._with_header(response, revision))
 
-    def _respond(self, response: HasHeader, revision: int, respond: Respond) -> None:
+    def _with_header(self, response: HasHeader, revision: int) -> HasHeader:
         response.header.MergeFromString(self._backend.encoded_header(revision))
-        respond(response)
+        return response

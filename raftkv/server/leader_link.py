@@ -121,7 +121,7 @@ class LeaderLink:
         self._waiting_reads: deque[tuple[float, Done]] = deque()
         """The reads for which no index has been requested, with their deadlines."""
         self._read_index = 0
-        """The id of the request in flight for the read index; 0: there is none."""
+        """The id of the latest request for the read index."""
 
     def write(self, operation: Operation, done: Done, auth_revision: int, call: int) -> None:
         """`done` gets a Result or an RpcError, unless `call` ends first. `auth_revision`: see `_ForwardedWrite`."""
@@ -169,7 +169,6 @@ class LeaderLink:
                 del self._writes[number]
             for id in [id for id, question in self._questions.items() if question.deadline <= now]:
                 given_up += self._questions.pop(id).done
-                self._read_index = 0 if id == self._read_index else self._read_index
             while self._waiting_reads and self._waiting_reads[0][0] <= now:
                 given_up.append(self._waiting_reads.popleft()[1])
             if self._writes or self._questions or self._waiting_reads:
@@ -228,7 +227,7 @@ class LeaderLink:
         if self._stream is None and not self._reach_leader():
             return
         assert self._stream is not None
-        if self._waiting_reads and not self._read_index:
+        if self._waiting_reads and self._read_index not in self._questions:
             waiting = [done for _, done in self._waiting_reads]
             self._waiting_reads.clear()
             self._read_index = self._add_question(wire.ClientRequest(read_index=True, sender=self._me), waiting)
@@ -314,11 +313,12 @@ class LeaderLink:
                 self._opening, self.session = 0, reply.session
             elif question := self._questions.pop(reply.id, None):
                 outcomes = [(done, reply.number) for done in question.done]
-                self._read_index = 0 if reply.id == self._read_index else self._read_index
             else:
                 numbers, size = self._batches.pop(reply.id, ([], 0))
                 self._bytes_in_flight -= size
-                outcomes = self._take_statuses(numbers, reply.statuses)
+                for number, status in zip(numbers, reply.statuses, strict=False):
+                    if status == REFUSED and number in self._writes:
+                        outcomes.append((self._writes.pop(number).done, failures.TOO_LARGE))
         for done, outcome in outcomes:
             done(outcome)
         with self._lock:
@@ -332,13 +332,6 @@ class LeaderLink:
         self._not_before = time.monotonic() + _PAUSE_S
         if stream is not None:
             stream.cancel()
-
-    def _take_statuses(self, numbers: list[int], statuses: bytes) -> list[tuple[Done, object]]:
-        outcomes: list[tuple[Done, object]] = []
-        for number, status in zip(numbers, statuses, strict=False):
-            if status == REFUSED and number in self._writes:
-                outcomes.append((self._writes.pop(number).done, failures.TOO_LARGE))
-        return outcomes
 
     def _begin_anew(self, first: int) -> list[tuple[Done, object]]:
         """The session ended before this member applied the write with the number `first`. This write and the later ones

@@ -59,20 +59,6 @@ class RangeReads:
         """The reads that wait for their turn, in order, and since when."""
         self._is_reading = False
 
-    def begin(
-        self,
-        ranges: list[RangeRequest],
-        read: Read,
-        caller: Caller,
-        respond: Respond,
-        is_serializable: bool,
-        is_sent_whole: bool = False,
-    ) -> Pending:
-        """Respond with the result of `read`, which may read only these ranges."""
-        begun = RangeRead(self, ranges, read, caller, respond, is_sent_whole)
-        begun.attempt(is_serializable)
-        return begun
-
     def tick(self) -> None:
         """Go on if there is capacity again, and refuse the reads that have waited for too long."""
         if self._waiting:
@@ -126,8 +112,9 @@ class RangeRead(Pending):
         read: Read,
         caller: Caller,
         respond: Respond,
-        is_sent_whole: bool,
+        is_sent_whole: bool = False,
     ) -> None:
+        """Responds with the result of `read`, which may read only these ranges."""
         self.respond = respond
         self.is_sent_whole = is_sent_whole
         self.needs_budget = False
@@ -140,10 +127,9 @@ class RangeRead(Pending):
     def give_up(self) -> None:
         self._reads.forget(self)
 
-    def attempt(self, is_serializable: bool = True) -> None:
-        """Only the first attempt has to be linearizable: afterwards, this member's state has every write that was
-        acknowledged before the call."""
+    def begin(self, is_serializable: bool) -> Pending:
         self._reads.backend.read(self._read_if_quick, self._caller, self._go_on, is_serializable)
+        return self
 
     def take_turn(self) -> None:
         self._reads.backend.read(self._copy, self._caller, self._go_on_in_turn, True)
@@ -171,7 +157,8 @@ class RangeRead(Pending):
         if isinstance(outcome, RpcError):
             self.respond(outcome)
         elif outcome is _Wait.FOR_SORTER:
-            self._reads.sorter.run_when_sorted(self.attempt)
+            # Serializable: by now, this member's state has every write that was acknowledged before the call.
+            self._reads.sorter.run_when_sorted(partial(self.begin, True))
         elif outcome is _Wait.FOR_TURN:
             self.needs_budget = any(may_return_many(each) for each in self._ranges)
             self._reads.await_turn(self)

@@ -45,7 +45,7 @@ class Sorter:
     def __init__(self, machine: StateMachine, read_locally: ReadLocally) -> None:
         self._machine = machine
         self._read_locally = read_locally
-        self._waiting: deque[Callable[[], None]] = deque()
+        self._waiting: deque[Callable[[], object]] = deque()
         self._revision = -1
         self._last_read = -_RECENTLY_S
         self._sorting: Iterator[None] | None = None
@@ -61,7 +61,7 @@ class Sorter:
         changed = len(machine.index.changed)
         return changed > _MANY or (changed > _MAX_WHILE_READ and len(machine.index.changed_within(start, end)) > PIECE)
 
-    def run_when_sorted(self, task: Callable[[], None]) -> None:
+    def run_when_sorted(self, task: Callable[[], object]) -> None:
         """Call `task` once the changed keys are merged. Safe from any thread."""
         self._waiting.append(task)
 

@@ -14,7 +14,9 @@ from base64 import b64decode
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
+
+import bcrypt
 
 from raftkv.rpc.errors import RpcError
 from raftkv.server.failures import INTERNAL, INVALID_HASH, PASSWORD_TOO_LONG, TOO_MANY_REQUESTS
@@ -60,7 +62,7 @@ class Passwords:
         def work() -> bool:
             given = password.encode()
             self._other_hash = self._other_hash or self._hash(os.urandom(16))
-            is_correct = _bcrypt().checkpw(given[:MAX_BYTES], hashed or self._other_hash)
+            is_correct = bcrypt.checkpw(given[:MAX_BYTES], hashed or self._other_hash)
             return is_correct and hashed is not None and len(given) <= MAX_BYTES and not _is_empty(given)
 
         self._submit(work, done)
@@ -69,9 +71,7 @@ class Passwords:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     def _hash(self, password: bytes) -> bytes:
-        bcrypt = _bcrypt()
-        hashed: bytes = bcrypt.hashpw(password, bcrypt.gensalt(self._cost))
-        return hashed
+        return bcrypt.hashpw(password, bcrypt.gensalt(self._cost))
 
     def _submit(self, work: Callable[[], T], done: Callable[[T | RpcError], None]) -> None:
         def run() -> None:
@@ -108,10 +108,3 @@ def decode_hash(encoded: str) -> bytes:
 def _is_empty(password: bytes) -> bool:
     """bcrypt repeats a password with a zero byte after it, so it can't tell zero bytes from the empty password."""
     return not password.strip(b"\0")
-
-
-def _bcrypt() -> Any:
-    """Import the library when it is needed first: most nodes have no users."""
-    import bcrypt
-
-    return bcrypt

@@ -41,18 +41,15 @@ class TokenExchange:
         membership = self._host.membership
         for member in membership.addresses.keys() - self._pending - {membership.me}:
             self._pending.add(member)
-            address, request = membership.addresses[member], self._question(member, now)
-            done = partial(self._take, member, now)
+            # The request may take up to _SILENCE_S to arrive, and the member counts back from then.
+            seconds = min(self._tokens.ttl, now - self._known_until.get(member, float("-inf")) + _SILENCE_S)
+            request = wire.StatusRequest(tokens_used_within_ms=int(1000 * seconds))
+            address, done = membership.addresses[member], partial(self._take, member, now)
             self._calls[member] = call_member(self._host, address, "Status", request, done, _SILENCE_S)
 
     def cancel(self) -> None:
         for call in [*self._calls.values()]:
             call.cancel()
-
-    def _question(self, member: int, now: float) -> wire.StatusRequest:
-        # The question may take up to _SILENCE_S to arrive, and the member counts back from then.
-        seconds = min(self._tokens.ttl, now - self._known_until.get(member, float("-inf")) + _SILENCE_S)
-        return wire.StatusRequest(tokens_used_within_ms=int(1000 * seconds))
 
     def _take(self, member: int, asked_at: float, message: bytes, status: RpcError) -> None:
         if status.code is StatusCode.OK:

@@ -155,7 +155,7 @@ class EventHub:
     def notify(self) -> None:
         """Wake the hub's thread, because the state has changed or a client can get events again. Safe from any thread.
         Takes no time if there are no watchers."""
-        if self._live or self._behind:
+        if self.is_needed:
             self._read_soon()
 
     def run_soon(self, task: Callable[[], None]) -> None:
@@ -212,18 +212,14 @@ class EventHub:
             self._read_soon()
             return
         for _ in range(count):
-            self._run_task(self._tasks.popleft())
+            try:
+                self._tasks.popleft()()
+            except Exception:  # one client's request must not end all watches
+                log.exception("a watch request has failed because of a bug in raftkv")
         if count:
             self._read_soon()  # a task may have added the first watcher: before that, `follow` copied nothing
         self._catch_up()
         self._tell_progress()
-
-    @staticmethod
-    def _run_task(task: Callable[[], None]) -> None:
-        try:
-            task()
-        except Exception:  # one client's request must not end all watches
-            log.exception("a watch request has failed because of a bug in raftkv")
 
     def _send_changes(self, has_to_read: bool) -> bool:
         """Send the new changes to the live watchers: all until now if `has_to_read`, otherwise those that `follow` has

@@ -96,14 +96,10 @@ def _seen_as_one(changes: list[Change]) -> list[Change]:
     return [change._replace(previous=before.setdefault(change.key, change.previous)) for change in changes]
 
 
-def _is_deletion(change: Change) -> bool:
-    return not version_of(change.record)
-
-
 def _is_wanted(watcher: KeyWatcher, change: Change) -> bool:
     if not (watcher.no_puts or watcher.no_deletions):
         return True
-    return not (watcher.no_deletions if _is_deletion(change) else watcher.no_puts)
+    return not (watcher.no_puts if version_of(change.record) else watcher.no_deletions)
 
 
 def _event(change: Change, with_previous: bool) -> bytes:

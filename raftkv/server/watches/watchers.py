@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 from raftkv.state.etcd.ranges import NO_END
@@ -49,7 +49,7 @@ class KeyWatcher:
     in_fragments: bool = False
     notifies: bool = False
     """Whether the client wants regular progress notifications."""
-    notified_at: float = field(default=0.0)
+    notified_at: float = 0.0
     encoded_id: bytes = b""
     """`id` as a field of WatchResponse."""
 
