@@ -24,8 +24,8 @@ from raftkv.rpc.frames import ProtocolError, frame
 from raftkv.rpc.headers import RequestHeaders, begin_response
 from raftkv.rpc.http2 import ERROR, Event
 from raftkv.rpc.loop import Loop
-from raftkv.rpc.sockets.accounts import MEMBERS
-from raftkv.rpc.sockets.ports import SHARED, Audience
+from raftkv.rpc.sockets.accounts import Account
+from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.members import MEMBER
 from raftkv.rpc.tls.server import ServerTls
 
@@ -148,7 +148,15 @@ class _Refusing:
 
 class ServerConnection(Http2Connection):
     def __init__(
-        self, connected: socket.socket, peer: str, limits: Limits, host: ConnectionHost, loop: Loop, now: float
+        self,
+        connected: socket.socket,
+        peer: str,
+        origin: Account,
+        port: Port,
+        limits: Limits,
+        host: ConnectionHost,
+        loop: Loop,
+        now: float,
     ) -> None:
         super().__init__(connected, peer, limits)
         self.loop = loop
@@ -161,9 +169,9 @@ class ServerConnection(Http2Connection):
         self.is_going_away = False
         """The server is about to stop."""
         self._host = host
-        self.origin = MEMBERS
-        """Counts the connections and the memory of all clients at this client's address (sockets/accounts.py). The
-        server replaces the placeholder MEMBERS at once."""
+        self.port = port
+        self.origin = origin
+        """Counts the connections and the memory of all clients at this client's address (sockets/accounts.py)."""
         self._opening: RequestHeaders | None = None
         """The request for which the connection moves to another loop."""
         self._is_settled = False

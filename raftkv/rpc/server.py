@@ -263,8 +263,8 @@ class Server:
             except OSError:  # on some systems, if the client has disconnected already
                 connected.close()
                 continue
-            connection = ServerConnection(connected, f"{host}:{number}", self.limits, self, self._acceptor_loop, now)
-            connection.origin, connection.port = origin, listening.port
+            peer, loop = f"{host}:{number}", self._acceptor_loop
+            connection = ServerConnection(connected, peer, origin, listening.port, self.limits, self, loop, now)
             self._connections[connection] = origin.connections[connection] = None
             self._acceptor_loop.watch(connection)
 
