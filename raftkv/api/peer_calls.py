@@ -42,7 +42,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, fail_call
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.loop import Loop
-from raftkv.rpc.methods import Conversation
+from raftkv.rpc.methods import BlockingStream
 from raftkv.server.directory import Directory
 from raftkv.server.host import BlockingCaller, Host, Slot, time_to_wait
 from raftkv.server.limits import ONLY_MEMBERS, invalid
@@ -289,7 +289,7 @@ class PeerApi:
         """Forget the streams, so that their end does not start a check of their leader."""
         self.streams.clear()
 
-    def _install(self, requests: Conversation, call: PeerCall) -> Generator[Message, None, None]:
+    def _install(self, requests: BlockingStream, call: PeerCall) -> Generator[Message, None, None]:
         first = wire.InstallSnapshotRequest.FromString(next(requests, b""))
 
         def decode(data: bytes) -> wire.InstallSnapshotRequest:

@@ -87,18 +87,18 @@ class Methods:
         self,
         path: str,
         request_type: type[Message],
-        handler: Callable[[Conversation, Call], Generator[Message, None, None]],
+        handler: Callable[[BlockingStream, Call], Generator[Message, None, None]],
         run: Run,
         admit: Admit,
         loop: Loop | None = None,
     ) -> None:
         """Register a streaming method. `handler` may raise RpcError."""
 
-        def carry_out(conversation: Conversation, call: Any) -> None:
+        def carry_out(stream: BlockingStream, call: Any) -> None:
             try:
-                with closing(handler(conversation, call)) as responses:
+                with closing(handler(stream, call)) as responses:
                     for response in responses:
-                        if not conversation.say(response.SerializeToString()):
+                        if not stream.send(response.SerializeToString()):
                             return
                 call.finish()
             except BaseException as error:
@@ -108,9 +108,9 @@ class Methods:
 
         def begin(call: Any) -> Receiver:
             admit(call)
-            conversation = Conversation(call)
-            queue(lambda: carry_out(conversation, call))
-            return conversation
+            stream = BlockingStream(call)
+            queue(lambda: carry_out(stream, call))
+            return stream
 
         self._add(path, begin, loop, "server_stream")
 
@@ -229,9 +229,9 @@ class _Once:
             method.calls.leave(self._call)
 
 
-class Conversation:
+class BlockingStream:
     """An iterator over a call's requests, for one thread. It ends with the client's last request, or with the call.
-    `say` waits until the response is sent, so that unsent responses can't accumulate."""
+    `send` waits until the response is sent, so that unsent responses can't accumulate."""
 
     def __init__(self, call: AnyCall) -> None:
         self._call = call
@@ -239,7 +239,7 @@ class Conversation:
         self._sent = threading.Semaphore(0)
         at_end(call, self._call_ended)
 
-    def __iter__(self) -> Conversation:
+    def __iter__(self) -> BlockingStream:
         return self
 
     def __next__(self) -> bytes:
@@ -250,7 +250,7 @@ class Conversation:
         self._call.release(len(data) + HEAD_BYTES)
         return data
 
-    def say(self, data: bytes) -> bool:
+    def send(self, data: bytes) -> bool:
         """Send a response, and wait until `Call.send` reports it as sent. Returns False if the call has ended."""
         self._call.send(data, self._sent.release)
         self._sent.acquire()

@@ -45,7 +45,7 @@ _GRACE_PERIOD_S: Final = 0.25
 """When the server stops, idle clients get this much time to close their connections themselves. A client with grpcio
 may notice the stop only about 0.1 s later. If the server closed the connection before, the client's next call would
 fail, although another server may be available."""
-_LAST_WORDS_S: Final = 2.0
+_CLOSE_TIMEOUT_S: Final = 2.0
 """When the server stops, the loops get this much time to process the end of all connections."""
 _OUT_OF_FILES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _ENDED_AT_ONCE: Final = 16
@@ -184,7 +184,7 @@ class Server:
         self._await_end(_GRACE_PERIOD_S, lambda: all(connection.has_calls for connection in self._connections))
         for connection in [*self._connections]:
             connection.break_off()
-        self._await_end(_LAST_WORDS_S, lambda: not self._connections)
+        self._await_end(_CLOSE_TIMEOUT_S, lambda: not self._connections)
         for loop in self._loops:
             loop.stop()
         for connection in self._connections:  # those that their loops have not closed in time

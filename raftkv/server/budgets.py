@@ -164,8 +164,8 @@ class ResponseBudget:
         for holder in self._holders.copy():
             if not self.is_short_for(holder.account):
                 continue
-            size, stands_since = holder.unsent()
-            if size > SMALL_RESPONSE_BYTES and stands_since + size / SLOWEST_BYTES_PER_S < since:
+            size, stalled_since = holder.unsent()
+            if size > SMALL_RESPONSE_BYTES and stalled_since + size / SLOWEST_BYTES_PER_S < since:
                 holder.disconnect()
 
 

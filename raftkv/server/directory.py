@@ -39,8 +39,8 @@ class Directory:
         self.has_client_urls = bool(own.client_urls)
         """Whether clients reach this member at other addresses than the members do."""
         self._is_default = own == DEFAULT_PROFILE
-        self._heard: dict[int, Profile] = {}
-        """What members have said whose profiles are not in the state. Single operations on a dict are atomic."""
+        self._received: dict[int, Profile] = {}
+        """The profiles that members have sent and the state lacks. Single operations on a dict are atomic."""
         self._calls: dict[str, MemberCall] = {}
         self._waiting: set[str] = set()
         """The addresses whose calls have not ended."""
@@ -52,7 +52,7 @@ class Directory:
         """None if the member has not started yet, or has the default settings."""
         if member == self._host.membership.me:
             return self._own
-        return self._host.state.profiles.get(member) or self._heard.get(member)
+        return self._host.state.profiles.get(member) or self._received.get(member)
 
     def endpoints_of(self, member: int) -> list[Endpoint]:
         """Where the member serves clients; empty if that is its member's address, or is not known."""
@@ -84,9 +84,9 @@ class Directory:
 
     def tick(self) -> None:
         membership, recorded = self._host.membership, self._host.state.profiles
-        for member in [*self._heard]:
+        for member in [*self._received]:
             if member in recorded or member not in membership.addresses:
-                del self._heard[member]
+                del self._received[member]
         if (self._is_default and membership.me not in recorded) or time.monotonic() < self._due_at:
             return
         self._due_at = time.monotonic() + _INTERVAL_S
@@ -132,8 +132,8 @@ class Directory:
             with suppress(DecodeError):
                 self._learn(wire.Introduction.FromString(message))
 
-    def _learn(self, said: wire.Introduction) -> None:
-        membership, identity = self._host.membership, said.identity
+    def _learn(self, introduction: wire.Introduction) -> None:
+        membership, identity = self._host.membership, introduction.identity
         if identity.cluster_id and membership.cluster_id:
             is_of_cluster = identity.cluster_id == membership.cluster_id
         else:
@@ -141,8 +141,8 @@ class Directory:
         if not is_of_cluster or identity.sender == membership.me:
             return
         with suppress(AddressError):
-            urls = tuple(str(parse_endpoint(url)) for url in said.client_urls)
-            profile = self._heard[identity.sender] = Profile(said.name, urls, said.address)
+            urls = tuple(str(parse_endpoint(url)) for url in introduction.client_urls)
+            profile = self._received[identity.sender] = Profile(introduction.name, urls, introduction.address)
             if profile.name or urls or identity.sender in self._host.state.profiles:
                 self._record(identity.sender, profile)
 

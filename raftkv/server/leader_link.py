@@ -58,7 +58,7 @@ class _ForwardedWrite:
 
 
 @dataclass(slots=True)
-class _Question:
+class _PendingRequest:
     """A request for the read index, or about a lease."""
 
     request: wire.ClientRequest
@@ -82,9 +82,9 @@ class LeaderLink:
     ) -> None:
         """`leader_addresses` returns the addresses at which the leader may listen; none if no leader is known.
         `is_open` tells whether the call of a write still waits. If not, the write is dropped: the backend has its
-        deadline. `max_unanswered` returns how many pending writes the cluster allows a session. A question without an
-        outcome fails after `timeout` seconds. A read waits at most this long until the request for its index is sent,
-        and again for the response. The leader refuses batches that exceed `max_batch_bytes` or
+        deadline. `max_unanswered` returns how many pending writes the cluster allows a session. Any other request
+        without an outcome fails after `timeout` seconds. A read waits at most this long until the request for its index
+        is sent, and again for the response. The leader refuses batches that exceed `max_batch_bytes` or
         `max_batch_operations`."""
         self._leader_addresses = leader_addresses
         self._connect = connect
@@ -117,7 +117,7 @@ class LeaderLink:
         """Request id -> (sequence numbers of its writes, size in bytes), until the leader replies."""
         self._bytes_in_flight = 0
         """The size of all `_batches`."""
-        self._questions: dict[int, _Question] = {}
+        self._requests: dict[int, _PendingRequest] = {}
         self._waiting_reads: deque[tuple[float, Done]] = deque()
         """The reads for which no index has been requested, with their deadlines."""
         self._read_index = 0
@@ -150,7 +150,7 @@ class LeaderLink:
 
     def _ask(self, request: wire.ClientRequest, done: Done) -> None:
         with self._lock:
-            self._add_question(request, [done])
+            self._send_request(request, [done])
             self._advance()
 
     def flush(self) -> None:
@@ -163,19 +163,19 @@ class LeaderLink:
     def tick(self) -> None:
         """Try again to reach the leader, and fail the requests that have timed out. Called several times a second."""
         now = time.monotonic()
-        given_up: list[Done] = []
+        timed_out: list[Done] = []
         with self._lock:
             for number in [number for number, write in self._writes.items() if not self._is_open(write.call)]:
                 del self._writes[number]
-            for id in [id for id, question in self._questions.items() if question.deadline <= now]:
-                given_up += self._questions.pop(id).done
+            for id in [id for id, pending in self._requests.items() if pending.deadline <= now]:
+                timed_out += self._requests.pop(id).done
             while self._waiting_reads and self._waiting_reads[0][0] <= now:
-                given_up.append(self._waiting_reads.popleft()[1])
-            if self._writes or self._questions or self._waiting_reads:
+                timed_out.append(self._waiting_reads.popleft()[1])
+            if self._writes or self._requests or self._waiting_reads:
                 if self._stream is not None and self._address not in (self._leader_addresses() or [self._address]):
-                    self._leave_leader()  # a paused or partitioned leader would not end the stream
+                    self._drop_stream()  # a paused or partitioned leader would not end the stream
                 self._advance()
-        for done in given_up:
+        for done in timed_out:
             done(failures.TIMED_OUT)
 
     def close(self) -> None:
@@ -198,7 +198,7 @@ class LeaderLink:
 
     def _take_results(self, results: list[tuple[int, Result]]) -> list[tuple[Done, object]]:
         if any(result.status is Status.SESSION_UNKNOWN for _, result in results):
-            return self._begin_anew(min(number for number, _ in results))
+            return self._replace_session(min(number for number, _ in results))
         outcomes: list[tuple[Done, object]] = []
         for number, result in results:
             write = self._writes.pop(number, None)
@@ -216,21 +216,21 @@ class LeaderLink:
 
     # ---- sending, with the lock --------------------------------------------------------------------------------------
 
-    def _add_question(self, request: wire.ClientRequest, done: list[Done]) -> int:
+    def _send_request(self, request: wire.ClientRequest, done: list[Done]) -> int:
         request.id = next(self._ids)
-        self._questions[request.id] = _Question(request, done, time.monotonic() + self._timeout)
+        self._requests[request.id] = _PendingRequest(request, done, time.monotonic() + self._timeout)
         if self._stream is not None:
             self._stream.send(request.SerializeToString())
         return request.id
 
     def _advance(self) -> None:
-        if self._stream is None and not self._reach_leader():
+        if self._stream is None and not self._open_stream():
             return
         assert self._stream is not None
-        if self._waiting_reads and self._read_index not in self._questions:
+        if self._waiting_reads and self._read_index not in self._requests:
             waiting = [done for _, done in self._waiting_reads]
             self._waiting_reads.clear()
-            self._read_index = self._add_question(wire.ClientRequest(read_index=True, sender=self._me), waiting)
+            self._read_index = self._send_request(wire.ClientRequest(read_index=True, sender=self._me), waiting)
         if self.session:
             self._send_writes(self._stream)
         elif self._writes and not self._opening:
@@ -268,7 +268,7 @@ class LeaderLink:
         request = wire.ClientRequest(id=id, batch=batch, statuses_only=True, auth_revision=revision, sender=self._me)
         stream.send(request.SerializeToString())
 
-    def _reach_leader(self) -> bool:
+    def _open_stream(self) -> bool:
         addresses = self._leader_addresses()
         if not addresses or time.monotonic() < self._not_before:
             return False
@@ -288,17 +288,17 @@ class LeaderLink:
         if generation != self._generation:  # it has ended already, because the system can't start its thread
             return False
         self._stream = stream
-        for question in self._questions.values():
-            self._stream.send(question.request.SerializeToString())
+        for pending in self._requests.values():
+            self._stream.send(pending.request.SerializeToString())
         return True
 
-    # ---- what the leader says ----------------------------------------------------------------------------------------
+    # ---- replies of the leader ---------------------------------------------------------------------------------------
 
     def _ended(self, generation: int) -> None:
         with self._lock:
             if generation == self._generation:
                 self._stream = None
-                self._leave_leader()
+                self._drop_stream()
 
     def _received(self, generation: int, data: bytes) -> None:
         reply = wire.ClientReply.FromString(data)
@@ -308,11 +308,11 @@ class LeaderLink:
                 return
             self._has_responded = not reply.code
             if reply.code:
-                self._leave_leader()
+                self._drop_stream()
             elif reply.id == self._opening:
                 self._opening, self.session = 0, reply.session
-            elif question := self._questions.pop(reply.id, None):
-                outcomes = [(done, reply.number) for done in question.done]
+            elif pending := self._requests.pop(reply.id, None):
+                outcomes = [(done, reply.number) for done in pending.done]
             else:
                 numbers, size = self._batches.pop(reply.id, ([], 0))
                 self._bytes_in_flight -= size
@@ -325,7 +325,7 @@ class LeaderLink:
             if self._stream is not None:
                 self._advance()
 
-    def _leave_leader(self) -> None:
+    def _drop_stream(self) -> None:
         """Drop the stream: it has ended, or the leader has changed, or has refused a request."""
         stream, self._stream = self._stream, None
         self._generation += 1
@@ -333,7 +333,7 @@ class LeaderLink:
         if stream is not None:
             stream.cancel()
 
-    def _begin_anew(self, first: int) -> list[tuple[Done, object]]:
+    def _replace_session(self, first: int) -> list[tuple[Done, object]]:
         """The session ended before this member applied the write with the number `first`. This write and the later ones
         move to a new session if they were sent at most once and do not wait to be sent again. They were not applied:
         the log has writes in the order in which they were sent, so these come after the end of the session. The outcome

@@ -82,10 +82,10 @@ class MemberChanges:
         membership, responses = self._host.membership, SimpleQueue[int]()
 
         def done(member: int, reply: bytes, status: RpcError) -> None:
-            said = wire.StatusReply()
+            response = wire.StatusReply()
             with suppress(DecodeError):
-                said.ParseFromString(reply)
-            responses.put(member if (said.id, said.cluster_id) == (member, membership.cluster_id) else 0)
+                response.ParseFromString(reply)
+            responses.put(member if (response.id, response.cluster_id) == (member, membership.cluster_id) else 0)
 
         asked = membership.addresses.keys() - self._host.status().configuration.held - {membership.me}
         calls = [

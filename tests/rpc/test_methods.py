@@ -13,11 +13,11 @@ from google.protobuf.empty_pb2 import Empty
 from raftkv.rpc import frames, messages
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.frames import END_STREAM
-from raftkv.rpc.methods import Conversation, Methods
+from raftkv.rpc.methods import BlockingStream, Methods
 from tests.support.bare_rpc import Serving, message, serving
 from tests.support.processes import wait_until
 
-Talk = Callable[[Conversation, Call], None]
+Talk = Callable[[BlockingStream, Call], None]
 
 
 @pytest.fixture
@@ -36,20 +36,20 @@ class Talking:
         rpc.methods["Talk"] = self._begin
 
     def _begin(self, call: Call) -> Receiver:
-        conversation = Conversation(call)
-        threading.Thread(target=self._run, args=(conversation, call)).start()
-        return conversation
+        requests = BlockingStream(call)
+        threading.Thread(target=self._run, args=(requests, call)).start()
+        return requests
 
-    def _run(self, conversation: Conversation, call: Call) -> None:
-        self._talk(conversation, call)
+    def _run(self, requests: BlockingStream, call: Call) -> None:
+        self._talk(requests, call)
         self.over.put(None)
 
 
-def echo(conversation: Conversation, call: Call) -> None:
-    for request in conversation:
-        if not conversation.say(request):
+def echo(requests: BlockingStream, call: Call) -> None:
+    for request in requests:
+        if not requests.send(request):
             return
-    assert not list(conversation), "it stays at its end"
+    assert not list(requests), "it stays at its end"
     call.finish()
 
 
@@ -77,9 +77,9 @@ def test_cancelled_call_ends_the_iteration(rpc: Serving) -> None:
 def test_response_waits_for_the_clients_window(rpc: Serving) -> None:
     said: SimpleQueue[bool] = SimpleQueue()
 
-    def talk(conversation: Conversation, call: Call) -> None:
+    def talk(requests: BlockingStream, call: Call) -> None:
         for _ in range(3):
-            said.put(conversation.say(bytes(95)))
+            said.put(requests.send(bytes(95)))
 
     talking = Talking(rpc, talk)
     with rpc.connect((frames.INITIAL_WINDOW_SIZE, 150)) as client:
@@ -100,9 +100,9 @@ def test_unread_requests_are_limited_by_the_window(rpc: Serving, monkeypatch: py
     monkeypatch.setattr("raftkv.rpc.call.STREAM_WINDOW", 1000)
     go_on = threading.Event()
 
-    def talk(conversation: Conversation, call: Call) -> None:
+    def talk(requests: BlockingStream, call: Call) -> None:
         go_on.wait(10)
-        echo(conversation, call)
+        echo(requests, call)
 
     Talking(rpc, talk)
     with rpc.connect() as client:

@@ -16,7 +16,7 @@ from raftkv.api.native.cluster_calls import ClusterCalls, check_cluster
 from raftkv.api.native.context import ClientContext
 from raftkv.peers.membership import JOINING_KEY
 from raftkv.rpc.call import Call, Receiver, at_end
-from raftkv.rpc.methods import Conversation
+from raftkv.rpc.methods import BlockingStream
 from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import Administer
@@ -99,6 +99,6 @@ class NativeApi:
         self._guard.keep_requiring(_BACKUP, call, self._guard.identify(_BACKUP, call), [Administer()])
         self._backup_count.admit(call)
 
-    def _back_up(self, requests: Conversation, _: Call) -> Generator[Message, None, None]:
+    def _back_up(self, requests: BlockingStream, _: Call) -> Generator[Message, None, None]:
         wire.BackupRequest.FromString(next(requests, b""))
         yield from self._backups.serve()

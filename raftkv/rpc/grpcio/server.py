@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 _UNTIL_CLOSE_S: Final = 3600.0
 """The grace period of `go_away`, which `close` ends."""
-_LAST_WORDS_S: Final = 0.25
+_CLOSE_TIMEOUT_S: Final = 0.25
 """In `close`, responses that are on their way get this much time."""
 _events: asyncio.AbstractEventLoop | None = None
 _events_lock: Final = threading.Lock()
@@ -116,9 +116,9 @@ class GrpcioServer(Server):
     async def _close(self, server: grpc.aio.Server) -> None:
         if not self._is_started:
             await server.start()  # grpcio releases the port only when it stops a server that runs
-        await server.stop(_LAST_WORDS_S)
+        await server.stop(_CLOSE_TIMEOUT_S)
         if calls := [task for task in self._calls if task is not None]:
-            await asyncio.wait(calls, timeout=_LAST_WORDS_S)
+            await asyncio.wait(calls, timeout=_CLOSE_TIMEOUT_S)
 
     async def _serve(self, path: str, _: object, context: Any) -> None:
         method = self.find(path)

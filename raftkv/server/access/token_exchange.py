@@ -30,7 +30,7 @@ class TokenExchange:
         self._pending: set[int] = set()
         """The members whose call has not ended. On a slow link it may take longer than the interval."""
         self._known_until: dict[int, float] = {}
-        """Member -> when the last question that it responded to was sent. Single operations on a dict are atomic."""
+        """Member -> when the last request that it responded to was sent. Single operations on a dict are atomic."""
 
     def tick(self) -> None:
         """Ask if it is time. Only one thread calls this."""
@@ -53,7 +53,7 @@ class TokenExchange:
 
     def _take(self, member: int, asked_at: float, message: bytes, status: RpcError) -> None:
         if status.code is StatusCode.OK:
-            # Counting from the question, members can't prolong a token by telling each other of the same use.
+            # Counting from the request, members can't prolong a token by telling each other of the same use.
             delay = time.monotonic() - asked_at
             uses = wire.StatusReply.FromString(message).token_uses
             self._tokens.add_uses({use.digest: use.age_ms / 1000 + delay for use in uses})

@@ -219,7 +219,7 @@ class EventHub:
         if count:
             self._read_soon()  # a task may have added the first watcher: before that, `follow` copied nothing
         self._catch_up()
-        self._tell_progress()
+        self._send_progress()
 
     def _send_changes(self, has_to_read: bool) -> bool:
         """Send the new changes to the live watchers: all until now if `has_to_read`, otherwise those that `follow` has
@@ -340,7 +340,7 @@ class EventHub:
                 self._live.add(watcher)
         self._read_soon()
 
-    def _tell_progress(self) -> None:
+    def _send_progress(self) -> None:
         """Send a progress notification to the watchers that want it and have received no event for long."""
         now = time.monotonic()
         if now < self._next_progress:

@@ -146,8 +146,8 @@ def test_response_without_a_reservation_is_charged_too() -> None:
         budget.reserve(MIB)
 
 
-def holder(size: int, stands_since: float, account: Account = MEMBERS) -> Mock:
-    return Mock(account=account, **{"unsent.return_value": (size, stands_since)})
+def holder(size: int, stalled_since: float, account: Account = MEMBERS) -> Mock:
+    return Mock(account=account, **{"unsent.return_value": (size, stalled_since)})
 
 
 def test_stuck_client_is_disconnected_only_while_the_budget_is_short() -> None:

@@ -49,7 +49,7 @@ class Converted(NamedTuple):
 
 
 def read_database(file: SnapshotContent, settings: TermSettings, token_key: bytes, progress: Progress) -> Converted:
-    """The state gets these settings, but with room for its whole history. Raises StorageError."""
+    """The state gets these settings, but with limits that fit its whole history. Raises StorageError."""
     try:
         database = Database(file)
         warnings = []
