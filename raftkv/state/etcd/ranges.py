@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import cmp_to_key
 from heapq import merge, nlargest, nsmallest
 from itertools import islice
 from typing import Any, Final
@@ -105,8 +106,9 @@ def select_range(store: Store | RangeCopy, request: RangeRequest) -> tuple[Range
         found = _find_one(store, start, past)
         count = total = len(found)
     elif past is not None:
-        count, found = _found_at(store, start, last, past)
-        total = count
+        changes = store.history.changes_in_range(past, start, last)
+        count = total = store.index.count(start, last) - changes.growth
+        found = changes.undo(_found_now(store, start, last))
     else:
         count = total = store.index.count(start, last)
         order = store.index.by_creation(start, last) if _reads_waiters(request) else None
@@ -240,12 +242,6 @@ def _found_in(order: CreationOrder, store: Store | RangeCopy, request: RangeRequ
     return sorted((key, record) for key in keys if (record := store.find(key)) is not None)
 
 
-def _found_at(store: Store | RangeCopy, start: bytes, end: bytes | None, revision: int) -> tuple[int, Iterator[Item]]:
-    """The number of a range's keys at an old revision, and the keys as they were, in order."""
-    changes = store.history.changes_in_range(revision, start, end)
-    return store.index.count(start, end) - changes.growth, changes.undo(_found_now(store, start, end))
-
-
 # ---- filters and order -----------------------------------------------------------------------------------------------
 
 
@@ -272,24 +268,16 @@ def _filtered(found: Iterable[Item], request: RangeRequest) -> Iterator[Item]:
             yield key, record
 
 
-class _LongValue:
-    """Compares as the record's value does, without keeping a copy of it."""
-
-    def __init__(self, record: bytes) -> None:
-        self.record = record
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _LongValue) and value_of(self.record) == value_of(other.record)
-
-    def __lt__(self, other: _LongValue) -> bool:
-        return value_of(self.record) < value_of(other.record)
+def _compare_values(record: bytes, other_record: bytes) -> int:
+    value, other = value_of(record), value_of(other_record)
+    return (value > other) - (value < other)
 
 
 def _order_of_value(record: bytes) -> object:
     """A sort key that has only the beginning of the value: sorting must not copy all values."""
     if value_size_of(record) <= _SORTED_BYTES:
         return (value_of(record),)
-    return record[VALUE_AT : VALUE_AT + _SORTED_BYTES], _LongValue(record)
+    return record[VALUE_AT : VALUE_AT + _SORTED_BYTES], cmp_to_key(_compare_values)(record)
 
 
 _PROPERTIES: Final[dict[int, Callable[[Item], Any]]] = {
