@@ -59,7 +59,9 @@ class Member:
         self.lessor.check()
 
     def _read(self, read):
-        return read(SimpleNamespace(applied_term=self.term, leases=self.machine.leases, alarms=self.machine.alarms))
+        view = Machine()  # compiled code accepts only a real one
+        view.applied_term, view.leases, view.alarms = self.term, self.machine.leases, self.machine.alarms
+        return read(view)
 
     def grant(self, id=LEASE):
         self.machine.run(grant(id))
