@@ -252,7 +252,7 @@ class TransientLine:
 
     def show(self, text: str) -> None:
         if self._out is not None and text != self._shown:
-            # Shorten the text, because a wrapped line can't be replaced. Leave room for the ^C that the terminal adds
+            # Shorten the text, because a wrapped line can't be replaced. Leave space for the ^C that the terminal adds
             # when the user presses Ctrl-C.
             text = text[: max(0, get_terminal_size().columns - 1 - len(_CTRL_C))]
             self._out.write(f"\r{text:{len(self._shown) + len(_CTRL_C)}}\r{text}")

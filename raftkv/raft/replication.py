@@ -253,7 +253,7 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
     if reply.success:
         _record_match(member, leader, reply.sender, reply.match_index)
     elif progress.has_lost_entries(reply.rejected_index, reply.round):
-        _begin_anew(member, leader, reply.sender)
+        _reset_progress(member, leader, reply.sender)
     elif not progress.is_stale_rejection(reply.rejected_index):
         conflict = reply.conflicting_term, reply.conflicting_index
         progress.probe(member.log.next_index_after(reply.rejected_index, *conflict))
@@ -322,7 +322,7 @@ def _shows_entries(reply: AppendEntriesReply | InstallSnapshotReply) -> bool:
     return bool(reply.match_index or reply.conflicting_term or reply.conflicting_index > 1)
 
 
-def _begin_anew(member: Member, leader: Leader, peer: int) -> None:
+def _reset_progress(member: Member, leader: Leader, peer: int) -> None:
     """Treat a follower that has lost entries as damaged: it may have forgotten votes, too."""
     progress, last_index = leader.progress[peer], member.log.last_index
     member.note(

@@ -241,7 +241,7 @@ class SegmentedLog:
         return writer
 
     def _pad(self, writer: File, number: int, end: int) -> None:
-        """Sync the file, with room for a frame's header after `end`. Raises OSError."""
+        """Sync the file, with space for a frame's header after `end`. Raises OSError."""
         if self._fill_bytes:
             step = self._fill_bytes * FILLS_PER_PADDING
             self._file_size = max(self._file_size, end + FRAME_BYTES + -(end + FRAME_BYTES) % step)

@@ -22,7 +22,7 @@ from raftkv.storage.interface import Damaged, SnapshotContent
 
 _SYNC_BYTES: Final = 512 << 10
 """Each time this many bytes are written, they are sent to the disk. More pending data would delay syncs of the log."""
-_MOST_UNSYNCED_BYTES: Final = 8 << 20
+_MAX_UNSYNCED_BYTES: Final = 8 << 20
 """A writer that is faster than the disk waits for it each time this many bytes are written."""
 _RESERVED_BYTES: Final = 8 << 20
 """A snapshot must leave about this much space free on the disk, or its own size if that is less. If it filled the disk,
@@ -80,13 +80,13 @@ class SnapshotFile:
             self._file.write(self.size, data)
             end = self.size + len(data)
             if self.size // _SYNC_BYTES != end // _SYNC_BYTES:
-                waits = self._at_disks_pace or self.size // _MOST_UNSYNCED_BYTES != end // _MOST_UNSYNCED_BYTES
+                waits = self._at_disks_pace or self.size // _MAX_UNSYNCED_BYTES != end // _MAX_UNSYNCED_BYTES
                 self._file.sync() if waits else self._file.begin_sync()
-                self._leave_room()
+                self._check_free_space()
         self.size += len(data)
         self.checksum = google_crc32c.extend(self.checksum, data)
 
-    def _leave_room(self) -> None:
+    def _check_free_space(self) -> None:
         """Raise ENOSPC if the disk is nearly full. A small snapshot may leave less space: the log files that it
         makes obsolete can free more than it takes. Some file systems always report 0 free bytes."""
         free, _ = self._disk.space(os.path.dirname(self.name))

@@ -178,7 +178,7 @@ def test_page_fits_the_width_of_the_window(show, width):
 
 
 @pytest.mark.parametrize("width", [320, 1024])
-def test_page_has_room_for_nine_members(show, width):
+def test_page_has_space_for_nine_members(show, width):
     page = show(moment(1, [member(n, term=70_000, leader=3) for n in range(1, 10)]), width=width)
     assert page.run("document.documentElement.scrollWidth") == width
     labels = "[...document.querySelectorAll('.node .role')].map((role) => role.getBoundingClientRect().toJSON())"

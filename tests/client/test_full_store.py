@@ -17,7 +17,7 @@ from tests.support.state_driver import SETTINGS, Driver
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    """There is room for two keys of three bytes with values of one byte."""
+    """There is space for two keys of three bytes with values of one byte."""
     settings = replace(SETTINGS, max_unanswered=1000, max_state_bytes=2 * (KEY_OVERHEAD_BYTES + 4))
     with FakeCluster(driver=Driver(settings)) as cluster:
         yield cluster
@@ -55,7 +55,7 @@ def test_refusal_of_a_full_store_is_definite_even_after_a_lost_attempt(
     assert refusal(client).code == "RESOURCE_EXHAUSTED"
 
 
-def test_only_writes_without_room_fail(cluster: FakeCluster, client: Client) -> None:
+def test_only_writes_without_space_fail(cluster: FakeCluster, client: Client) -> None:
     futures = [client.set_async(key, "1") for key in ("one", "two", "new", "one")]
     outcomes = [type(future.exception(10)) for future in futures]
     assert outcomes == [type(None), type(None), NotApplied, type(None)]

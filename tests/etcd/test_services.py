@@ -118,7 +118,7 @@ def test_lock_is_passed_on_in_order(leader, follower):
 
 @pytest.mark.parametrize("has_one_connection", [False, True])
 def test_unlock_does_not_wait_for_those_who_wait_for_the_lock(tmp_path, has_one_connection):
-    """The node works on no more than two calls at a time, and a connection has room for as many."""
+    """The node works on no more than two calls at a time, and a connection has capacity for as many."""
     with (
         Cluster(tmp_path, 1, {"MAX_WAITING_CALLS": 2, "MAX_SHARE_PER_ADDRESS": 1}, is_forked=True) as cluster,
         ExitStack() as opened,

@@ -81,7 +81,7 @@ GOOD = {
         op("b", (1, 2), Kind.DELETE, result=True),
         op("b", (3, 4), Kind.DELETE, result=False),
     ],
-    "a lost delete that is needed later, though it could have made room before": [
+    "a lost delete that is needed later, though it could have made space before": [
         write("a", (0, 2), b"1"),
         op("b", (1, 4), Kind.SET_IF_ABSENT, b"1", result=True),
         lost("c", 3, Kind.DELETE),

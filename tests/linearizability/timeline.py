@@ -135,7 +135,7 @@ class _Picture:
                 continue
             bar.start = self._next_column()
             if bar.operation not in dotted:
-                self._next_column()  # room for its name
+                self._next_column()  # space for its name
             begun.add(bar.operation)
             while dots and dots[0][0].operation in begun:  # as early as possible
                 next_bar, text = dots.pop(0)

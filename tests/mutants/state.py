@@ -153,7 +153,7 @@ STATE = [
         _TESTS,
     ),
     one_change(
-        "a member reports one byte of room too many",
+        "a member reports one byte of space too many",
         *("state/store.py", "Store.has_space_for", "<= self._limit", "<= self._limit + 1"),
         _TESTS,
     ),

@@ -17,7 +17,7 @@ _MEMORY = Path("/dev/shm")
 
 @pytest.fixture
 def tmp_path(tmp_path: Path) -> Iterator[Path]:
-    """In memory if there is room: on a disk, these tests spend half of their time in fsync."""
+    """In memory if there is space: on a disk, these tests spend half of their time in fsync."""
     if not _MEMORY.is_dir() or shutil.disk_usage(_MEMORY).free < 1 << 30:
         yield tmp_path
         return

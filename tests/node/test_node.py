@@ -279,7 +279,7 @@ def test_entry_takes_at_most_ten_times_its_payload_on_the_wire() -> None:
     assert full - empty <= 10 * len(shortest.payload)
 
 
-def test_message_limit_has_room_for_the_shortest_entries_and_one_batch() -> None:
+def test_message_limit_has_space_for_the_shortest_entries_and_one_batch() -> None:
     config = NodeConfig(max_append_bytes=1 << 24)
     assert listener_limits(config).max_message_bytes >= 10 * config.max_append_bytes + config.max_batch_bytes
 

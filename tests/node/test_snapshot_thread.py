@@ -125,12 +125,12 @@ def test_stop_ends_the_removal_of_files(bench: Bench, monkeypatch: pytest.Monkey
 
 
 def test_full_disk_is_reported_as_a_failed_save(bench: Bench) -> None:
-    bench.storage.failure = "no room; free some space"
+    bench.storage.failure = "no space; free some space"
     bench.thread.start()
     bench.thread.save(save_of(10))
     result = bench.result()
     assert isinstance(result, SnapshotFailed)
-    assert result.reason == "no room"
+    assert result.reason == "no space"
     assert bench.errors.empty()
 
 

@@ -124,7 +124,7 @@ def test_commands_of_the_manual_make_files_for_its_settings(tmp_path: Path) -> N
 def test_settings_that_contradict_each_other_are_refused(tmp_path: Path, authority: Authority, own: Files) -> None:
     pair = {"TLS_CERT": own.cert, "TLS_KEY": own.key}
     members = {"PEER_TLS_CERT": own.cert, "PEER_TLS_KEY": own.key}
-    foreign = Authority(tmp_path, "stranger")
+    foreign = Authority(tmp_path, "foreign")
     assert "TLS_CERT is not" in refusal(tmp_path, TLS_KEY=own.key)
     assert "needs TLS_CA" in refusal(tmp_path, **pair, CLIENT_CERTS="required")
     assert "needs TLS_CERT" in refusal(tmp_path, CLIENT_CERTS="required")

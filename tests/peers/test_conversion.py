@@ -182,7 +182,7 @@ def test_impossible_vote_request_is_malformed(term: int, last: tuple[int, int]) 
 
 @pytest.mark.parametrize("field", ["term", "prev_log_index", "leader_commit", "round", "lease_duration"])
 def test_number_that_no_cluster_can_have_reached_is_malformed(field: str) -> None:
-    """There would be no room to count further, or a promise that never ends."""
+    """There would be no space to count further, or a promise that never ends."""
     request = wire.AppendEntriesRequest(term=1, leader_id=2, prev_log_term=1, prev_log_index=1)
     request_from_wire(request, 1, 1)
     setattr(request, field, 2**63)

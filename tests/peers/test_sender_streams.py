@@ -26,7 +26,7 @@ def bulk(number: int) -> AppendEntries:
 def test_entries_share_one_stream_and_get_a_response_in_order(bench: Bench) -> None:
     with peer_at(bench.address) as peer:
         for number in range(20):
-            wait_until(lambda: bench.in_flight[True] < 2, "room")
+            wait_until(lambda: bench.in_flight[True] < 2, "capacity")
             bench.sender.send(bulk(number))
         wait_until(lambda: len(bench.replies) == 20, "all replies")
         assert [reply.round for reply in bench.replies if isinstance(reply, AppendEntriesReply)] == list(range(20))
@@ -102,7 +102,7 @@ def test_failing_entries_stop_neither_heartbeats_nor_votes(bench: Bench) -> None
 
     def refuse_bulk(request: wire.AppendEntriesRequest, context: grpc.ServicerContext) -> wire.AppendEntriesReply:
         if request.entries:
-            context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "no room")
+            context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "no capacity")
         return agree(request, context)
 
     with peer_at(bench.address, refuse_bulk):

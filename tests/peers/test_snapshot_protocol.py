@@ -129,8 +129,8 @@ def test_file_is_durable_before_it_is_handed_over() -> None:
     ends.connect()
     while ends.under_way:
         ends.step()
-    ends.storage.failure = "no room"
-    with pytest.raises(StorageError, match="no room"):
+    ends.storage.failure = "no space"
+    with pytest.raises(StorageError, match="no space"):
         ends.incoming.finish(ends.stream)
     with pytest.raises(TransferAborted):
         ends.incoming.finish(ends.stream)
@@ -298,8 +298,8 @@ def test_full_disk_discards_only_the_partial_file() -> None:
     ends = Ends(b"x" * 50)
     ends.connect()
     ends.step()
-    ends.storage.failure = "no room"
-    with pytest.raises(StorageError, match="no room"):
+    ends.storage.failure = "no space"
+    with pytest.raises(StorageError, match="no space"):
         ends.step()
     assert content(ends.files[0]) == b""
     ends.storage.failure = ""

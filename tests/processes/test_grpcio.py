@@ -62,7 +62,7 @@ def test_user_logs_in_and_a_leader_that_is_cut_off_is_replaced():
 @pytest.mark.parametrize("transport", TRANSPORTS)
 @slow_test
 def test_tls_and_users(tmp_path, transport):
-    authority, foreign = Authority(tmp_path), Authority(tmp_path, "stranger")
+    authority, foreign = Authority(tmp_path), Authority(tmp_path, "foreign")
     own, ann, root = (authority.issue(name) for name in ("node", "ann", "root"))
     files = {"TLS_CERT": own.cert, "TLS_KEY": own.key, "TLS_CA": authority.ca, "CLIENT_CERTS": "required"}
     with RaftNode(1, free_addresses(1), tmp_path / "data", {**GRPCIO, **files, "BCRYPT_COST": 4}) as node:

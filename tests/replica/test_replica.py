@@ -209,7 +209,7 @@ def test_only_an_up_to_date_leader_reports_lack_of_space() -> None:
     assert lone.replica.lacks_space_for(more)
     assert not lone.replica.lacks_space_for(Operation(Code.SET, b"a", b"2"))
     lone.replica.machine.applied_index -= 1
-    assert not lone.replica.lacks_space_for(more), "an entry that is not applied yet may make room"
+    assert not lone.replica.lacks_space_for(more), "an entry that is not applied yet may make space"
     lone.replica.machine.applied_index += 1
     lone.run_round(lone.append_of_term_2(LogPosition(1, 2)))
     assert not lone.replica.lacks_space_for(more), "it does not lead any more"

@@ -23,7 +23,7 @@ def test_response_after_the_end_does_not_change_the_status_that_the_metrics_coun
     assert call.code is StatusCode.DEADLINE_EXCEEDED
 
 
-def test_call_on_a_blocked_connection_ends_with_it_even_if_the_socket_has_room_again_meanwhile():
+def test_call_on_a_blocked_connection_ends_with_it_even_if_the_socket_has_space_again_meanwhile():
     """Such a call is not reset, so its client would otherwise wait until its deadline."""
     connection = Mock(lock=MagicMock())
     connection.out.is_blocked = True

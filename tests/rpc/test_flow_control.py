@@ -226,7 +226,7 @@ def test_incomplete_messages_of_all_clients_are_limited(monkeypatch: pytest.Monk
         _, fields = other.read_response(1)
         assert fields["grpc-status"] == "8"
         assert "too much arrives at once" in fields["grpc-message"]
-        # There is room again as soon as one is complete, or given up.
+        # There is capacity again as soon as one is complete, or given up.
         client.say(frame(frames.DATA, 0, 1, bytes(105)))
         client.hear_now()
         other.begin(3)

@@ -78,7 +78,7 @@ ERRORS: dict[str, tuple[Callable[[Bare], bytes], int]] = {
         lambda _: frame(frames.HEADERS, END_HEADERS, 3, b"\xff\xff\xff\xff\xff\xff"),
         frames.COMPRESSION_ERROR,
     ),
-    "more padding than there is room for": (
+    "more padding than there is space for": (
         lambda _: frame(frames.DATA, frames.PADDED, 1, b"\x05x"),
         frames.PROTOCOL_ERROR,
     ),

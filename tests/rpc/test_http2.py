@@ -199,7 +199,7 @@ def test_settings_that_arrive_together_cause_one_attempt_to_send() -> None:
 
 
 def test_small_response_does_not_wait_for_the_end_of_a_large_one() -> None:
-    """Though the client grants little room for all streams together."""
+    """Though the client grants little capacity for all streams together."""
     server = End(is_server=True)
     server.receive(frames.settings((frames.INITIAL_WINDOW_SIZE, 1 << 20)))
     for id in (1, 3):
@@ -249,7 +249,7 @@ def test_client_may_have_more_streams_while_long_ones_take_up_places(monkeypatch
     assert not server.http2.keep_open(short[1])
 
 
-def test_ended_long_streams_leave_no_room_for_more_short_ones() -> None:
+def test_ended_long_streams_leave_no_capacity_for_more_short_ones() -> None:
     server = End(is_server=True)
     server.receive(frames.settings())
     long = []

@@ -114,13 +114,13 @@ def test_a_loop_refuses_more_connections_than_it_may_have() -> None:
         assert (last.kind, last.payload[:8]) == (frames.GOAWAY, bytes(8)), "it may repeat the call elsewhere"
         assert ask(clients[0], 3, "/Test/Slow") == b"second"
         clients[0].socket.close()
-        wait_until(loop.has_capacity, "there is room again")
+        wait_until(loop.has_capacity, "there is capacity again")
         with rpc.connect() as client:
             assert ask(client, 1, "/Test/Slow") == b"second"
 
 
 def test_refused_client_gets_the_reason_while_another_thread_is_sending() -> None:
-    """The acceptor loop may still send its settings when the second one has no room."""
+    """The acceptor loop may still send its settings when the second one has no capacity."""
     is_sending, go_on = threading.Event(), threading.Event()
     with serving() as rpc, rpc.connect() as client:
         client.hear_now()
@@ -136,7 +136,7 @@ def test_refused_client_gets_the_reason_while_another_thread_is_sending() -> Non
         other = threading.Thread(target=lambda: connection.write(frame(frames.PING, 0, 0, b"alive ? ")))
         other.start()
         assert is_sending.wait(10)
-        connection.dismiss(0, "no room")
+        connection.dismiss(0, "no capacity")
         go_on.set()
         other.join()
         assert [one.kind for one in client.hear_the_end()] == [frames.PING, frames.GOAWAY]

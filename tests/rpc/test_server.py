@@ -582,7 +582,7 @@ def test_calls_of_a_silent_client_end_and_its_connection_stays(rpc: Serving, mon
         assert client.read_response(3)[0] == messages.head(1) + b"x"
 
 
-def test_call_of_a_silent_client_ends_without_the_response_that_it_has_no_room_for(
+def test_call_of_a_silent_client_ends_without_the_response_that_it_has_no_capacity_for(
     rpc: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "SILENCE_S", 0.05)

@@ -215,7 +215,7 @@ def test_cancellation_reaches_the_server() -> None:
         wait_until(lambda: not calls[0].is_active(), "the server knows")
 
 
-def test_thread_that_learns_late_that_the_socket_is_full_does_not_wait_for_room() -> None:
+def test_thread_that_learns_late_that_the_socket_is_full_does_not_wait_for_space() -> None:
     """It was suspended after the socket had taken a part of its message, and the connection has ended since."""
     with bare_server(after_settings(END)) as address:
         opened = Opened(address)
@@ -240,7 +240,7 @@ class Noticed:
         self._lock.release()
 
 
-def test_socket_stays_open_while_a_thread_starts_to_wait_for_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_socket_stays_open_while_a_thread_starts_to_wait_for_space(monkeypatch: pytest.MonkeyPatch) -> None:
     with own_server() as address:
         opened = Opened(address)
         opened.stream.send(b"1")

@@ -139,7 +139,7 @@ def test_header_is_not_kept_if_the_cluster_gets_its_id_meanwhile():
     assert clusters == [1, 2]
 
 
-def test_entry_with_a_password_fits_into_the_room_for_its_encoding():
+def test_entry_with_a_password_fits_into_the_space_for_its_encoding():
     user = request_operation(RequestKind.USER_ADD, rpc.AuthUserAddRequest(name="ann"), hashpw(b"secret", gensalt(4)))
     entry = proposal_of(encode_operations([user], 0, 0), 1)
     assert len(entry.payload) - len(user.key) - len(user.value) <= ENCODING_BYTES

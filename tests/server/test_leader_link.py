@@ -241,7 +241,7 @@ def test_large_writes_go_in_batches_that_the_leader_takes(leader):
 
 
 def test_large_writes_wait_until_the_leader_has_responded_to_earlier_ones(leader):
-    """Otherwise they fill the leader's room for requests. It refuses one, and the link sends all of them again."""
+    """Otherwise they fill the leader's capacity for requests. It refuses one, and the link sends all of them again."""
     leader.write(*[PUT._replace(value=bytes(900_000))] * 20)
     leader.open_session(7)
     assert leader.batches() == [(7, [number, number + 1]) for number in range(1, 11, 2)]

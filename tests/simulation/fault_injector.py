@@ -206,7 +206,7 @@ class FaultInjector:
 
     def _disk_full(self) -> None:
         member, free_bytes = self._context.victim(), self._rng.randrange(600)
-        self._context.say(Fault.DISK_FULL, f"{member.name}'s disk has room for {free_bytes} bytes more")
+        self._context.say(Fault.DISK_FULL, f"{member.name}'s disk has space for {free_bytes} bytes more")
         member.disk.fill_up(free_bytes)
         self._context.later(member.disk.free_space)
 

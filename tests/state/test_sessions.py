@@ -128,7 +128,7 @@ def test_session_with_too_many_results_accepts_only_retries(driver):
     for _ in range(2):
         assert driver.batch(*operations, session=session) == [DONE] * 4 + [TOO_MANY_UNANSWERED]
         assert driver.machine.get(b"5") is None
-    assert driver.batch(operations[4], session=session, lowest_pending=2) == [DONE], "there is room again"
+    assert driver.batch(operations[4], session=session, lowest_pending=2) == [DONE], "there is capacity again"
 
 
 def test_consecutive_results_take_constant_memory(driver):

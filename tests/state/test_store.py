@@ -115,7 +115,7 @@ BUDGET_FOR_TWO = 2 * (KEY_OVERHEAD_BYTES + 2)
 
 @pytest.fixture
 def full(driver):
-    """There is no room for another byte."""
+    """There is no space for another byte."""
     driver.change_leader(max_state_bytes=BUDGET_FOR_TWO)
     assert driver.batch(set_(b"a", b"1"), set_(b"b", b"1")) == [DONE, DONE]
     assert driver.machine.state_bytes == BUDGET_FOR_TWO
@@ -149,7 +149,7 @@ def test_operation_that_needs_no_more_space_succeeds_at_the_limit(full, operatio
     assert full.batch(operation) == [result]
 
 
-def test_deletion_makes_room(full):
+def test_deletion_makes_space(full):
     results = full.batch(set_(b"c", b"1"), delete(b"a"), set_(b"c", b"1"), set_(b"d", b""))
     assert results == [NO_SPACE, DONE, DONE, NO_SPACE]
     assert sorted(full.machine.all_keys()) == [b"b", b"c"]
@@ -168,7 +168,7 @@ def test_lowered_limit_refuses_only_growth(full):
     assert full.batch(set_(b"c", b"3" * 100)) == [DONE], "0 is no limit"
 
 
-def test_retry_of_a_refused_write_is_refused_even_if_there_is_room(full):
+def test_retry_of_a_refused_write_is_refused_even_if_there_is_space(full):
     """The client was told that the write was not applied, and that must stay true."""
     session = full.open_session()
     write = set_(b"c", b"1", sequence=1)
@@ -192,7 +192,7 @@ def test_restored_state_has_the_size_and_the_limit_of_the_original(full):
     assert restored.state_bytes == restored.max_state_bytes == BUDGET_FOR_TWO
 
 
-def test_room_can_be_checked_without_a_write(full):
+def test_space_can_be_checked_without_a_write(full):
     machine = full.machine
     assert not machine.has_space_for(set_(b"c", b""))
     assert not machine.has_space_for(set_(b"a", b"22"))

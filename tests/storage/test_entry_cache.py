@@ -26,7 +26,7 @@ def test_batch_before_the_cached_entries_replaces_all_of_them():
     assert list(cache.read(35, 37)) == entries(35, 37, term=2)
 
 
-def test_replaced_entries_take_no_room():
+def test_replaced_entries_take_no_space():
     cache = EntryCache(10_000)
     for term in range(1, 100):
         cache.append(entries(1, 10, term, payload=bytes(100)))

@@ -1,4 +1,4 @@
-"""Any damage of a directory is reported as such, and `DataDirectory.clear` makes room for the repair."""
+"""Any damage of a directory is reported as such, and `DataDirectory.clear` makes space for the repair."""
 
 from contextlib import suppress
 from itertools import count

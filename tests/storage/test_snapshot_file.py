@@ -24,7 +24,7 @@ def write(writer, megabytes):
         writer.write(bytes(105_000))
 
 
-def test_large_snapshot_leaves_room_for_the_log():
+def test_large_snapshot_leaves_space_for_the_log():
     storage = open_storage(MemoryDisk(capacity_bytes=20 << 20))
     with pytest.raises(StorageError, match="No space left on device"):
         write(storage.begin_snapshot(), megabytes=21)

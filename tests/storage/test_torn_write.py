@@ -227,7 +227,7 @@ def test_error_at_any_step_of_the_padding_is_no_damage():
             return
 
 
-def test_batch_for_which_the_disk_has_no_room_is_no_damage():
+def test_batch_for_which_the_disk_has_no_space_is_no_damage():
     """Padding takes no space, so the disk may become full within it."""
     for free_bytes in range(0, 3000, 50 if LONG else 250):
         disk, log, _ = log_with(b"text")

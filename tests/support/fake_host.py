@@ -253,7 +253,7 @@ class FakeCall:
     def __init__(self, account: Account = MEMBERS) -> None:
         self.account = account
         self.held = 0
-        """Bytes of requests for which the client gets no new room."""
+        """Bytes of requests for which the client gets no new capacity."""
         self.is_over = False
         self.is_ending = False
         self.has_ended_well = False

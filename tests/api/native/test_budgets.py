@@ -101,7 +101,7 @@ def test_large_responses_can_use_half_of_the_budget_and_small_ones_all_of_it() -
     budget.reserve(MIB)
 
 
-def test_one_response_may_exceed_the_whole_room() -> None:
+def test_one_response_may_exceed_the_whole_budget() -> None:
     budget = ResponseBudget(4 * MIB)
     budget.reserve(9 * MIB)
     with pytest.raises(RpcError):
@@ -192,7 +192,7 @@ def test_only_as_many_clients_are_disconnected_as_needed() -> None:
 # ---- one address -----------------------------------------------------------------------------------------------------
 
 
-def test_waiting_requests_of_one_address_leave_room_for_others() -> None:
+def test_waiting_requests_of_one_address_leave_capacity_for_others() -> None:
     budget, one, other = RequestBudget(10_000, share=9000), Account("10.0.0.1"), Account("10.0.0.2")
     for _ in range(9):
         budget.reserve(1000, one)
@@ -208,7 +208,7 @@ def test_waiting_requests_of_one_address_leave_room_for_others() -> None:
     assert (one.waiting, other.waiting) == (8000, 1000)
 
 
-def test_unsent_responses_of_one_address_leave_room_for_others() -> None:
+def test_unsent_responses_of_one_address_leave_capacity_for_others() -> None:
     budget, one, other = ResponseBudget(20 * MIB, share=0.5), Account("10.0.0.1"), Account("10.0.0.2")
     budget.reserve(5 * MIB, one)
     assert (budget.is_short_for(one), budget.is_short_for(other), budget.is_short_for(MEMBERS)) == (True, False, False)
@@ -234,7 +234,7 @@ def test_client_that_uses_up_the_share_of_its_address_and_reads_nothing_is_disco
     assert (stuck.disconnect.call_count, slow.disconnect.call_count) == (1, 0)
 
 
-def test_disconnected_client_holds_no_room(host: FakeHost) -> None:
+def test_disconnected_client_holds_no_capacity(host: FakeHost) -> None:
     stream = Wire(host)
     stream.get(BIG)
     assert stream.unsent
@@ -278,7 +278,9 @@ class Wire:
     def waiting(self) -> int:
         """How many requests have arrived and are not taken."""
         waiting = self.stream._waiting
-        assert sum(len(data) + HEAD_BYTES for data in waiting) == self.call.held, "the client gets no room for others"
+        assert sum(len(data) + HEAD_BYTES for data in waiting) == self.call.held, (
+            "the client gets no capacity for others"
+        )
         return len(waiting)
 
     def receive(self, **fields: Any) -> None:
@@ -362,7 +364,7 @@ def test_small_responses_fit_the_budget_while_large_ones_have_none(host: FakeHos
 
 
 @plain_only
-def test_read_without_room_is_refused_before_a_value_is_copied(
+def test_read_without_capacity_is_refused_before_a_value_is_copied(
     host: FakeHost,
 ) -> None:
     find_each, copied = host.machine.find_each, []
@@ -388,7 +390,7 @@ def test_read_without_room_is_refused_before_a_value_is_copied(
         stream.end()
 
 
-def test_list_of_keys_needs_room(host: FakeHost) -> None:
+def test_list_of_keys_needs_capacity(host: FakeHost) -> None:
     give(host, *NUMBERS)
     stream = Wire(host, max_unsent_bytes=4 * MIB)
     stream.budget.reserve(2 * MIB)
@@ -405,7 +407,9 @@ def test_list_of_keys_needs_room(host: FakeHost) -> None:
 @pytest.mark.parametrize(
     ("method", "code"), [("LeaseGrant", 0), ("LeaseRevoke", 0), ("LeaseKeepAlive", 0), ("Range", EXHAUSTED.value[0])]
 )
-def test_only_methods_that_change_nothing_are_refused_for_lack_of_room(host: FakeHost, method: str, code: int) -> None:
+def test_only_methods_that_change_nothing_are_refused_for_lack_of_capacity(
+    host: FakeHost, method: str, code: int
+) -> None:
     """The refusal says that nothing has been done, but the method has been carried out by then."""
     stream = Wire(host, max_unsent_bytes=4 * MIB)
     methods = dict.fromkeys(
@@ -434,7 +438,7 @@ def test_reads_that_wait_together_must_be_repeated_beyond_the_limit(host: FakeHo
     stream.end()
 
 
-def test_disconnected_client_holds_no_room_even_for_later_responses(host: FakeHost) -> None:
+def test_disconnected_client_holds_no_capacity_even_for_later_responses(host: FakeHost) -> None:
     host.has_lease = False
     held: list[Query | Write] = []
     stream = Wire(host)
@@ -452,7 +456,7 @@ def test_disconnected_client_holds_no_room_even_for_later_responses(host: FakeHo
     assert stream.clients.requests.used == 0
 
 
-def test_empty_requests_take_room_too(host: FakeHost) -> None:
+def test_empty_requests_take_capacity_too(host: FakeHost) -> None:
     stream = Wire(host)
     stream.get(*EIGHT)
     for _ in range(100):
@@ -461,7 +465,7 @@ def test_empty_requests_take_room_too(host: FakeHost) -> None:
     stream.call.cancel()
 
 
-def test_waiting_request_goes_first_when_room_is_released(host: FakeHost) -> None:
+def test_waiting_request_goes_first_when_capacity_is_released(host: FakeHost) -> None:
     """No write may overtake another."""
     stream = Wire(host, max_unsent_bytes=4 * MIB)
     stream.budget.reserve(MIB)  # by another client
@@ -532,7 +536,7 @@ def test_closed_stream_drops_waiting_requests_and_sends_its_responses(host: Fake
     assert not host.writes
 
 
-def test_room_is_released_once_if_a_client_disconnects_with_the_last_byte(host: FakeHost) -> None:
+def test_capacity_is_released_once_if_a_client_disconnects_with_the_last_byte(host: FakeHost) -> None:
     stream = Wire(host)
     stream.get(BIG)
     ((_, sent),) = stream.call._unsent
@@ -572,7 +576,7 @@ def fill(node: FakeNode, requests: int = 5) -> Client:
 
 
 @pytest.mark.parametrize("has_lease", [True, False])
-def test_cancelled_stream_releases_all_room(has_lease: bool) -> None:
+def test_cancelled_stream_releases_all_capacity(has_lease: bool) -> None:
     with node_with(64 * MIB, has_lease=has_lease) as node:
         client = fill(node)
         assert used(node.clients.response_budget) < 17 * MIB
@@ -581,14 +585,14 @@ def test_cancelled_stream_releases_all_room(has_lease: bool) -> None:
         wait_until(lambda: not node.native.streams, "the stream has ended")
 
 
-def test_closed_connection_releases_all_room() -> None:
+def test_closed_connection_releases_all_capacity() -> None:
     with node_with(64 * MIB) as node:
         fill(node)
         node.channel.close()
         wait_until_released(node)
 
 
-def test_killed_client_releases_all_room() -> None:
+def test_killed_client_releases_all_capacity() -> None:
     program = f"""
 import grpc, queue, sys, time
 from raftkv.wire import raft_pb2 as wire
@@ -717,7 +721,7 @@ def test_calls_are_refused_while_unread_responses_take_the_budget(has_lease: boo
         shut.close()
 
 
-def test_call_that_lists_keys_needs_room() -> None:
+def test_call_that_lists_keys_needs_capacity() -> None:
     with node_with(4 * MIB) as node:
         give(node.host, *NUMBERS)
         node.clients.response_budget.reserve(2 * MIB)
@@ -741,7 +745,7 @@ def test_stuck_call_is_disconnected_for_other_clients(
         wait_until_released(node)
 
 
-def test_response_to_a_cancelled_call_takes_no_room() -> None:
+def test_response_to_a_cancelled_call_takes_no_capacity() -> None:
     """The replica may respond long after the client has gone."""
     with node_with(8 * MIB, has_lease=False) as node:
         held: list[Query] = []

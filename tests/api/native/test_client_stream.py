@@ -482,7 +482,7 @@ def test_waiting_stream_ends_when_its_client_disconnects(node: FakeNode, is_full
     assert len(held.items) == count, "waiting requests are dropped"
 
 
-def test_disconnected_client_holds_room_only_for_what_the_replica_has(node: FakeNode) -> None:
+def test_disconnected_client_holds_capacity_only_for_what_the_replica_has(node: FakeNode) -> None:
     held, client = Held(node), Client(node)
     client.set(1)
     client.send(2, get=[b"k"])
@@ -495,7 +495,7 @@ def test_disconnected_client_holds_room_only_for_what_the_replica_has(node: Fake
     held.carry_out(1)
 
 
-def test_stream_without_room_for_waiting_requests_ends_and_others_are_served(node: FakeNode) -> None:
+def test_stream_without_capacity_for_waiting_requests_ends_and_others_are_served(node: FakeNode) -> None:
     node.server._rpc.limits.arriving._limit_of_clients = 1000
     held, client = Held(node), Client(node)
     for id in range(MAX_PENDING_REQUESTS):

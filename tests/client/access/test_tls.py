@@ -83,7 +83,7 @@ def server(files, ca=None):
 
 def test_errors_name_the_cause_and_what_to_do(authority, tmp_path):
     own, alice = authority.issue("server"), authority.issue("alice")
-    foreign = Authority(tmp_path, "stranger")
+    foreign = Authority(tmp_path, "foreign")
     late, other = authority.issue("late", valid_days=-1), authority.issue("other", names=("other.example",))
     with server(own, authority.ca) as address:
         assert "this port needs TLS; give the CA certificate" in failure(address)

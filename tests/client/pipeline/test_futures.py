@@ -232,7 +232,7 @@ def test_too_many_waiting_bytes_are_refused_until_others_were_sent(cluster: Fake
 
 
 @pytest.mark.usefixtures("small_client")
-def test_finished_calls_make_room_for_others(cluster: FakeCluster, way: type[Client]) -> None:
+def test_finished_calls_make_capacity_for_others(cluster: FakeCluster, way: type[Client]) -> None:
     cluster.elect(0)
     with way(cluster.addresses, timeout=1) as client:
         for _ in range(2):

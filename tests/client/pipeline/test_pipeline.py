@@ -259,7 +259,7 @@ def test_values_that_do_not_fit_one_response_are_read_again(cluster: FakeCluster
     before = cluster.leader.calls
     reads = read_together(client, *(b"key%d" % i for i in range(4)))
     assert [read.result(LONG) for read in reads] == [bytes([i]) * (3 << 20) for i in range(4)]
-    assert cluster.leader.calls == before + 2, "two found room in each response"
+    assert cluster.leader.calls == before + 2, "two found capacity in each response"
 
 
 def test_all_keys_of_a_read_may_have_to_be_read_again(cluster: FakeCluster, client: Client) -> None:
@@ -282,7 +282,7 @@ def no_capacity(member: FakeMember, request: ClientRequest, stream: FakeStream) 
     return step(member, request, stream)
 
 
-def test_read_without_room_for_its_response_is_delayed_and_writes_go_on(
+def test_read_without_capacity_for_its_response_is_delayed_and_writes_go_on(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.set("a", "1")

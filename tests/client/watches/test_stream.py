@@ -25,7 +25,7 @@ class Connection:
 @pytest.fixture
 def run(monkeypatch):
     """Runs a coroutine with a stream, its connection, and a function that lets two responses arrive, of which only one
-    has room."""
+    has capacity."""
     monkeypatch.setattr(module, "_CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(module, "_MAX_WAITING_BYTES", 100)
     responses = [WatchResponse(watch_id=id, cancel_reason="x" * 90) for id in (1, 2)]
@@ -55,7 +55,7 @@ def test_connection_is_not_read_while_the_loop_takes_nothing(run):
     run(test)
 
 
-def test_end_of_a_stream_frees_the_thread_that_waits_for_room(run):
+def test_end_of_a_stream_frees_the_thread_that_waits_for_capacity(run):
     async def test(stream, connection, arrive):
         with ThreadPoolExecutor() as threads:
             arriving = threads.submit(arrive, connection)

@@ -18,7 +18,7 @@ def calls_from(account: Account, count: int) -> list[Any]:
 
 
 @plain_only
-def test_waiting_calls_of_one_address_leave_room_for_others() -> None:
+def test_waiting_calls_of_one_address_leave_capacity_for_others() -> None:
     calls = Calls(2, "too many", max_waiting=4, share=0.5)
     one, other = Account("10.0.0.1"), Account("10.0.0.2")
     mine = calls_from(one, 4)
@@ -39,7 +39,7 @@ def test_waiting_calls_of_one_address_leave_room_for_others() -> None:
 
 
 @plain_only
-def test_long_calls_of_one_address_leave_room_for_others() -> None:
+def test_long_calls_of_one_address_leave_capacity_for_others() -> None:
     calls = Calls(4, "too many", share=0.75)
     one = Account("10.0.0.1")
     mine = calls_from(one, 3)

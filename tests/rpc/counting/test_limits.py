@@ -10,7 +10,7 @@ from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from tests.support.compiled import plain_only
 
 
-def test_incomplete_messages_of_one_address_leave_room_for_others() -> None:
+def test_incomplete_messages_of_one_address_leave_capacity_for_others() -> None:
     arriving, one = Arriving(1000, share=0.9), Account("10.0.0.1")
     assert arriving.change(900, one)
     assert not arriving.change(1, one)

@@ -41,7 +41,7 @@ def loop_of(rpc: Serving) -> Loop:
     return loop
 
 
-def test_idle_connection_of_the_same_address_makes_room(rpc: Serving) -> None:
+def test_idle_connection_of_the_same_address_makes_capacity(rpc: Serving) -> None:
     with connect(rpc, "127.0.0.2") as other, connect(rpc) as idle, connect(rpc) as later:
         for client in (other, idle, later):
             assert ask(client, 1, "/Test/Slow") == b"second"
@@ -93,7 +93,7 @@ def test_http_1_client_is_told_the_limit(rpc: Serving) -> None:
             assert response.endswith(b"are in use (MAX_CONNECTIONS_PER_ADDRESS)\n")
 
 
-def test_incomplete_messages_of_clients_leave_room_for_members(rpc: Serving) -> None:
+def test_incomplete_messages_of_clients_leave_capacity_for_members(rpc: Serving) -> None:
     limits, size = rpc.server.limits, 100_000
     while limits.arriving.change(size, Account("10.0.0.1")):
         pass

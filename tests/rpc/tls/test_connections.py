@@ -129,7 +129,7 @@ def failure(address: str, tls: ClientTls | None) -> str:
 
 
 def test_wrong_certificates_are_refused(own: Files, authority: Authority, tmp_path: Path) -> None:
-    foreign = Authority(tmp_path, "stranger")
+    foreign = Authority(tmp_path, "foreign")
     other = foreign.issue("alice")
     late = authority.issue("late", valid_days=-1)
     elsewhere = authority.issue("elsewhere", names=("elsewhere.example",))

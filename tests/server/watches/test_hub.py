@@ -31,7 +31,7 @@ class Client:
         self.has_responded = threading.Event()
         self.reads = True
         self.held = 0
-        """Bytes of requests for which the client gets no new room."""
+        """Bytes of requests for which the client gets no new capacity."""
         self._unread = []
         self._stream = WatchStream(self.hub, self.header, self)
 
@@ -215,7 +215,7 @@ def test_client_that_does_not_read_has_to_wait_with_further_requests(client):
 
 
 def test_client_that_reads_on_while_it_is_served_from_history_misses_nothing(client, monkeypatch):
-    """The first watch fills the stream, the second is passed over, and then there is room again."""
+    """The first watch fills the stream, the second is passed over, and then there is capacity again."""
     client.write(bytes(5 << 20))
     client.reads = False
     for _ in range(2):
