@@ -89,7 +89,7 @@ class Playground:
     def __init__(self, size: int = 5, settings: dict[str, object] | None = None) -> None:
         self._cluster = PlayCluster(size, {**SETTINGS, **(settings or {})})
         self._lock = threading.RLock()
-        self._requests = PlaygroundRequests()
+        self.requests = PlaygroundRequests()
         self.note: Callable[[int, str, dict[str, Any]], None] = lambda member, kind, details: None
         """Called when a node crashes, is paused or resumed, or is cut off or connected again, and for each write. The
         arguments are the member, the kind of event (EVENT_KINDS in view/moment.py) and details."""
@@ -232,7 +232,7 @@ class Playground:
             has_timers=faults.has_timer,
             asks_first=faults.asks_first,
             starved=[*faults.starved],
-            requests=self._requests.list(),
+            requests=self.requests.list(),
         )
 
     # ---- clients -----------------------------------------------------------------------------------------------------
@@ -242,10 +242,7 @@ class Playground:
         leader = self._cluster.leader().id
         for key, value in _EXAMPLES.items():
             self._send(leader, key, value)
-        self.forget_requests()
-
-    def forget_requests(self) -> None:
-        self._requests.forget()
+        self.requests.forget()
 
     def write(self, node: int, key: str, value: str) -> int:
         """Ask this node to write. Returns the number of the request."""
@@ -268,7 +265,7 @@ class Playground:
             raise ActionError("the key or the value is not valid Unicode") from None
         if size > _MAX_BYTES:
             raise ActionError(f"keys and values have at most {_MAX_BYTES} bytes here")
-        number = self._requests.send(self._node(node), key, value)
+        number = self.requests.send(self._node(node), key, value)
         if number is None:
             raise ActionError(f"{MAX_WAITING} requests wait for a response: resume paused nodes or heal the network")
         return number

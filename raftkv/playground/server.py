@@ -38,8 +38,6 @@ ShowCluster = Callable[[str, int, float | None], object]
 
 
 class PageServer(ThreadingHTTPServer):
-    daemon_threads = True
-
     def __init__(self, port: int, page: Callable[[str], str], view: ShowCluster, act: Callable[[object], None]) -> None:
         """`port` 0: any free one. `page` makes the HTML document with the secret that its requests need. `view` gets
         the id of a run of the playground, the number of the last event that the page got from this run, and the time of

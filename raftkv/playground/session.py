@@ -77,7 +77,7 @@ class PlaygroundSession:
         with self._lock:
             self._course = None
         self._playground.restore()
-        self._playground.forget_requests()
+        self._playground.requests.forget()
 
     def _begin(self, lesson: int) -> None:
         self._end()
