@@ -15,7 +15,7 @@ import re
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -129,13 +129,10 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
 
 
 def _cluster_id(text: str) -> bytes:
-    try:
-        cluster_id = bytes.fromhex(text)
-    except ValueError:
-        cluster_id = b""
-    if len(cluster_id) != 16:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a cluster id: 32 hexadecimal digits")
-    return cluster_id
+    with suppress(ValueError):
+        if len(cluster_id := bytes.fromhex(text)) == 16:
+            return cluster_id
+    raise argparse.ArgumentTypeError(f"{text!r} is not a cluster id: 32 hexadecimal digits")
 
 
 # ---- restore ---------------------------------------------------------------------------------------------------------

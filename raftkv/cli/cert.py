@@ -24,10 +24,7 @@ _MAX_DAYS: Final = 36500
 
 
 def main(argv: Sequence[str]) -> int:
-    def work() -> int:
-        return print_result(_make(_parser().parse_args(argv)), f"{_PROGRAM}: done, but cannot say so")
-
-    return exit_status(_PROGRAM, work)
+    return exit_status(_PROGRAM, lambda: _make(_parser().parse_args(argv)))
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -68,8 +65,7 @@ def _host(text: str) -> str:
     raise argparse.ArgumentTypeError(f"{text!r} is not a host name or an IP address, without a port")
 
 
-def _make(arguments: argparse.Namespace) -> str:
-    """Returns what to print."""
+def _make(arguments: argparse.Namespace) -> int:
     ca, ca_key = (arguments.dir / f"{_CA_NAME}.{end}" for end in ("pem", "key"))
     cert, key = (arguments.dir / f"{arguments.name}.{end}" for end in ("pem", "key"))
     if arguments.kind == "authority":
@@ -89,7 +85,8 @@ def _make(arguments: argparse.Namespace) -> str:
             use = f"for {', '.join(arguments.hosts)}\n"
             use += f"the node's settings: TLS_CERT = {cert}, TLS_KEY = {key}, TLS_CA = {ca}"
     _create({key: (made.key_pem(), 0o600), cert: (made.certificate_pem(), 0o644)})
-    return f"made {cert} and {key}, valid until {made.certificate.not_valid_after_utc:%Y-%m-%d}\n{use}"
+    done = f"made {cert} and {key}, valid until {made.certificate.not_valid_after_utc:%Y-%m-%d}"
+    return print_result(f"{done}\n{use}", f"{_PROGRAM}: done, but cannot say so")
 
 
 def _create(files: Mapping[Path, tuple[bytes, int]]) -> None:

@@ -15,7 +15,7 @@ import argparse
 import io
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from typing import Final
 
 from raftkv.cli.arguments import Parser, path
@@ -71,8 +71,7 @@ def print_directory(program: str, arguments: argparse.Namespace) -> int:
 
 def dump(directory: str, full: bool = False) -> Iterator[str]:
     """Yield the lines that describe a data directory. Raises StorageError after the last line that can be read."""
-    with ExitStack() as opened:
-        node = opened.enter_context(stopped_node(directory))
+    with stopped_node(directory) as node:
         identity = node.read_identity()
         yield from _identity_lines(identity)
         metadata = node.read_metadata()
@@ -84,12 +83,11 @@ def dump(directory: str, full: bool = False) -> Iterator[str]:
             except StorageError as error:
                 damage = error
                 yield "snapshot  damaged, see below"
-        log = node.open_log(identity)
-        opened.callback(log.close)
-        try:
-            yield from _log_lines(log, metadata, node.read_commit_mark(identity).index, full)
-        except StorageError as error:
-            raise StorageError(f"{damage}; {error}") if damage else error from None
+        with closing(node.open_log(identity)) as log:
+            try:
+                yield from _log_lines(log, metadata, node.read_commit_mark(identity).index, full)
+            except StorageError as error:
+                raise StorageError(f"{damage}; {error}") if damage else error from None
         if damage:
             raise damage
 
@@ -158,7 +156,8 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
 def _line(operation: Operation, full: bool) -> str:
     row = OPERATIONS[operation.code]
     if row.encoding is Encoding.MESSAGE:
-        return _shortened(describe_request(operation), full)
+        text = describe_request(operation)
+        return text if full or len(text) <= SHOWN_BYTES else f"{text[:SHOWN_BYTES]}… ({len(text)} characters)"
     words = row.usage.split()[:1]
     if row.encoding is Encoding.LEASED and (lease := lease_of_put(operation)):
         words.append(f"--lease={lease:x}")
@@ -171,10 +170,6 @@ def _line(operation: Operation, full: bool) -> str:
         else:
             words.append(_value(getattr(operation, name), _has_odd_ends if is_rest_of_line else _is_odd_word, full))
     return " ".join(words)
-
-
-def _shortened(text: str, full: bool) -> str:
-    return text if full or len(text) <= SHOWN_BYTES else f"{text[:SHOWN_BYTES]}… ({len(text)} characters)"
 
 
 def _value(data: bytes, is_quoted: Callable[[str], bool], full: bool) -> str:

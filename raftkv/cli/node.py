@@ -23,6 +23,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -61,6 +62,7 @@ _M_ARENA_MAX: Final = -8
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
 Writing a vote takes two."""
+_FAILING: Final = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +120,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         return 2
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     signals = _StopSignals()
-    fail = _FatalErrorHandler(node_log)
+    fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
         _raise_file_limit()
@@ -139,7 +141,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         return 2 if isinstance(error, ConfigError) else 1
     except Exception as error:
         fail(error)
-    signals.start_is_over()
+    signals.is_starting = False
     _tune_garbage_collection()
     node_log.start(arguments.log_level, program.log_outputs)
     warnings = [*_address_warnings(place.address, server.hosts, members or {})]
@@ -154,7 +156,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     manager.watch(node.responds)
     node_log.ready(f"node {arguments.id} ready on {place.address}")
     program.started(node)
-    signals.wait()
+    signals.received.wait()
     manager.tell("STOPPING=1")
     node.decline_leadership()
     if node.hand_over():
@@ -273,8 +275,8 @@ class _StopSignals:
     """
 
     def __init__(self) -> None:
-        self._starting = True
-        self._received = threading.Event()
+        self.is_starting = True
+        self.received = threading.Event()
         self._reader, writer = os.pipe()
         os.set_blocking(writer, False)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
@@ -285,15 +287,9 @@ class _StopSignals:
 
     def _watch(self) -> None:
         os.read(self._reader, 1)
-        if self._starting:
+        if self.is_starting:
             os._exit(0)
-        self._received.set()
-
-    def start_is_over(self) -> None:
-        self._starting = False
-
-    def wait(self) -> None:
-        self._received.wait()
+        self.received.set()
 
 
 class _ReplayProgress:
@@ -311,25 +307,17 @@ class _ReplayProgress:
             self._log.note(f"replays {total:,} entries: {100 * done // total}%")
 
 
-class _FatalErrorHandler:
-    """Ends the process after an exception in any thread: says why on stderr, and exits with status 1."""
-
-    def __init__(self, node_log: TextLog) -> None:
-        self._log = node_log
-        self._lock = threading.Lock()
-
-    def __call__(self, error: BaseException) -> NoReturn:
-        self._lock.acquire()  # and never released: only the first error is printed
-        try:
-            is_bug = not (isinstance(error, StorageError) or missing_package(error))
-            self._log.fail(f"stopped: {self._explain(error)}", error if is_bug else None)
-        finally:
-            # Exit even if printing fails, for example because stderr is a file on a full disk.
-            os._exit(1)
-
-    def _explain(self, error: BaseException) -> str:
-        if isinstance(error, StorageError):
-            return str(error)
-        if isinstance(error, InvariantBroken):
-            return f"an invariant of the algorithm is broken ({error}); keep the data directory and report this"
-        return missing_package(error) or f"a bug, {type(error).__name__}: {error}; report this with the log"
+def _fail(node_log: TextLog, error: BaseException) -> NoReturn:
+    """End the process after an exception in any thread: say why on stderr, and exit with status 1."""
+    _FAILING.acquire()  # and never released: only the first error is printed
+    try:
+        if isinstance(error, StorageError) or missing_package(error):
+            node_log.fail(f"stopped: {missing_package(error) or error}", None)
+        elif isinstance(error, InvariantBroken):
+            advice = "keep the data directory and report this"
+            node_log.fail(f"stopped: an invariant of the algorithm is broken ({error}); {advice}", error)
+        else:
+            node_log.fail(f"stopped: a bug, {type(error).__name__}: {error}; report this with the log", error)
+    finally:
+        # Exit even if printing fails, for example because stderr is a file on a full disk.
+        os._exit(1)

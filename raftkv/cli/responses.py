@@ -91,11 +91,9 @@ class TextPrinter:
                     self.value(each)
             case None:
                 self._write(b"(nil)\n")
-            case bool():
-                self._write(b"1\n" if value else b"0\n")
             case ExitStatus():
                 pass  # only the program writes output
-            case int():
+            case int():  # a bool too
                 self._write(b"%d\n" % value)
             case bytes():
                 self._write(value + b"\n")

@@ -21,7 +21,7 @@ from __future__ import annotations
 import fcntl
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Final
@@ -135,24 +135,22 @@ def _above_default_limits(state: FrozenState) -> Iterator[str]:
 
 def read_survivor(directory: str) -> Survivor:
     """Read a member's directory without changing it. Raises Failed."""
-    with _advising("try the directory of another member"), ExitStack() as opened:
-        node = opened.enter_context(stopped_node(directory))
+    with _advising("try the directory of another member"), stopped_node(directory) as node:
         identity, metadata = node.read_identity(), node.read_metadata()
         machine = StateMachine()
         if metadata.snapshot is not None:
             with closing(node.open_snapshot(metadata.snapshot)) as file:
                 machine.restore(decode(file)[1])
-        log = node.open_log(identity)
-        opened.callback(log.close)
-        log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
-        last = log.index.last_index
-        if last > machine.applied_index:
-            for _ in replay(machine, log.read(machine.applied_index + 1, last)):
-                pass
+        with closing(node.open_log(identity)) as log:
+            log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
+            last, committed = log.index.last_index, log.commit_index
+            if last > machine.applied_index:
+                for _ in replay(machine, log.read(machine.applied_index + 1, last)):
+                    pass
         if not machine.applied_index:
             raise Failed(f"{directory}: its log is empty; name the directory of another member")
         snapshot_index = metadata.snapshot.last.index if metadata.snapshot else 0
-        commit_index = max(log.commit_index, snapshot_index, node.read_commit_mark(identity).index)
+        commit_index = max(committed, snapshot_index, node.read_commit_mark(identity).index)
     position = LogPosition(machine.applied_term, machine.applied_index)
     term = max(metadata.hard_state.term, position.term)
     address = identity.address or identity.members.get(identity.member_id, "")

@@ -60,10 +60,6 @@ def round_trip(member: ExaminedMember, peer: int) -> float:
     return member.metric(f'raftkv_peer_round_trip_seconds{{peer="{peer}"}}')
 
 
-def _rate(member: ExaminedMember, peer: int) -> float:
-    return member.metric(f'raftkv_peer_send_rate_bytes_per_second{{peer="{peer}"}}')
-
-
 def _has_long_syncs(member: ExaminedMember) -> bool:
     syncs = _Histogram(member, _SYNCS)
     return syncs.quantile(0.99) > syncs.usual_limit
@@ -167,7 +163,8 @@ def link_to(view: ExaminedCluster, member: ExaminedMember) -> str:
 
 
 def _link(member: ExaminedMember, peer: int) -> str:
-    trip, rate = round_trip(member, peer), _rate(member, peer)
+    trip = round_trip(member, peer)
+    rate = member.metric(f'raftkv_peer_send_rate_bytes_per_second{{peer="{peer}"}}')
     return ", ".join([f"round trip {_ms(trip)}"] * bool(trip) + [f"{_number(8e-6 * rate)} Mbit/s"] * bool(rate))
 
 

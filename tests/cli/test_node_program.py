@@ -123,7 +123,7 @@ def test_signal_during_the_start_stops_the_node_at_once(tmp_path: Path, number: 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full, a file on a disk that is full")
 def test_node_ends_even_if_its_log_can_not_be_written():
     """Its log is on the disk that is full."""
-    program = "from raftkv.cli.node import TextLog, _FatalErrorHandler as Fail; Fail(TextLog(1))(RuntimeError('a bug'))"
+    program = "from raftkv.cli.node import TextLog, _fail; _fail(TextLog(1), RuntimeError('a bug'))"
     with open("/dev/full", "w") as full:
         assert subprocess.run([sys.executable, "-c", program], stderr=full, timeout=30, check=False).returncode == 1
 

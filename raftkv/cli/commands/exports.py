@@ -120,13 +120,10 @@ def _write(client: Client, batch: list[Put]) -> None:
         if error.code != "INVALID_ARGUMENT" or len(batch) > 1:
             raise
         # etcd's API takes values above MAX_VALUE_BYTES, so an export may have them.
-        _put_as_etcd(client, batch[0])
-
-
-def _put_as_etcd(client: Client, put: Put) -> None:
-    lease = client._run(client._store.grant(checked_ttl(put.ttl))).ID if put.ttl else 0
-    request = rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
-    client._administration.call_leader("/etcdserverpb.KV/Put", request, time.monotonic() + client._timeout)
+        put = batch[0]
+        lease = client._run(client._store.grant(checked_ttl(put.ttl))).ID if put.ttl else 0
+        request = rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
+        client._administration.call_leader("/etcdserverpb.KV/Put", request, time.monotonic() + client._timeout)
 
 
 def _parse(source: BinaryIO) -> list[Put]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from raftkv.cli.arguments import Parser, WrongUsage
@@ -76,23 +77,18 @@ def number(text: str) -> int:
 
 
 def seconds(text: str) -> float:
-    try:
-        found = parse_seconds(text)
-    except ValueError:
-        found = -1
-    if not 0 <= found < threading.TIMEOUT_MAX:
-        raise ValueError(f"{shown(text)} is not a time, as in 10 (seconds) or 500ms")
-    return found
+    with suppress(ValueError):
+        if 0 <= (found := parse_seconds(text)) < threading.TIMEOUT_MAX:
+            return found
+    raise ValueError(f"{shown(text)} is not a time, as in 10 (seconds) or 500ms")
 
 
 def lease_id(text: str) -> int:
     """Parse the id of a lease, which is hexadecimal as in etcdctl. `RANGE --json` shows ids in decimal, so a number of
     more than 16 digits, too long for a hexadecimal id, is read as decimal. Ids that the cluster chooses always have
     that many."""
-    try:
+    with suppress(ValueError):
         id = int(text, 10 if text.isdigit() and len(text.lstrip("0")) > 16 else 16)
-    except ValueError:
-        id = 0
-    if not 0 < id < 1 << 63:
-        raise ValueError(f"{shown(text)} is not the number of a lease: LEASE LIST shows the numbers of all leases")
-    return id
+        if 0 < id < 1 << 63:
+            return id
+    raise ValueError(f"{shown(text)} is not the number of a lease: LEASE LIST shows the numbers of all leases")

@@ -118,10 +118,8 @@ def _arguments_at_first_start(flags: Flags, config: NodeConfig) -> MemberArgumen
     if state not in ("new", "existing"):
         raise WrongUsage(f"{flags.spelling('initial-cluster-state')} must be new or existing, not {state!r}")
     cluster = members.initial_cluster(config.name, flags.get("initial-cluster"), flags.get(_ADVERTISED))
-    options = _join_options(flags, config)
-    if state == "new":
-        return members.arguments_of_founder(cluster, options)
-    return members.arguments_of_added(cluster, options)
+    arguments_of = members.arguments_of_founder if state == "new" else members.arguments_of_added
+    return arguments_of(cluster, _join_options(flags, config))
 
 
 def _join_options(flags: Flags, config: NodeConfig) -> JoinOptions:

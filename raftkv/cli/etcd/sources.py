@@ -102,16 +102,14 @@ def _split(words: Sequence[str]) -> Iterator[tuple[str, str, str]]:
             raise WrongUsage(f"{word!r} is no flag; a switch gets its value as in --flag=false (--help tells more)")
         spelling, name, value = match[1], plain_name(match[2]), match[3]
         if name not in ROWS and name not in _ASKING:
-            raise WrongUsage(f"unknown flag {spelling}{_suggestion(name)} (--help tells more)")
+            near = difflib.get_close_matches(name, ROWS, n=1, cutoff=0.8)
+            suggestion = f": do you mean --{near[0]}?" if near else ""
+            raise WrongUsage(f"unknown flag {spelling}{suggestion} (--help tells more)")
         if value is None:
             value = "true" if name in SWITCHES or name in _ASKING else next(rest, None)
         if value is None:
             raise WrongUsage(f"{spelling} needs a value")
         yield name, value, spelling
-
-
-def _suggestion(name: str) -> str:
-    return "".join(f": do you mean --{near}?" for near in difflib.get_close_matches(name, ROWS, n=1, cutoff=0.8))
 
 
 def _replace_by_file(others: Flags, path: str) -> Flags:

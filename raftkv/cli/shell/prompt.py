@@ -17,7 +17,7 @@ from prompt_toolkit import PromptSession
 from prompt_toolkit.auto_suggest import AutoSuggestFromHistory
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion
 from prompt_toolkit.document import Document
-from prompt_toolkit.history import FileHistory, InMemoryHistory
+from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.shortcuts import CompleteStyle
 
 from raftkv.cli.commands.users import has_password
@@ -134,9 +134,8 @@ class _History(FileHistory):
 
 def make_prompt(known: CompletionWords) -> PromptSession[str]:
     """A prompt with history and completion."""
-    path = _history_file()
     return PromptSession(
-        history=InMemoryHistory() if path is None else _History(str(path)),
+        history=_history(),
         completer=known,
         complete_while_typing=False,
         # Other styles open a menu: a user who presses Enter to choose from it might run the unfinished line.
@@ -150,8 +149,8 @@ def _takes_more(word: str) -> bool:
     return word in _IN_TXN or word.startswith("--") or (word in COMMANDS and COMMANDS[word].words[1] > 0)
 
 
-def _history_file() -> Path | None:
-    """The path of the history, which only its owner can read, since it contains values. None if it can't be created."""
+def _history() -> History:
+    """The history's file is only for its owner to read, since it contains values. It may be impossible to create."""
     state = os.environ.get("XDG_STATE_HOME", "")
     try:
         base = Path(state) if os.path.isabs(state) else Path.home() / ".local" / "state"
@@ -159,5 +158,5 @@ def _history_file() -> Path | None:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
     except (OSError, RuntimeError):
-        return None
-    return path
+        return InMemoryHistory()
+    return _History(str(path))

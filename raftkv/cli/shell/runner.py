@@ -223,11 +223,10 @@ def _describe_wait(rows: list[NodeStatus], reason: str) -> str:
         text = f"nothing responds at {', '.join(row.address for row in rows)}"
     elif responding <= len(rows) // 2:
         text = f"{responding} of {len(rows)} members respond, a majority is needed"
+    elif leaders := [row.id for row in rows if row.role == "leader"]:
+        text = reason or f"member {leaders[0]} leads and has not responded yet"
     else:
-        leaders = [row.id for row in rows if row.role == "leader"]
         text = "the members elect a leader"
-        if leaders:
-            text = reason or f"member {leaders[0]} leads and has not responded yet"
     return f"waits: {text} (Ctrl-C gives up)"
 
 

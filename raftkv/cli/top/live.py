@@ -163,13 +163,7 @@ def _screen(out: TextIO) -> Iterator[Callable[[float], bool]]:
         before = termios.tcgetattr(keyboard)
         at_end.callback(termios.tcsetattr, keyboard, termios.TCSADRAIN, before)
         termios.tcsetattr(keyboard, termios.TCSADRAIN, _key_by_key(before))
-
-        def has_quit(seconds: float) -> bool:
-            if not select.select([keyboard], [], [], seconds)[0]:
-                return False
-            return is_quit(os.read(keyboard, 64))
-
-        yield has_quit
+        yield lambda seconds: bool(select.select([keyboard], [], [], seconds)[0]) and is_quit(os.read(keyboard, 64))
 
 
 def is_quit(keys: bytes) -> bool:
