@@ -75,7 +75,7 @@ def require_packages_of_node() -> None:
     """Raise ModuleNotFoundError here, before other processes are started that would each print a traceback."""
     from importlib.util import find_spec
 
-    for name in ("google.protobuf", "google_crc32c", "h11"):
+    for name in ("google.protobuf", "google_crc32c", "h11", "bcrypt"):
         if find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
 

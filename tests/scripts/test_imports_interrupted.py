@@ -96,6 +96,7 @@ def test_a_program_whose_ctrl_c_is_ignored_goes_on_ignoring_it(tmp_path: Path) -
     ("command", "package"),
     [
         ("raftkv playground --no-browser", "h11"),
+        ("raftkv playground --no-browser", "bcrypt"),
         ("raftkv serve", "google_crc32c"),
         ("raftkv GET k", "google"),
         ("raftkv cert user ann", "cryptography"),
