@@ -420,11 +420,12 @@ class PeerSender:
         if due_since is not None:
             self._interrupted(appends.has_entries, status, appends.interruption, due_since)
 
-    def _take_reply(self, reply: WireReply, has_entries: bool = False) -> None:
+    def _take_reply(self, message: WireReply, has_entries: bool = False) -> None:
+        reply = reply_from_wire(message, self._peer, self._me)
         if not self.has_responded or self._paths[has_entries].failure:
             self.has_responded = True
             self._recover(has_entries)
-        self._replied(reply_from_wire(reply, self._peer, self._me))
+        self._replied(reply)
 
     def _recover(self, has_entries: bool) -> None:
         path = self._paths[has_entries]
