@@ -21,7 +21,7 @@ class Origins:
         self._addresses = addresses
 
     def cors_headers(self, request: HttpRequest) -> Headers:
-        """The headers that let the page of an admitted request read the response."""
+        """The headers that let the request's page read the response. Only `admit` refuses a page."""
         if "*" in self._allowed:
             return ANY_SITE
         origin = _header(request, b"origin")
