@@ -74,7 +74,7 @@ class RaftCluster:
         if not 1 <= size <= 99:
             raise ValueError(f"a cluster has from 1 to 99 nodes, not {size}")
         self._size = size
-        self._settings = {**SETTINGS, **(settings or {})}
+        self._settings = {**SETTINGS, **{str(key).upper(): value for key, value in (settings or {}).items()}}
         self._has_tls = tls
         transport = os.environ.get("RAFTKV_TRANSPORT") or self._settings.get("TRANSPORT")
         self._uses_grpcio = str(transport).lower() == "grpcio"

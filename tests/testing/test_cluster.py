@@ -283,9 +283,10 @@ def test_no_certificate_is_made_if_the_settings_name_the_files(tmp_path):
         assert not [*cluster.nodes[0].data_dir.parent.glob("tls.*")]
 
 
-def test_one_node_has_tls_on_grpcio(monkeypatch):
+@pytest.mark.parametrize("key", ["TRANSPORT", "transport"])
+def test_one_node_has_tls_on_grpcio(monkeypatch, key):
     monkeypatch.delenv("RAFTKV_TRANSPORT", raising=False)
-    with RaftCluster(1, {"TRANSPORT": "grpcio"}, tls=True) as cluster:
+    with RaftCluster(1, {key: "grpcio"}, tls=True) as cluster:
         cluster.client().set("key", "value")
         assert cluster.client().get("key") == b"value"
 
