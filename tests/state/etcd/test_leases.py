@@ -109,6 +109,14 @@ def test_lease_outlives_its_keys_while_members_of_an_earlier_version_may_apply_t
     assert OF_KEYS in machine.leases
 
 
+def test_first_entry_of_renewals_renews_the_leases_that_it_does_not_name():
+    """The log of an earlier version lacks their renewals, so they would end early."""
+    machine = with_two_leases(has_renewals=False)
+    machine.enter(EntryKind.RENEWALS, b"", 500)
+    machine.enter(EntryKind.RENEWALS, b"", 900)
+    assert [lease.renewed_ms for lease in machine.leases.values()] == [500, 500]
+
+
 class File:
     name = "snapshot"
 
