@@ -9,7 +9,6 @@ _REQUESTS = "state/etcd/requests.py"
 _TRANSACTIONS, _WRITES = "state/etcd/transactions.py", "state/etcd/writes.py"
 _TEST_HISTORY = "tests/state/test_history.py"
 _TEST_TRANSACTIONS = "tests/state/etcd/test_transactions.py"
-_TEST_LEASES = "tests/server/leases/test_lessor.py"
 _TEST_WATCHES = "tests/server/watches/test_hub.py"
 
 
@@ -89,7 +88,7 @@ _OF_LEASES = [
     _mutant(
         "renewals from before the upgrade are forgotten",
         *("state/machine.py", "StateMachine._renew_leases", " if self.has_renewals else [*self.leases]", ""),
-        _TEST_LEASES,
+        "tests/state/etcd/test_leases.py",
     ),
     _mutant(
         "a busy member acknowledges what is not durable",
