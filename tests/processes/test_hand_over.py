@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import time
 
@@ -52,7 +53,7 @@ def test_a_stopped_leader_still_names_its_successor_for_a_moment(make_cluster: M
     leader = cluster.leader()
     caller = cluster.caller(leader.address)
     caller.ask("SET k v")
-    named = set()
+    named = []
 
     began = time.monotonic()
     leader.terminate()
@@ -62,11 +63,14 @@ def test_a_stopped_leader_still_names_its_successor_for_a_moment(make_cluster: M
         except grpc.RpcError:
             break
         if not reply.success and reply.leader_id not in (0, leader.id):
-            named.add(reply.leader_id)
+            named.append(reply.leader_id)
 
     assert time.monotonic() - began >= 0.5
-    assert leader.wait(60).status == 0
-    assert named == {cluster.leader().id}
+    finished = leader.wait(60)
+    assert finished.status == 0
+    # It may first name a target that it then replaces by one that responds sooner.
+    replaced = {int(id) for id in re.findall(r"in place of node (\d+)", finished.stderr)}
+    assert {*named} - replaced == {named[-1]} == {cluster.leader().id}
 
 
 def test_a_leader_without_followers_can_be_stopped(make_cluster: MakeCluster) -> None:
