@@ -10,9 +10,10 @@ import threading
 from collections.abc import Iterable
 from datetime import timedelta
 from functools import cache
-from typing import Final
+from typing import Any, Final
 
 from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
+from raftkv.client.url import is_url, parse_url
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.protocol.key_ranges import prefix_range
 
@@ -112,11 +113,11 @@ def default_addresses() -> list[str]:
 
 
 def _split(addresses: str) -> list[str]:
-    return addresses.replace(",", " ").split()
+    return [addresses] if is_url(addresses) else addresses.replace(",", " ").split()
 
 
-def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str], bool]:
-    """Return the addresses without `http://` or `https://`, and whether they had `https://`."""
+def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str], dict[str, Any]]:
+    """Return the addresses as `host:port`, and the arguments of the client that their URL or `https://` stands for."""
     if addresses is None:
         try:
             return checked_addresses(default_addresses())
@@ -126,10 +127,15 @@ def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str],
         addresses = _split(addresses)
     if not isinstance(addresses, Iterable):
         raise WrongType('addresses must be a str, as in "127.0.0.1:50051", or a list of them')
+    addresses = list(addresses)
     checked: list[str] = []
     schemes = set[str]()
     for address in addresses:
         check_type("an address", address, str)
+        if is_url(address) and len(addresses) == 1:
+            return parse_url(address)
+        if is_url(address) or "@" in address.partition("://")[2]:  # not quoted: it may have a password
+            raise WrongValue("give a single URL, as in raftkv://user:password@host1:50051,host2:50051")
         try:
             scheme, _, place = address.rpartition("://")
             checked += parse_members([place if scheme.lower() in _SCHEMES else address]).values()
@@ -140,7 +146,7 @@ def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str],
         raise WrongValue("no member's address is given")
     if "https" in schemes and len(schemes) > 1:
         raise WrongValue("https:// stands before some addresses only: write it before all, or none")
-    return checked, "https" in schemes
+    return checked, {"tls": True} if "https" in schemes else {}
 
 
 def as_seconds(name: str, time: Seconds) -> float:

@@ -38,7 +38,8 @@ class BaseClient:
     ) -> None:
         """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
         `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
-        127.0.0.1:50051, where `raftkv serve` listens.
+        127.0.0.1:50051, where `raftkv serve` listens. A URL can hold the other arguments too, and then replaces them:
+        `raftkv://ann:secret@host1:50051,host2:50051?ca=ca.pem`.
 
         `timeout` is in seconds and applies to each call; with None, calls wait for ever.
         The client connects at the first call.
@@ -52,13 +53,11 @@ class BaseClient:
 
         `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
         """
-        self._timeout = checked_timeout(timeout)
-        self._addresses, is_secure = checked_addresses(addresses)
+        self._addresses, in_url = checked_addresses(addresses)
+        self._timeout = checked_timeout(in_url.pop("timeout", timeout))
         self._has_default_addresses = addresses is None
-        access = make_access(
-            ca=ca, cert=cert, key=key, tls=tls or is_secure, user=user, password=password, transport=transport
-        )
-        self._open(access, None)
+        given = {"ca": ca, "cert": cert, "key": key, "tls": tls, "user": user, "password": password}
+        self._open(make_access(**{**given, **in_url}, transport=transport), None)
 
     def _open(self, access: Access, before: Cluster | None) -> None:
         """Create the client's parts. `_cluster` must be the last: other threads then use the client."""

@@ -1,0 +1,64 @@
+"""Reads a client's arguments from a URL: `raftkv://[user[:password]@]host:port[,host:port...][?option=value&...]`.
+
+No error quotes the URL or a part of it, since any part of a mistyped one may be the password.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
+
+from raftkv.client.errors import WrongValue
+from raftkv.protocol.addresses import AddressError, parse_members
+
+_SCHEME: Final = "raftkv://"
+_FORM: Final = "raftkv://[user:password@]host:port[,host:port...][?option=value&...]"
+_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
+_OPTIONS: Final[dict[str, Callable[[str], object]]] = {
+    "tls": lambda text: _BOOLEANS[text.lower()],
+    "ca": str,
+    "cert": str,
+    "key": str,
+    "password_file": Path,
+    "timeout": float,
+}
+
+
+def is_url(text: str) -> bool:
+    return text.lstrip().lower().startswith(_SCHEME)
+
+
+def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
+    """Return the addresses, and the other arguments of `Client` that the URL has. Raises WrongValue."""
+    login, _, rest = url.strip()[len(_SCHEME) :].rpartition("@")
+    places, _, query = rest.partition("?")
+    try:
+        addresses = [address for place in places.rstrip("/").split(",") for address in parse_members([place]).values()]
+    except AddressError:
+        raise WrongValue(f"the URL must have the form {_FORM}, without a path; write @ in an option as %40") from None
+    arguments: dict[str, Any] = {}
+    for option in filter(None, query.split("&")):
+        name, _, value = option.partition("=")
+        if name not in _OPTIONS:
+            raise WrongValue(f"the URL has an unknown option; the options are {', '.join(_OPTIONS)}")
+        try:
+            arguments[name.removesuffix("_file")] = _OPTIONS[name](unquote(value))
+        except (KeyError, ValueError):
+            expected = "true or false" if name == "tls" else "a number of seconds"
+            raise WrongValue(f"the option {name} of the URL must be {expected}") from None
+    if login:
+        user, has_password, password = login.partition(":")
+        arguments["user"] = unquote(user)
+        if has_password:
+            if "password" in arguments:
+                raise WrongValue("the URL has both a password and the option password_file: leave one out")
+            arguments["password"] = unquote(password, errors="surrogateescape")
+    return addresses, arguments
+
+
+def without_password(url: str, mask: str = "**") -> str:
+    """The URL for a log."""
+    return re.sub(r"(?s)(://[^:]*:).*@", lambda match: f"{match[1]}{mask}@", url, count=1)

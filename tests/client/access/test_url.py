@@ -1,0 +1,64 @@
+"""A URL holds a client's addresses, user, password and TLS, and no message shows its password."""
+
+import traceback
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from raftkv import AsyncClient, Client, WrongValue
+from raftkv.client.url import parse_url, without_password
+from tests.support.fake_cluster import FakeCluster
+from tests.support.fake_users import FakeUsers
+
+SECRET = "s3cret"
+
+
+@pytest.mark.parametrize(
+    ("url", "addresses", "arguments"),
+    [
+        ("raftkv://a:1", ["a:1"], {}),
+        ("RAFTKV://a:1,[::1]:2,kv-{0..1}:3//\n", ["a:1", "[::1]:2", "kv-0:3", "kv-1:3"], {}),
+        ("raftkv://a%40b:p%25+/?#,:@@a:1", ["a:1"], {"user": "a@b", "password": "p%+/?#,:@"}),
+        ("raftkv://ann@a:1/?password_file=/run/p", ["a:1"], {"user": "ann", "password": Path("/run/p")}),
+        ("raftkv://a:1?tls=True&timeout=0.5", ["a:1"], {"tls": True, "timeout": 0.5}),
+        ("raftkv://a:1?ca=c%40a&cert=c+t&key=k", ["a:1"], {"ca": "c@a", "cert": "c+t", "key": "k"}),
+    ],
+)
+def test_url_is_read(url, addresses, arguments):
+    assert parse_url(url) == (addresses, arguments)
+
+
+def test_client_logs_in_with_a_url_from_an_argument_or_the_environment(monkeypatch):
+    password = f"{SECRET}, @/é"
+    with FakeCluster(users=FakeUsers(ann=password)) as cluster:
+        url = f"raftkv://ann:{quote(password)}@{','.join(cluster.addresses)}"
+        monkeypatch.setenv("RAFTKV_ADDRESSES", url)
+        for addresses in (url, [url], None):
+            with Client(addresses, password="replaced") as client:
+                client.set("key", "value")
+                assert client.get("key") == b"value"
+                assert SECRET not in repr(client) + repr(vars(client))
+    assert without_password(url) == f"raftkv://ann:**@{','.join(cluster.addresses)}"
+
+
+@pytest.mark.parametrize(
+    ("url", "text"),
+    [
+        (f"raftkv://ann:{SECRET}", "must have the form"),
+        (f"raftkv://ann:{SECRET}@host", "must have the form"),
+        (f"raftkv://ann:{SECRET}@host:1/0", "without a path"),
+        (f"raftkv://host:1?password={SECRET}", "unknown option"),
+        (f"raftkv://host:1?tls={SECRET}", "true or false"),
+        (f"raftkv://host:1?timeout={SECRET}", "number of seconds"),
+        (f"raftkv://ann:{SECRET}@host:1?password_file=file", "leave one out"),
+        (f"raftkv://{SECRET}@host:1", "password is missing"),
+        (f"redis://ann:{SECRET}@host:1", "single URL"),
+        ([f"raftkv://ann:{SECRET}@host:1", "host:2"], "single URL"),
+    ],
+)
+def test_wrong_url_is_refused_without_its_password(url, text):
+    for kind in (Client, AsyncClient):
+        with pytest.raises(WrongValue, match=text) as caught:
+            kind(url)
+        assert SECRET not in "".join(traceback.format_exception(caught.value))
