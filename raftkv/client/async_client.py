@@ -378,25 +378,23 @@ class AsyncClient(BaseClient):
         """Call `function` every `interval` seconds in one of all processes that make this call with this name. Returns
         when the event `stop` is set or the client is closed; a run is completed first.
 
-        No tick runs twice, whatever the clocks of the machines show. Ticks that were missed are not made up for. An
-        exception in the function is logged. If the process dies, another one takes over: `ttl` and `on_lost` are as for
-        a lock. With an `AsyncClient`, `function` may be a coroutine function."""
+        No tick runs twice, whatever the clocks of the machines show. Ticks that were missed are not made up for.
+        Whatever the function raises is logged, and the schedule goes on; only Ctrl-C and `sys.exit()` in the main
+        thread end it. If the process dies, another one takes over: `ttl` and `on_lost` are as for a lock. With an
+        `AsyncClient`, `function` may be a coroutine function."""
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
         schedule = Schedule(self._renewer, lock, name, checked_duration("interval", interval), function, stop)
         try:
             while await self._run(schedule.claim()):
-                try:
-                    if schedule.begin():
-                        await self._call_function(function)
-                except Exception:
-                    schedule.log_failure()
+                schedule.report(await self._failure_of(schedule.run))
         except Error as error:
             if error.code != "CANCELLED":  # else the client is closed
+                schedule.log_end(error)
                 raise
         finally:
             with suppress(Error):  # the lock is not held or is lost, or the client is closed
-                await self._run(lock.release())
+                await self._run(schedule.end())
 
     async def run_once(
         self,
@@ -540,6 +538,25 @@ class AsyncClient(BaseClient):
         """Call a function of the program."""
         if inspect.isawaitable(result := function()):
             await result
+
+    async def _failure_of(self, function: Callable[[], object]) -> BaseException | None:
+        """Call a function of the program, and return what it raises. It gets a task of its own, so that a
+        CancelledError from inside it can be told from the cancellation of the caller."""
+
+        async def call() -> BaseException | None:
+            try:
+                await self._call_function(function)
+            except BaseException as failure:
+                return failure
+            return None
+
+        task = asyncio.create_task(call())
+        try:
+            await asyncio.wait({task})
+        finally:
+            if task.cancel():
+                await asyncio.wait({task})
+        return asyncio.CancelledError() if task.cancelled() else task.result()
 
     async def _backup(self, path: FilePath, progress: Progress, saving: Progress) -> BackupInfo:
         from raftkv.client.backup_file import make_backup  # here, because most programs do not need it

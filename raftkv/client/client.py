@@ -398,25 +398,23 @@ class Client(BaseClient):
         """Call `function` every `interval` seconds in one of all processes that make this call with this name. Returns
         when the event `stop` is set or the client is closed; a run is completed first.
 
-        No tick runs twice, whatever the clocks of the machines show. Ticks that were missed are not made up for. An
-        exception in the function is logged. If the process dies, another one takes over: `ttl` and `on_lost` are as for
-        a lock. With an `AsyncClient`, `function` may be a coroutine function."""
+        No tick runs twice, whatever the clocks of the machines show. Ticks that were missed are not made up for.
+        Whatever the function raises is logged, and the schedule goes on; only Ctrl-C and `sys.exit()` in the main
+        thread end it. If the process dies, another one takes over: `ttl` and `on_lost` are as for a lock. With an
+        `AsyncClient`, `function` may be a coroutine function."""
         name = checked_name(name)
         lock = plain_lock(self._renewer, name, ttl, on_lost)
         schedule = Schedule(self._renewer, lock, name, checked_duration("interval", interval), function, stop)
         try:
             while self._run(schedule.claim()):
-                try:
-                    if schedule.begin():
-                        self._call_function(function)
-                except Exception:
-                    schedule.log_failure()
+                schedule.report(self._failure_of(schedule.run))
         except Error as error:
             if error.code != "CANCELLED":  # else the client is closed
+                schedule.log_end(error)
                 raise
         finally:
             with suppress(Error):  # the lock is not held or is lost, or the client is closed
-                self._run(lock.release())
+                self._run(schedule.end())
 
     def run_once(
         self,
@@ -614,6 +612,13 @@ class Client(BaseClient):
         if inspect.iscoroutine(result := function()):
             result.close()
             raise WrongType("function is a coroutine function: use an AsyncClient")
+
+    def _failure_of(self, function: Callable[[], object]) -> BaseException | None:
+        try:
+            self._call_function(function)
+        except BaseException as failure:
+            return failure
+        return None
 
     def _backup(self, path: FilePath, progress: Progress, saving: Progress) -> BackupInfo:
         from raftkv.client.backup_file import make_backup

@@ -60,6 +60,7 @@ class Outage:
 
     def is_transient(self, error: Error) -> bool:
         is_transient = error.code in _TRANSIENT or (error._has_timed_out and error.code in _OF_LAST_ATTEMPT)
+        is_transient = is_transient or (error.code == "UNAUTHENTICATED" and self._cluster.access.awaits_password_file)
         return is_transient and self._cluster.worker.refusal() is None
 
     def follow_restore(self) -> None:

@@ -60,6 +60,12 @@ class Access:
             self.login.forget_token()
         return has_expired
 
+    @property
+    def awaits_password_file(self) -> bool:
+        """Whether the password is wrong now, but its file is likely to get the right one soon."""
+        has_file = isinstance(self.arguments.get("password"), os.PathLike)
+        return has_file and self.login is not None and self.login.has_just_changed
+
     def password_changed(self, user: str, password: str) -> None:
         """Log in with the new password from now on, if `user` is the one of this client. A client with a password file
         reads that file at each login instead."""
@@ -96,7 +102,9 @@ def make_access(
         raise WrongValue("key is given without cert, the certificate that it belongs to")
     files = [_checked_path(name, path) for name, path in (("ca", ca), ("cert", cert), ("key", key))]
     has_tls = tls or any(files)
-    given = {"ca": ca, "cert": cert, "key": key, "user": user, "password": password}
+    if isinstance(password, os.PathLike):
+        password = Path(password).absolute()
+    given = {"ca": files[0], "cert": files[1], "key": files[2], "user": user, "password": password}
     connector, login = _make_tls(*files) if has_tls else None, _checked_login(user, password)
     return Access(connector, *login, transport=chosen, arguments={**given, "tls": has_tls, "transport": chosen})
 
@@ -108,7 +116,7 @@ def _checked_path(name: str, path: FilePath | None) -> Path | None:
         raise WrongType(f"{name} must be the path of a file, not {type(path).__name__}")
     if not os.fspath(path):
         raise WrongValue(f"{name} must be the path of a file, not an empty text")
-    return Path(path)
+    return Path(path).absolute()  # the file is read again later, when the program may be in another directory
 
 
 def _make_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ClientTls:

@@ -28,6 +28,8 @@ _TOKEN_WAIT_S: Final = 0.3
 """How long to wait for the token that another stream has asked for."""
 _OVERDUE_S: Final = 1.0
 """After this time, and that of the network, a member that has not checked the password probably lacks a leader."""
+_NEW_PASSWORD_S: Final = 120.0
+"""How long after a change of the password its file may follow. Kubernetes takes a minute or more to update a secret."""
 
 
 class Login:
@@ -50,6 +52,9 @@ class Login:
         """How long the last refused status call took. A member needs as long to respond with a token."""
         self._asks_until = 0.0
         """Until this time (time.monotonic), refused streams wait for the token that the first of them asks for."""
+        self._has_logged_in = False
+        self._fails_since: float | None = None
+        """Since when the password is wrong, or its file can't be read."""
         self._responded = threading.Event()
         self._lock = threading.Lock()  # taken only in `_token_refused`, whose threads are allowed to wait
 
@@ -57,6 +62,12 @@ class Login:
     def is_overdue(self) -> bool:
         """Whether a member should have responded with a token by now."""
         return bool(self.asked) and time.monotonic() > self._asked_at + _OVERDUE_S + 2 * self._refusal_s
+
+    @property
+    def has_just_changed(self) -> bool:
+        """Whether the password has worked, and has not for a short time."""
+        since = self._fails_since
+        return self._has_logged_in and since is not None and time.monotonic() < since + _NEW_PASSWORD_S
 
     def open(
         self,
@@ -124,6 +135,9 @@ class Login:
                 token = self._token = ""
             elif kind_of(status.details) is FailureKind.WRONG_PASSWORD:
                 status = RpcError(StatusCode.UNAUTHENTICATED, f"wrong name or password of user {self._user!r}")
+                self._fails_since = self._fails_since or time.monotonic()
+            if token is not None:
+                self._has_logged_in, self._fails_since = True, None
             self.asked.discard(address)
             self._asks_until = 0.0
             self._responded.set()
@@ -133,6 +147,7 @@ class Login:
         try:
             password = self.password()
         except ValueError as error:
+            self._fails_since = self._fails_since or time.monotonic()
             done(None, RpcError(StatusCode.UNAUTHENTICATED, str(error)))
             return None
         self._asked_at = time.monotonic()

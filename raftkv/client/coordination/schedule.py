@@ -12,6 +12,7 @@ import asyncio
 import inspect
 import logging
 import math
+import threading
 from collections.abc import Callable
 from typing import Final
 from uuid import uuid4
@@ -25,6 +26,7 @@ from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.keys.transactions import Put
 from raftkv.client.search import Backoff
 from raftkv.client.watches.change import next_change
+from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _LOG: Final = logging.getLogger(__name__)
@@ -34,6 +36,16 @@ _CLAIM_S: Final = 0.5
 """The least time that a claim may take. A slower one is repeated with more time."""
 _JITTER: Final = 0.1
 """A run that is late by less than this part of the interval does not shift the later ones."""
+_LONG_RUN: Final = 5
+"""A run gets a warning after so many intervals, but not before a second is over."""
+
+
+def _ends_schedule(failure: BaseException) -> bool:
+    """Whether an exception that came out of the function is meant for the whole program, or kills its greenlet."""
+    if threading.current_thread() is threading.main_thread() and isinstance(failure, KeyboardInterrupt | SystemExit):
+        return True
+    # Ctrl-C reaches the greenlet that happens to run.
+    return type(failure).__name__ == "GreenletExit" or (isinstance(failure, KeyboardInterrupt) and has_green_threads())
 
 
 class Schedule:
@@ -51,6 +63,8 @@ class Schedule:
             raise WrongType("function is a coroutine function: use an AsyncClient")
         self._store, self._lock, self._interval, self._stop = renewer.store, lock, interval, stop
         self._name, self._key = name, name + b"/tick"
+        self._function = function
+        self._warning: asyncio.TimerHandle | None = None
         self._due = -math.inf
         self._claim_s = _CLAIM_S
         self._begin_by = -math.inf
@@ -62,6 +76,7 @@ class Schedule:
 
     async def claim(self) -> bool:
         """Wait for the next tick of this process, and claim it. Returns False if the schedule is stopped first."""
+        self._cancel_warning()
         backoff = Backoff()
         while await unless_stopped(self._await_tick, self._stop):
             if self._stop is not None and self._stop.is_set():
@@ -79,21 +94,40 @@ class Schedule:
             self._begin_by = sent + ttl - self._interval
             # In steps: after a stall of an hour, the next claim must not keep a successor waiting for two.
             self._claim_s = max(_CLAIM_S, min(2 * (now() - sent), 4 * self._claim_s))
+            seconds = max(_LONG_RUN * self._interval, 1)
+            text = "raftkv: a run of the schedule %r has taken %g s so far; no process runs its ticks until it ends"
+            self._warning = asyncio.get_running_loop().call_later(seconds, _LOG.warning, text, self._name, seconds)
             return True
         return False
 
-    def begin(self) -> bool:
-        """Whether the claimed run may begin now. Call this in the function's thread, right before the function."""
+    def run(self) -> object:
+        """Call the function, unless it is too late for the claimed run. Call this in the program's thread."""
         time = now()
         if time > self._begin_by or not self._lock.is_held():
-            return False
+            return None
         is_on_time = time - self._due < self._interval * _JITTER
         self._due = (self._due if is_on_time else time) + self._interval
         self._claim_id = uuid4().hex.encode()
-        return True
+        return self._function()
 
-    def log_failure(self) -> None:
-        _LOG.exception("raftkv: the function of the schedule %r has failed", self._name)
+    def report(self, failure: BaseException | None) -> None:
+        """Log what a run has raised, or raise it again. Call this in the program's thread."""
+        if failure is not None:
+            if _ends_schedule(failure):
+                raise failure
+            _LOG.error("raftkv: the function of the schedule %r has failed", self._name, exc_info=failure)
+
+    def log_end(self, error: Error) -> None:
+        """The error is raised too, but a program may never look at the result of a task or a future."""
+        _LOG.error("raftkv: the schedule %r ends in this process: %s", self._name, error)
+
+    async def end(self) -> None:
+        self._cancel_warning()
+        await self._lock.release()
+
+    def _cancel_warning(self) -> None:
+        if self._warning is not None:
+            self._warning.cancel()
 
     async def _await_tick(self) -> bool:
         while True:

@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+import pickle
 import threading
 import time
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -142,6 +144,16 @@ def test_password_is_read_from_its_file_again(cluster, users, tmp_path):
         client.set("key", "2")
     with pytest.raises(ValueError, match="can't be read"):
         Client(cluster.addresses, user="alice", password=tmp_path / "missing")
+
+
+def test_relative_path_means_the_directory_in_which_the_client_was_made(cluster, tmp_path, monkeypatch):
+    (tmp_path / "password").write_text(SECRET)
+    monkeypatch.chdir(tmp_path)
+    with Client(cluster.addresses, user="alice", password=Path("password")) as client:
+        monkeypatch.chdir("/")
+        client.set("key", "value")
+        with pickle.loads(pickle.dumps(client)) as copy:
+            assert copy.get("key") == b"value"
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ import pytest
 from raftkv import Client, NotApplied, Put
 from raftkv.cli.client import main
 from raftkv.cli.commands.users import has_password
+from raftkv.client.access import login
 from raftkv.client.users import Permission
 from raftkv.testing import RaftCluster
 from tests.support.processes import wait_until
@@ -80,7 +81,8 @@ def test_mirror_fails_once_its_user_may_not_read_it(cluster, caplog):
     users.remove("grace")
 
 
-def test_tools_work_within_the_rights_of_a_user_and_survive_a_new_password(cluster, tmp_path):
+def test_tools_work_within_the_rights_of_a_user_and_survive_a_new_password(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(login, "_NEW_PASSWORD_S", 1.0)
     users, password = cluster.client().users, tmp_path / "password"
     password.write_text("first")
     users.add("frank", "first")

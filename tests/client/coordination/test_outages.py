@@ -13,6 +13,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, NotApplied
 from raftkv.cli.admin import CONFIRMATION
+from raftkv.client.access import login
 from raftkv.client.coordination import leases
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline import driver
@@ -260,6 +261,26 @@ def test_error_that_waiting_cannot_fix_ends_the_wait(lone):
             with pytest.raises(NotApplied) as refusal:
                 call()
             assert refusal.value.code == "UNAUTHENTICATED"
+
+
+def test_schedule_waits_a_while_for_the_file_of_a_changed_password(lone, tmp_path, caplog, monkeypatch):
+    (file := tmp_path / "password").write_text("old")
+    runs = []
+    with ThreadPoolExecutor() as threads, Client(lone.addresses, 30, user="root", password="old") as root:
+        root.users.add("root", "old")
+        root.users.enable()
+        with Client(lone.addresses, 30, user="root", password=file) as client:
+            schedule = threads.submit(client.every, "schedule", 0.1, lambda: runs.append(1))
+            wait_until(lambda: runs, "the first run", 30)
+            root.users.set_password("root", "new")
+            wait_until(lambda: "wrong name or password" in caplog.text, "the password is refused", 30)
+            runs.clear()
+            file.write_text("new")
+            wait_until(lambda: len(runs) > 1, "the schedule goes on", 60)
+            monkeypatch.setattr(login, "_NEW_PASSWORD_S", 0.5)
+            root.users.set_password("root", "newer")
+            assert schedule.exception(60).code == "UNAUTHENTICATED"
+    assert "ends in this process" in caplog.text
 
 
 def test_closing_the_client_ends_the_wait_for_a_cluster(caplog):

@@ -1,6 +1,7 @@
 """`client.every`: a function at intervals, in one of several processes."""
 
 import asyncio
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,7 @@ from raftkv import AsyncClient, Client, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.coordination import schedule
 from raftkv.client.coordination.wait_queue import Ticket
 from tests.support.long_tests import slow_test
-from tests.support.processes import wait_until
+from tests.support.processes import ROOT, run, wait_until
 
 
 @pytest.fixture
@@ -81,6 +82,61 @@ def test_missed_ticks_do_not_pile_up_and_exceptions_are_logged(client, name, cap
     run_until(client, name, 0.2, 4, runs, work)
     assert min(gaps(runs)) > 0.1
     assert "ZeroDivisionError" in caplog.text
+
+
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt, asyncio.CancelledError, GeneratorExit])
+def test_schedule_in_a_thread_logs_any_exception_and_goes_on(client, name, kind, caplog):
+    runs = []
+
+    def fail():
+        raise kind
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(run_until, client, name, 0.05, 2, runs, fail).result(60)
+    assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [kind] * 2
+
+
+def test_exit_in_the_main_thread_ends_the_program(addresses, name):
+    for call in ("Client(*A).every(*B)", "asyncio.run(AsyncClient(*A).every(*B))"):
+        program = (
+            f"import asyncio, sys; from raftkv import *; A = [{addresses}]; B = {name!r}, 0.1, lambda: sys.exit(7)"
+        )
+        assert run([sys.executable, "-c", f"{program}; {call}"], ROOT, 60).status == 7
+
+
+async def test_cancelled_error_from_inside_a_run_is_logged(addresses, name, caplog):
+    stop, runs = asyncio.Event(), []
+
+    async def await_cancelled():
+        runs.append(1)
+        if len(runs) == 2:
+            return stop.set()
+        (helper := asyncio.Future()).cancel()
+        return await helper
+
+    async with AsyncClient(addresses) as client:
+        await client.every(name, 0.05, await_cancelled, stop=stop)
+    assert caplog.text.count("has failed") == 1
+
+
+async def test_cancellation_during_a_run_cancels_the_run_and_ends_the_schedule(addresses, name, caplog):
+    runs = asyncio.Queue()
+
+    async def hang():
+        runs.put_nowait(endless := asyncio.Future())
+        await endless
+
+    async with AsyncClient(addresses) as client:
+        task = asyncio.create_task(client.every(name, 0.05, hang))
+        endless = await runs.get()
+        task.cancel()
+        await asyncio.wait([task])
+    assert (task.cancelled(), endless.cancelled(), "has failed" in caplog.text) == (True, True, False)
+
+
+def test_long_run_gets_a_warning_before_it_ends(client, name, caplog):
+    run_until(client, name, 0.05, 1, [], lambda: wait_until(lambda: "so far" in caplog.text, "the warning", 30))
+    assert [record.levelname for record in caplog.records if name in record.getMessage()] == ["WARNING"]
 
 
 def test_claim_with_an_unknown_outcome_costs_no_tick(client, name, monkeypatch):
