@@ -15,13 +15,12 @@ from dataclasses import dataclass
 from io import BytesIO
 from typing import BinaryIO, Final, cast
 
-import google_crc32c
-
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import REFUSALS, without_advice
 from raftkv.client.search import Backoff
 from raftkv.client.windows_disk import WindowsDisk
+from raftkv.protocol.checksum import crc32c
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.state.snapshot_format import Contents, check
@@ -191,7 +190,7 @@ class _Download:
         data = reply.data  # each use of the field would copy it
         self.size, self._piece = self.size or reply.size, BytesIO(data)
         if data:
-            if reply.offset != file.size or google_crc32c.value(data) != reply.data_checksum:
+            if reply.offset != file.size or crc32c(data) != reply.data_checksum:
                 raise NotApplied(f"what came at byte {file.size} is damaged; {_NO_BACKUP}", "DATA_LOSS")
             file.write(data)
         self._progress(file.size, self.size)

@@ -24,9 +24,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-import google_crc32c
-
 from raftkv.peers.conversion import MalformedMessage, require_possible
+from raftkv.protocol.checksum import crc32c
 from raftkv.raft.configuration import MalformedConfiguration, decode_configuration
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply
 from raftkv.raft.types import LogPosition, SnapshotMeta
@@ -106,7 +105,7 @@ class OutgoingSnapshot:
     def _next_chunk(self) -> wire.InstallSnapshotRequest:
         data = self._reader.read(self._sent, self._chunk_bytes)
         offset, self._sent = self._sent, self._sent + len(data)
-        return wire.InstallSnapshotRequest(offset=offset, data=data, data_checksum=google_crc32c.value(data))
+        return wire.InstallSnapshotRequest(offset=offset, data=data, data_checksum=crc32c(data))
 
 
 # ---- the follower's end ----------------------------------------------------------------------------------------------
@@ -185,7 +184,7 @@ class IncomingSnapshot:
                 return writer.size  # it has arrived already
             if request.offset != writer.size:
                 raise TransferAborted(f"a chunk begins at {request.offset} instead of {writer.size}")
-            if end > offer.size or google_crc32c.value(data) != request.data_checksum:
+            if end > offer.size or crc32c(data) != request.data_checksum:
                 raise MalformedMessage(f"the chunk at {request.offset} is damaged")
             try:
                 writer.write(data)

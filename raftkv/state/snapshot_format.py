@@ -18,8 +18,7 @@ from dataclasses import dataclass
 from itertools import accumulate, islice, pairwise
 from typing import Any, Final
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.json_fields import MALFORMED, number
 from raftkv.protocol.operations import Result, Status
 from raftkv.raft.types import LogPosition, SnapshotMeta
@@ -78,18 +77,18 @@ def meta_of(state: FrozenState, configuration: bytes) -> SnapshotMeta:
 def encode(state: FrozenState, configuration: bytes) -> Iterator[bytes]:
     """The pieces of the file, in order. `configuration` is the cluster's configuration at the last applied entry."""
     start = _START.pack(_MAGIC, _version_for(state))
-    yield start + _CHECKSUM.pack(google_crc32c.value(start))
+    yield start + _CHECKSUM.pack(crc32c(start))
     offset = _START_BYTES
     for kind, parts in _frames(state, configuration):
         body: list[bytes] = []
-        checksum = google_crc32c.value(_PLACE.pack(kind, offset))
+        checksum = crc32c(_PLACE.pack(kind, offset))
         for part in parts:
             if body:
                 # Let the caller pause. No part can be yielded yet: the frame's head comes first, and has the checksum
                 # of all parts.
                 yield b""
             body.append(part)
-            checksum = google_crc32c.extend(checksum, part)
+            checksum = crc32c(part, checksum)
         length = sum(map(len, body))
         yield _FRAME.pack(kind, length, checksum) + body[0]
         yield from body[1:]
@@ -224,8 +223,8 @@ def _read_frames(source: SnapshotContent) -> Iterator[tuple[int, int, bytes]]:
             raise damaged(source.name, offset, "the snapshot is cut off")
         kind, length, checksum = _FRAME.unpack(head)
         body = source.read(offset + _FRAME.size, length) if offset + length <= source.size else b""
-        of_place = google_crc32c.value(_PLACE.pack(kind, offset))
-        if len(body) != length or checksum != google_crc32c.extend(of_place, body):
+        of_place = crc32c(_PLACE.pack(kind, offset))
+        if len(body) != length or checksum != crc32c(body, of_place):
             raise damaged(source.name, offset, "this part of the snapshot can't be read")
         if kind not in _ORDER[_ORDER.index(last_kind) :] or (last_kind == 0) != (kind == _HEADER):
             raise damaged(source.name, offset, f"a frame of kind {kind} after one of kind {last_kind}")
@@ -270,7 +269,7 @@ def check(source: SnapshotContent) -> Contents:
 def _check_start(source: SnapshotContent) -> None:
     data = source.read(0, _START_BYTES)
     start, checksum = data[: _START.size], data[_START.size :]
-    if checksum != _CHECKSUM.pack(google_crc32c.value(start)) or not start.startswith(_MAGIC):
+    if checksum != _CHECKSUM.pack(crc32c(start)) or not start.startswith(_MAGIC):
         raise damaged(source.name, 0, "this is not a snapshot")
     _, version = _START.unpack(start)
     if not 1 <= version <= FORMAT_VERSION:

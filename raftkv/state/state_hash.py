@@ -15,8 +15,7 @@ from itertools import islice
 from operator import mul
 from typing import Final
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.state.auth.auth_format import encode_auth
 from raftkv.state.machine import FrozenState
 
@@ -50,5 +49,5 @@ def _sum_of_some(keys: list[bytes], records: list[bytes]) -> Generator[None, Non
         first = yield from _sum_of_some(keys[:half], records[:half])
         return first + (yield from _sum_of_some(keys[half:], records[half:]))
     yield
-    checksums: list[int] = list(map(google_crc32c.extend, map(google_crc32c.value, keys), records))
+    checksums = list(map(crc32c, records, map(crc32c, keys)))
     return sum(map(mul, checksums, checksums))

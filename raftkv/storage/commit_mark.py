@@ -13,8 +13,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from google_crc32c import value as checksum_of
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.raft.types import ORIGIN, LogPosition
 from raftkv.storage.disk import Disk, disk_error, read_file, replace_file
 
@@ -24,7 +23,7 @@ _CHECKSUM: Final = struct.Struct("<I")
 
 def _encode(index: int, term: int, incarnation: bytes) -> bytes:
     position = _POSITION.pack(index, term)
-    return position + _CHECKSUM.pack(checksum_of(incarnation + position))
+    return position + _CHECKSUM.pack(crc32c(incarnation + position))
 
 
 def read_commit_mark(disk: Disk, path: str, incarnation: bytes) -> LogPosition:

@@ -17,8 +17,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.storage.data_directory import IDENTITY, DataDirectory
 from raftkv.storage.disk import READ_BYTES, Disk, File, disk_errors, replace_file
 from raftkv.storage.interface import SnapshotReader, StorageError
@@ -77,9 +76,7 @@ class DamagedFiles:
 
     def _stored_files(self) -> list[StoredFile]:
         written = sorted(self._directory.written.items())  # the identity first: see `_rewrite`
-        small = [
-            StoredFile(self._directory.path_of(name), len(data), google_crc32c.value(data)) for name, data in written
-        ]
+        small = [StoredFile(self._directory.path_of(name), len(data), crc32c(data)) for name, data in written]
         log, snapshot = self._log, self._snapshot()
         segments = [
             StoredFile(log.path(header.number), 0, 0, header, batches, header.number == log.last_segment)
@@ -214,7 +211,7 @@ class _CheckedSnapshot:
         if len(data) < min(length, self.size - offset):
             raise _wrong_size(self._stored, offset + len(data))
         if offset in (0, self._checked):
-            self._checked, self._checksum = offset + len(data), google_crc32c.extend(offset and self._checksum, data)
+            self._checked, self._checksum = offset + len(data), crc32c(data, offset and self._checksum)
             if self._checked == self.size and self._checksum != self._stored.checksum:
                 raise _wrong_checksum(self._stored)
         return data
@@ -233,7 +230,7 @@ def _check_whole(file: File, stored: StoredFile) -> Iterator[None]:
         raise _wrong_size(stored, size)
     checksum = 0
     for offset in range(0, size, READ_BYTES):
-        checksum = google_crc32c.extend(checksum, file.read(offset, READ_BYTES))
+        checksum = crc32c(file.read(offset, READ_BYTES), checksum)
         yield
     if checksum != stored.checksum:
         raise _wrong_checksum(stored)

@@ -17,8 +17,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import Any, Final, TypeVar
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.json_fields import MALFORMED, number, text
 from raftkv.raft.types import ORIGIN, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.interface import Damaged, Identity, OtherVersion
@@ -153,7 +152,7 @@ def _encode(kind: str, fields: dict[str, Any]) -> bytes:
 
 
 def _checksum_line(content: bytes) -> bytes:
-    return b"crc32c %08x\n" % google_crc32c.value(content)
+    return b"crc32c %08x\n" % crc32c(content)
 
 
 def _decode(kind: str, data: bytes, path: str, convert: Callable[[dict[str, Any]], T]) -> T:

@@ -15,12 +15,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import reduce
 from typing import Final
 
-from google_crc32c import extend as extend_checksum
-from google_crc32c import value as checksum_of
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.storage.interface import Damaged, OtherVersion, StorageError
 
@@ -74,7 +71,7 @@ class SegmentHeader:
             self.previous.index,
             self.previous.term,
         )
-        return header + _CHECKSUM.pack(checksum_of(header))
+        return header + _CHECKSUM.pack(crc32c(header))
 
 
 def version_for(entries: Sequence[Entry]) -> int:
@@ -90,7 +87,7 @@ def version_for(entries: Sequence[Entry]) -> int:
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     """Decode the header at the start of a segment. Raises StorageError, which names the file."""
     header, checksum = data[: _SEGMENT.size], data[_SEGMENT.size : HEADER_BYTES]
-    if checksum != _CHECKSUM.pack(checksum_of(header)):
+    if checksum != _CHECKSUM.pack(crc32c(header)):
         raise damaged(path, 0, "this is not the header of a segment")
     magic, version, number, incarnation, first_batch, index, term = _SEGMENT.unpack(header)
     if magic != _SEGMENT_MAGIC or version not in READABLE_VERSIONS:
@@ -120,8 +117,7 @@ class FrameHeader:
 
 
 def _header_checksum(segment: SegmentHeader, offset: int, fields: bytes) -> int:
-    checksum: int = checksum_of(_PLACE.pack(segment.number, segment.incarnation, offset) + fields)
-    return checksum
+    return crc32c(_PLACE.pack(segment.number, segment.incarnation, offset) + fields)
 
 
 def encode_frame(
@@ -130,7 +126,9 @@ def encode_frame(
     """Encode a batch of consecutive entries for `offset` of that segment."""
     table = [_ENTRY.pack(entry.term, entry.time_ms, len(entry.payload), entry.kind) for entry in entries]
     body = [b"".join(table), *[entry.payload for entry in entries]]
-    body_checksum, size = reduce(extend_checksum, body, 0), sum(map(len, body))
+    body_checksum, size = 0, sum(map(len, body))
+    for part in body:
+        body_checksum = crc32c(part, body_checksum)
     header = FrameHeader(body_checksum, size, len(entries), batch, commit_index, entries[0].index)
     fields = _FRAME.pack(body_checksum, size, len(entries), batch, commit_index, header.first_index)
     checksum = _header_checksum(segment, offset, fields)
@@ -153,7 +151,7 @@ def decode_frame(data: bytes, segment: SegmentHeader, offset: int, at: int) -> t
     if header is None:
         return None
     body = data[(body_at := at + FRAME_BYTES) : body_at + header.body_bytes]
-    if len(body) != header.body_bytes or checksum_of(body) != header.body_checksum:
+    if len(body) != header.body_bytes or crc32c(body) != header.body_checksum:
         return None
     return header, body
 

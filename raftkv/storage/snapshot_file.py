@@ -15,8 +15,7 @@ import re
 from contextlib import suppress
 from typing import Final
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.storage.disk import READ_BYTES, TEMPORARY_SUFFIX, Disk, File, disk_errors
 from raftkv.storage.interface import Damaged, SnapshotContent
 
@@ -84,7 +83,7 @@ class SnapshotFile:
                 self._file.sync() if waits else self._file.begin_sync()
                 self._check_free_space()
         self.size += len(data)
-        self.checksum = google_crc32c.extend(self.checksum, data)
+        self.checksum = crc32c(data, self.checksum)
 
     def _check_free_space(self) -> None:
         """Raise ENOSPC if the disk is nearly full. A small snapshot may leave less space: the log files that it
@@ -122,7 +121,7 @@ def checksum_of(snapshot: SnapshotContent) -> int:
     """The CRC32C of a whole snapshot. Raises StorageError."""
     checksum = 0
     for offset in range(0, snapshot.size, READ_BYTES):
-        checksum = google_crc32c.extend(checksum, snapshot.read(offset, READ_BYTES))
+        checksum = crc32c(snapshot.read(offset, READ_BYTES), checksum)
     return checksum
 
 

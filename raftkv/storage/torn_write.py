@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from google_crc32c import extend as extend_checksum
-from google_crc32c import value as checksum_of
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.storage.segment_format import FRAME_BYTES, SegmentHeader, decode_frame_header
 
 SECTOR_BYTES: Final = 512
@@ -34,7 +32,7 @@ def is_torn(data: bytes, segment: SegmentHeader, offset: int) -> bool:
     if not any(_is_unwritten(data, at, offset, end) for at in sectors):
         return False
     # The zeros may be a client's value. Then one flipped bit elsewhere still explains the checksum.
-    flipped = _flipped_byte(checksum_of(data[body_at:end]) ^ header.body_checksum, header.body_bytes)
+    flipped = _flipped_byte(crc32c(data[body_at:end]) ^ header.body_checksum, header.body_bytes)
     return flipped is None or _is_unwritten(data, body_at + flipped, offset, end)
 
 
@@ -47,7 +45,7 @@ def _is_unwritten(data: bytes, at: int, start: int, end: int) -> bool:
 def _flipped_byte(difference: int, length: int) -> int | None:
     """The place of the byte in which one flipped bit changes the CRC32C of `length` bytes by `difference`, if there is
     one. A CRC is linear, so the change depends only on the bit's distance from the end."""
-    table = [extend_checksum(_ALL_ONES, bytes([byte])) ^ _ALL_ONES for byte in range(256)]
+    table = [crc32c(bytes([byte]), _ALL_ONES) ^ _ALL_ONES for byte in range(256)]
     single_bits = {table[1 << bit] for bit in range(8)}
     by_top_byte = {entry >> 24: byte for byte, entry in enumerate(table)}
     for place in range(length - 1, -1, -1):

@@ -261,7 +261,7 @@ DURABILITY = [
     ),
     Mutant(
         "a batch's checksum is not checked",
-        (Patch(_SEGMENT, "decode_frame", "checksum_of(body) != header.body_checksum", "False"),),
+        (Patch(_SEGMENT, "decode_frame", "crc32c(body) != header.body_checksum", "False"),),
         _RECOVERY,
     ),
     Mutant(

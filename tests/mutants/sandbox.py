@@ -23,7 +23,7 @@ _COPIED = ("raftkv", "tests", "docs", "scripts", "raft.proto", "config.ini", "py
 """What the tests need, besides the front doors and `generated`."""
 _PRELOADED = (
     *("pytest", "pytest_timeout", "_hypothesis_pytestplugin", "hypothesis.stateful", "asyncio", "concurrent.futures"),
-    *("grpc", "google.protobuf.internal.builder", "google_crc32c", "hpack", "prompt_toolkit", "rich.console"),
+    *("grpc", "google.protobuf.internal.builder", "fastcrc", "hpack", "prompt_toolkit", "rich.console"),
 )
 _PYTEST = (
     *("-x", "-q", "--tb=no", "--timeout=60", "-pno:cacheprovider", "-pno:xdist", "-pno:cov"),

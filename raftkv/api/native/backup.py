@@ -17,8 +17,7 @@ from collections.abc import Generator, Iterator
 from concurrent.futures import Future, wait
 from typing import Final
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.replica.inputs import NotLeader, Query, Served, SnapshotRequest
 from raftkv.replica.saving import Save, short_reason
 from raftkv.rpc import StatusCode
@@ -114,7 +113,7 @@ def _pieces(reader: SnapshotReader) -> Iterator[wire.BackupReply]:
             data = reader.read(offset, min(max(offset, _FIRST_PIECE_BYTES), PIECE_BYTES))
         except StorageError as error:
             raise RpcError(StatusCode.UNAVAILABLE, short_reason(error)) from None
-        yield wire.BackupReply(offset=offset, data=data, data_checksum=google_crc32c.value(data))
+        yield wire.BackupReply(offset=offset, data=data, data_checksum=crc32c(data))
         offset += len(data)
 
 

@@ -14,8 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, groupby
 from typing import Final, NamedTuple, TypeVar
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
@@ -114,7 +113,7 @@ def _encode(revision: int, place: int, change: Change) -> tuple[bytes, bytes]:
 
 
 def hash_of(contents: DatabaseContents) -> int:
-    checksum: int = google_crc32c.value(b"key")
+    checksum = crc32c(b"key")
     for name, value in changes_in(contents):
-        checksum = google_crc32c.extend(google_crc32c.extend(checksum, name), value)
+        checksum = crc32c(value, crc32c(name, checksum))
     return checksum
