@@ -4,9 +4,7 @@ name: raftkv
 
 x-node: &node
   image: raftkv
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  pull_policy: never # kv1 builds it
   environment:
     RAFTKV_MEMBERS: kv1:50051 kv2:50051 kv3:50051
     RAFTKV_CLIENT_LISTEN: ":2379"
@@ -21,6 +19,9 @@ x-node: &node
 services:
   kv1:
     <<: *node
+    build: # only here: builds of the same tag at the same time can fail
+      context: ..
+      dockerfile: deploy/Dockerfile
     hostname: kv1
     volumes: ["kv1:/data"]
     # For etcd's clients on this machine. The Python client follows the leader to its own address, which only the
@@ -28,10 +29,12 @@ services:
     ports: ["127.0.0.1:50051:2379"]
   kv2:
     <<: *node
+    depends_on: [kv1]
     hostname: kv2
     volumes: ["kv2:/data"]
   kv3:
     <<: *node
+    depends_on: [kv1]
     hostname: kv3
     volumes: ["kv3:/data"]
 

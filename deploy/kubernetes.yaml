@@ -84,15 +84,16 @@ spec:
             - { name: RAFTKV_CLIENT_LISTEN, value: ":2379" }
             - { name: RAFTKV_MONITORING_LISTEN, value: ":2381" }
             - { name: RAFTKV_ADDRESSES, value: "127.0.0.1:2379" } # for the client
-            # The node needs one and a half times this size, and MAX_UNSENT_BYTES for its responses.
             - { name: RAFTKV_MAX_STATE_BYTES, value: 1 GiB }
           ports:
             - { name: members, containerPort: 50051 }
             - { name: grpc, containerPort: 2379 }
             - { name: monitoring, containerPort: 2381 }
           resources:
-            requests: { cpu: 500m, memory: 1Gi }
-            limits: { memory: 2Gi }
+            # By docs/sizing.md, a full node needs 1.5 times RAFTKV_MAX_STATE_BYTES, 576 MiB for the history and 100 MB
+            # for itself. Responses that clients do not read may take 1.1 GB more.
+            requests: { cpu: 500m, memory: 2304Mi }
+            limits: { memory: 3584Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
