@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 from itertools import chain
+from pathlib import Path
+from runpy import run_path
 from tempfile import TemporaryDirectory
 
 from setuptools import Extension, setup
@@ -78,5 +80,7 @@ def compiled_modules(directory: str) -> list[Extension]:
 with TemporaryDirectory(prefix="raftkv-build-") as directory:
     setup(
         ext_modules=compiled_modules(directory) if os.environ.get("RAFTKV_COMPILE") == "yes" else [],
+        long_description=run_path("scripts/description.py")["describe"](Path()),
+        long_description_content_type="text/markdown",
         options={"build_ext": {"parallel": os.cpu_count()}},
     )

@@ -10,6 +10,7 @@ from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.node.config import load_config
 from raftkv.node.discovery import find_id
 from raftkv.node.ports import plan_ports
+from raftkv.node.units import parse_bytes
 from raftkv.protocol.addresses import parse_members
 from tests.support.processes import ROOT
 
@@ -50,7 +51,7 @@ def test_image_starts_a_node_and_asks_for_its_health():
 
 def test_image_gets_every_file_that_the_package_needs():
     names = re.findall(r"^!(.*)$", (ROOT / ".dockerignore").read_text(), re.M)
-    needed = re.findall(r'^(?:readme = |license-files = \[)"(.*?)"', (ROOT / "pyproject.toml").read_text(), re.M)
+    needed = ["README.md", *re.findall(r'^license-files = \["(.*?)"', (ROOT / "pyproject.toml").read_text(), re.M)]
     needed += re.findall(r"scripts/\S+", (ROOT / "MANIFEST.in").read_text())
     assert {*names} == {"raftkv", "pyproject.toml", "setup.py", "scripts/build_wheel.sh", "scripts/lib.sh", *needed}
     assert all((ROOT / name).exists() for name in names)
@@ -64,6 +65,22 @@ def test_compose_file_starts_three_members():
         ports = check_nodes(IMAGE | service["environment"], [each["hostname"] for each in services.values()])
         for address in [*service.get("ports", []), *service["environment"]["RAFTKV_ADDRESSES"].split()]:
             assert address.endswith(f":{ports['clients']}")
+
+
+def test_compose_file_builds_the_image_once_and_never_pulls_it():
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
+    [builder] = [name for name, service in services.items() if "build" in service]
+    assert {(service["image"], service["pull_policy"]) for service in services.values()} == {("raftkv", "never")}
+    assert all(service["depends_on"] == [builder] for name, service in services.items() if name != builder)
+
+
+def test_pods_have_the_memory_that_the_manual_gives_a_full_node():
+    pods = [*yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())][-1]
+    [container] = pods["spec"]["template"]["spec"]["containers"]
+    config = load_config(None, {variable["name"]: variable["value"] for variable in container["env"]})
+    request, limit = (parse_bytes(container["resources"][each]["memory"] + "B") for each in ("requests", "limits"))
+    assert request >= 1.5 * config.max_state_bytes + 1.125 * config.max_history_bytes + 100e6
+    assert limit >= request + 1.1e9, "responses that clients do not read"
 
 
 def test_stateful_set_starts_three_members():

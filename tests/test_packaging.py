@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from runpy import run_path
 
 import pytest
 
@@ -33,7 +34,7 @@ OLDEST = dict(
 )
 """The lower end of each dependency, as pyproject.toml has it."""
 if sys.version_info >= (3, 13):  # there are no older builds for it
-    OLDEST |= {"grpcio": "1.66.2", "google-crc32c": "1.7.0"}
+    OLDEST |= {"grpcio": "1.66.2"}
 
 ENDS = {"newest": [], "oldest": [f"{name}=={version}" for name, version in OLDEST.items()]}
 if sys.version_info >= (3, 14):
@@ -47,6 +48,7 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     identity = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
     for words in (["init", "--quiet"], ["add", "."], [*identity, "commit", "--quiet", "--message", "all"]):
         assert run(["git", *words], clone, 60).status == 0
+    assert run(["git", "remote", "add", "origin", "git@github.com:owner/kv.git"], clone, 60).status == 0
     return clone
 
 
@@ -310,3 +312,26 @@ def test_all_types_that_the_client_returns_can_be_imported_for_annotations(clien
     returned = {*re.findall("[A-Z][A-Za-z]+", " ".join(inspect.signature(each).return_annotation for each in methods))}
     assert {"Outcome", "BackupInfo", "ClusterMember"} <= returned
     assert returned - {"None", "Future", "Any"} <= set(raftkv.__all__)
+
+
+@pytest.mark.parametrize("origin", ["https://user:secret@github.com/owner/kv", "git@github.com:owner/kv.git", ""])
+def test_description_has_no_relative_link(tmp_path: Path, origin: str) -> None:
+    describe = run_path(str(ROOT / "scripts/description.py"))["describe"]
+    shutil.copy(ROOT / "README.md", tmp_path)
+    commit = ["-c", "user.name=test", "-c", "user.email=test@localhost", "commit", "--allow-empty", "--message", "all"]
+    for words in (["init"], commit, ["remote", "add", "origin", origin]) if origin else ():
+        assert run(["git", *words], tmp_path, 60).status == 0
+    text = describe(tmp_path)
+    links = re.findall(r"\]\((.*?)\)", text)
+    assert [link for link in links if not link.startswith("https://") or "secret" in link] == []
+    own = re.findall(r"\(https://(?:github.com/owner/kv/blob|raw.githubusercontent.com/owner/kv)/\w{40}/([^#)]*)", text)
+    assert all((ROOT / path).exists() for path in own)
+    assert ({"docs/images/playground.png", "LICENSE"} <= {*own}) == bool(origin)
+
+
+@long_test
+def test_wheel_has_the_description_of_its_source_distribution(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as files:
+        [metadata] = [files.read(name).decode() for name in files.namelist() if name.endswith("/METADATA")]
+    assert "Description-Content-Type: text/markdown" in metadata
+    assert "](https://raw.githubusercontent.com/owner/kv/" in metadata
