@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Generates the client's blocking methods from its asyncio methods.
 
-    scripts/generate_blocking.py
+    .venv/bin/python scripts/generate_blocking.py
 
 The section "operations" of `Client` is that of `AsyncClient` without `async` and `await`.
 
@@ -23,6 +23,7 @@ import ast
 import re
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "raftkv" / "client"
@@ -117,6 +118,8 @@ def generate() -> dict[Path, str]:
 
 def main() -> None:
     argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter).parse_args()
+    if find_spec("ruff") is None:  # without it, the files would be left unformatted
+        sys.exit(f"{sys.executable} lacks ruff: run scripts/test.sh once, then .venv/bin/python {sys.argv[0]}")
     generated = generate()
     for path, text in generated.items():
         path.write_text(text, encoding="utf-8")
