@@ -22,6 +22,7 @@ from __future__ import annotations
 import logging
 import math
 import resource
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -53,7 +54,8 @@ _PEERS_AT_LEAST: Final = 8
 _OWN_DESCRIPTORS: Final = 1000
 """The number of file descriptors that are reserved for the disk and the peers. If the system allows fewer than twice
 this number, half of them are reserved."""
-_MOST_DESCRIPTORS: Final = 1 << 20
+_MOST_DESCRIPTORS: Final = 10_240 if sys.platform == "darwin" else 1 << 20
+"""On macOS, poll() fails with more than OPEN_MAX descriptors, and setrlimit() may refuse a higher limit."""
 _WAITING_FOR_EACH: Final = 4
 """The most waiting client calls for each one in progress. With 4 and the default limits, five clients can each begin as
 many calls as one connection allows (900). With 10, a burst of 9,900 calls could make the leader lose its leadership on
@@ -269,7 +271,7 @@ def _raise_descriptor_limit() -> int:
     limit, highest = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _MOST_DESCRIPTORS if highest == resource.RLIM_INFINITY else min(highest, _MOST_DESCRIPTORS)
     if limit == resource.RLIM_INFINITY or limit >= wanted:
-        return wanted if limit == resource.RLIM_INFINITY else limit
+        return wanted
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, highest))
         return wanted

@@ -230,10 +230,10 @@ def has_reader(out: TextIO) -> bool:
         return True
     ends = select.poll()
     try:
-        ends.register(out.fileno(), 0)
+        ends.register(out.fileno(), select.POLLOUT)  # macOS reports nothing unless an event is asked for
     except (OSError, ValueError):  # it has no descriptor
         return True
-    return not ends.poll(0)
+    return not any(events & (select.POLLERR | select.POLLHUP) for _, events in ends.poll(0))
 
 
 _CTRL_C: Final = "^C"

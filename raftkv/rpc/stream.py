@@ -25,7 +25,7 @@ from raftkv.rpc.frames import frame
 from raftkv.rpc.hpack import Decoder
 from raftkv.rpc.http2 import ERROR, Http2
 from raftkv.rpc.sockets import connecting
-from raftkv.rpc.sockets.portable import PolledSocket, needs_polling, start_thread, wait_for
+from raftkv.rpc.sockets.portable import PolledSocket, is_green, needs_polling, start_thread, wait_for
 from raftkv.rpc.tls.secure_socket import Incomplete
 from raftkv.version import __version__
 
@@ -265,13 +265,14 @@ class Stream(Channel):
             raise ConnectionLost(error.strerror or "no response in time") from None
         self.socket = connected  # from now on `close` closes it
         try:
+            if not is_green(connected):
+                connecting.close_after_fork(connected)
             if needs_polling(connected):
                 self.socket = connected = cast(socket.socket, PolledSocket(connected, self._listen_s))
             else:  # this saves a system call for each read
                 connected.setblocking(True)
                 timeout = _TIMEVAL.pack(*divmod(int(self._listen_s * 1e6), 10**6))
                 connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
-                connecting.close_after_fork(connected)
             # The local port, which the system chose, may be one at which a node will listen. This option lets it start.
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -1,4 +1,4 @@
-"""Sockets and threads for outgoing connections on Windows, and under gevent and eventlet.
+"""Sockets and threads for outgoing connections on macOS and Windows, and under gevent and eventlet.
 
 These two libraries replace threads by greenlets, and sockets by ones that switch to other greenlets while they wait. A
 program may do this after it has imported raftkv, so nothing here may be decided or looked up at import.
@@ -11,13 +11,14 @@ import errno
 import os
 import select
 import socket
+import sys
 import threading
 from collections.abc import Callable, Collection
 from types import BuiltinFunctionType
 from typing import Any, Final
 
 DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
-"""The flag for a `send` that must not block. Windows has none, and gets a `PolledSocket` instead."""
+"""The flag for a `send` that must not block. Windows has none, and macOS ignores it: they get a `PolledSocket`."""
 
 
 def has_green_threads() -> bool:
@@ -51,7 +52,11 @@ def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = Fals
 
 def needs_polling(connected: socket.socket) -> bool:
     """Whether the socket ignores or lacks SO_RCVTIMEO and MSG_DONTWAIT."""
-    return not DONT_WAIT or type(connected).__module__.startswith(("gevent", "eventlet"))
+    return sys.platform != "linux" or not DONT_WAIT or is_green(connected)
+
+
+def is_green(connected: socket.socket) -> bool:
+    return type(connected).__module__.startswith(("gevent", "eventlet"))
 
 
 class PolledSocket:

@@ -134,7 +134,7 @@ class MemberTls:
 
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
         if not self._is_standard:
-            connected.sendall(MEMBER)
+            connected.send(MEMBER)  # the buffer of a new connection takes it whole
         name = host_of(f"{host}:") if self.checks_hosts else self._server_name
 
         def check(server: SecureSocket) -> None:
