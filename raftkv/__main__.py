@@ -31,6 +31,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
             return playground(words[1:])
         case ["restore"]:
+            startup.require_packages_of_node()
             from raftkv.cli.admin import main as admin
 
             return admin(["restore", *words[1:]], "raftkv")

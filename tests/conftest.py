@@ -13,6 +13,7 @@ import pytest
 from raftkv.cli.commands.programs import disable_fork_handlers
 from tests.support.compiled import IS_COMPILED, Patches
 from tests.support.long_tests import IS_QUICK, LONG
+from tests.support.platforms import needs_linux
 from tests.support.ports import free_addresses
 
 # A client without an address must not reach a cluster that the developer runs at the default address.
@@ -63,6 +64,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if left_out:
             config.hook.pytest_deselected(items=left_out)
             items[:] = [item for item in items if item not in left_out]
+
+    for item in items:
+        if item.nodeid.startswith(("tests/benchmarks/", "tests/nemesis/test_nemesis.py")):
+            item.add_marker(needs_linux)
 
     def rank(item: pytest.Item) -> int:
         return next((n for n, prefix in enumerate(_LONGEST) if item.nodeid.startswith(prefix)), len(_LONGEST))

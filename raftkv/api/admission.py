@@ -63,6 +63,7 @@ _CALLS: Final[Mapping[str, Mapping[Kind, str]]] = {
     "/grpc.reflection.v1alpha.ServerReflection/": {Kind.PROBE: "ServerReflectionInfo"},
     "/livez/": {Kind.PROBE: "serializable_read"},
     "/readyz/": {Kind.PROBE: "data_corruption serializable_read linearizable_read non_learner"},
+    "/debug/": {Kind.PROBE: "vars"},
     "": {Kind.PROBE: "/ /version /metrics /health /livez /readyz", Kind.LOCAL_READ: "/raft.json /doctor.json"},
 }
 KINDS: Final[Mapping[str, Kind]] = {

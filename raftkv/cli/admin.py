@@ -80,7 +80,7 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     dump.set_defaults(run=None)
     restore = commands.add_parser("restore", help="make a member of a new cluster out of a backup or etcd's snapshot")
     restore.add_argument(
-        "backup", type=path, metavar="BACKUP", help="a file of BACKUP or of `etcdctl snapshot save`, or member/snap/db"
+        "backup", type=path, metavar="BACKUP", help="a file of BACKUP or of `etcdctl snapshot save`, or etcd's data"
     )
     restore.add_argument("id", nargs="?" if is_named else None, type=member_id, help="the id of the member to restore")
     restore.add_argument(

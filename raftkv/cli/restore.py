@@ -24,10 +24,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from hashlib import blake2b
+from pathlib import Path
 from typing import Final
 
-from raftkv.api.etcd.database.bolt_file import PAGE_BYTES, is_database
-from raftkv.api.etcd.database.reading import Progress, read_database
+from raftkv.api.etcd.database.bolt_file import PAGE_BYTES, Database, is_database
+from raftkv.api.etcd.database.reading import NOT_A_SNAPSHOT, Progress, read_database
+from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.node.config import NodeConfig
 from raftkv.node.settings import full_settings
@@ -40,7 +42,7 @@ from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode, meta_of
 from raftkv.state.sorting import replay
 from raftkv.storage import Storage
-from raftkv.storage.data_directory import IDENTITY, LOST_AND_FOUND, METADATA, NoStoppedNode, stopped_node
+from raftkv.storage.data_directory import IDENTITY, METADATA, NoStoppedNode, stopped_node, without_system_files
 from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors
 from raftkv.storage.interface import OtherVersion, StorageError
 from raftkv.storage.snapshot_file import SnapshotFile
@@ -80,8 +82,11 @@ class Survivor:
 
 
 def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Backup:
-    """Read a backup or a database of etcd. `fingerprint` replaces the hash of the file. Raises Failed if the file is
-    damaged, of a later version, or neither."""
+    """Read a backup, or a database or data directory of etcd. `fingerprint` replaces the hash of the file. Raises
+    Failed if the file is damaged, of a later version, or none of these."""
+    for member in Path(path, "member"), Path(path):
+        if os.path.isfile(member / "snap/db") and not os.path.exists(member / "raftkv"):
+            return _read_etcds_member(member, progress)
     advice = "copy it once more from where it came from, or take another backup"
     if not os.path.exists(path):
         advice = "check the name"
@@ -94,6 +99,20 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
         token_key = blake2b(fingerprint, digest_size=32, person=b"token key").digest()
         state, warnings = read_database(file, full_settings(NodeConfig(), b""), token_key, progress)
     return Backup(state, fingerprint, True, [*warnings, *_above_default_limits(state)])
+
+
+def _read_etcds_member(member: Path, progress: Progress) -> Backup:
+    path, logs = str(member / "snap/db"), sorted(member.glob("wal/*.wal"))
+    advice = f"let etcd run on it and stop it with SIGTERM, or restore {path} to do without them"
+    with _advising(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
+        backup = read_backup(path, progress)
+        if not (logs and backup.is_from_etcd):
+            raise Failed(f"{member}: lacks etcd's log, which shows whether the database has all writes; restore {path}")
+        for log in logs:
+            with log.open("rb") as wal:
+                if has_later_writes(wal, Database(file)):
+                    raise Failed(f"{log}: may have writes that etcd's database lacks; {advice}")
+    return replace(backup, warnings=[warning for warning in backup.warnings if warning != NOT_A_SNAPSHOT])
 
 
 def _hash(file: SnapshotFile, progress: Progress) -> bytes:
@@ -219,9 +238,9 @@ def _checksum_of(half: bytes, fingerprint: bytes, members: Mapping[int, str]) ->
 def check_directory(directory: str) -> None:
     """Raise Failed unless the directory is empty or does not exist, and is outside of all data directories."""
     try:
-        names = set(OS_DISK.names(directory)) - {LOST_AND_FOUND}
+        names = without_system_files(OS_DISK.names(directory))
     except FileNotFoundError:
-        names = set()
+        names = []
     except OSError as error:
         raise Failed(f"{directory}: {error.strerror}; name a new directory") from None
     if UNFINISHED in names:

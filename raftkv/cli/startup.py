@@ -16,6 +16,8 @@ import os
 import signal
 import sys
 
+from raftkv.protocol.platforms import Unsupported, require_posix
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,14 +25,14 @@ if TYPE_CHECKING:
     from typing import Any, Final
 
 PACKAGES: Final = {
-    **{name: name for name in ("bcrypt", "cryptography", "h11", "prompt_toolkit", "rich")},
-    **{"grpc": "grpcio", "google": "protobuf", "google_crc32c": "google-crc32c", "yaml": "PyYAML"},
+    **{name: name for name in ("bcrypt", "cryptography", "fastcrc", "h11", "prompt_toolkit", "rich")},
+    **{"grpc": "grpcio", "google": "protobuf", "yaml": "PyYAML"},
 }
 """The packages that `pip install .` installs: import name -> name at PyPI."""
 ROOT: Final = os.path.realpath(f"{__file__}/../../..")
-SCRIPTS: Final = [f"{ROOT}/{name}" for name in ("client.py", "raft_node.py", "storage.py")]
-ADMIN: Final = f"{ROOT}/raftkv/admin.py"
-MAIN: Final = f"{ROOT}/raftkv/__main__.py"
+SCRIPTS: Final = [os.path.join(ROOT, name) for name in ("client.py", "raft_node.py", "storage.py")]
+ADMIN: Final = os.path.join(ROOT, "raftkv", "admin.py")
+MAIN: Final = os.path.join(ROOT, "raftkv", "__main__.py")
 INSTALLED_COMMANDS: Final = ("raftkv", "raftkv-node", "raftkv-etcd")
 
 
@@ -46,9 +48,9 @@ INTERRUPTED: Final = 130
 
 
 def explain(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
-    """A `sys.excepthook` that prints one line if a package is not installed. The exit status is 1, as after any
-    uncaught exception."""
-    if not (problem := missing_package(error)):
+    """A `sys.excepthook` that prints one line if a package is not installed, or the system is Windows. The exit status
+    is 1, as after any uncaught exception."""
+    if not (problem := str(error) if isinstance(error, Unsupported) else missing_package(error)):
         sys.__excepthook__(kind, error, traceback)
         return
     name = os.path.basename(sys.argv[0])
@@ -72,10 +74,11 @@ def missing_package(error: BaseException) -> str:
 
 
 def require_packages_of_node() -> None:
-    """Raise ModuleNotFoundError here, before other processes are started that would each print a traceback."""
+    """Raise ImportError here, before other processes are started that would each print a traceback."""
     from importlib.util import find_spec
 
-    for name in ("google.protobuf", "google_crc32c", "h11", "bcrypt"):
+    require_posix()
+    for name in ("google.protobuf", "fastcrc", "h11", "bcrypt"):
         if find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
 
@@ -139,12 +142,15 @@ def _open_closed_streams() -> None:
 
 def prepare(program: str) -> None:
     """Set up the handling of errors and signals for the program at this path, if it belongs to this package."""
-    name = os.path.basename(program)
-    if program not in (*SCRIPTS, ADMIN, MAIN) and name.removesuffix(".exe") not in INSTALLED_COMMANDS:
+    # On Windows, an installed command is an archive with this module in it.
+    name = os.path.basename(program.removesuffix(f".exe{os.sep}__main__.py")).removesuffix(".exe")
+    if program not in (*SCRIPTS, ADMIN, MAIN) and name not in INSTALLED_COMMANDS:
         return
     sys.excepthook = explain
     _open_closed_streams()
     is_node = name in ("raft_node.py", "raftkv-node", "raftkv-etcd")
+    if is_node or name in ("admin.py", "storage.py"):
+        require_posix()
     for number in STOP_SIGNALS if is_node else signals("SIGINT"):
         if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):  # not if the shell ignores it
             signal.signal(number, _end_node if is_node else _end)

@@ -27,6 +27,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_certificates,
     cluster_checks.check_progress,
     member_checks.check_history,
+    member_checks.check_protobuf,
     speed_checks.check_processors,
     speed_checks.check_disk_speed,
     speed_checks.check_response_times,

@@ -9,6 +9,7 @@ from typing import Final
 from raftkv.doctor.report import CRITICAL, WARNING, Finding, sentence
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE
+from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
 
 _LEADER_CHANGES: Final = 5
 """Fewer leader changes per hour, on average, are not reported: a rolling restart may cause them."""
@@ -167,6 +168,13 @@ def check_bugs(view: ExaminedCluster) -> Iterator[Finding]:
             advice = 'Report the bug with the log lines of this member that contain "a call has failed".'
             problem = f"{member.name}: {count:.0f} calls have failed because of a bug"
             yield Finding(WARNING, "bug", problem, advice, [member.id])
+
+
+def check_protobuf(view: ExaminedCluster) -> Iterator[Finding]:
+    for member in view.responding:
+        if member.metric("raftkv_pure_python_protobuf"):
+            problem = f"{member.name}: {PURE_PYTHON}"
+            yield Finding(WARNING, "pure_python", problem, sentence(PURE_PYTHON_ADVICE), [member.id])
 
 
 def check_exposure(view: ExaminedCluster) -> Iterator[Finding]:

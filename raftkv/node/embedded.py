@@ -33,6 +33,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("raftkv")
 
 _LEADERSHIP_POLL_S: Final = 0.02
+_RELOADERS: Final = {
+    "WERKZEUG_RUN_MAIN": ("Flask", "use_reloader=False, --no-reload"),
+    "RUN_MAIN": ("Django", "--noreload"),
+}
 
 
 class RaftNode:
@@ -169,7 +173,7 @@ class RaftNode:
                     raise CannotJoin(f"cannot join the cluster: its node {self.id} is at {place.address}; {fix}")
                 self._node, _, notes = build_node(start, place, self._fail, lambda done, total: None)
             except (CannotJoin, CannotListen, StorageError) as error:
-                raise OSError(str(error)) from error
+                raise OSError(f"{error}{_about_reloader(error)}") from error
             for note in (*unusual(start.config), *notes):
                 log.warning(note)
             self._node.start()
@@ -226,6 +230,18 @@ class RaftNode:
             bug = None if isinstance(error, StorageError) else error
             log.critical("node %d stops: %s", self.id, error, exc_info=bug)
             threading.Thread(target=self._stop, name="stop", daemon=True).start()
+
+
+def _about_reloader(error: Exception) -> str:
+    """A reloader runs the program a second time, in a child process with one of these variables."""
+    is_taken = isinstance(error, CannotListen) or isinstance(error.__context__, BlockingIOError)
+    for variable, (framework, switch) in _RELOADERS.items():
+        if is_taken and os.environ.get(variable) == "true":
+            return (
+                f". {framework}'s reloader runs this program twice, so its first process may have the node: switch the "
+                f"reloader off ({switch}), or start the node only if the variable {variable} is set"
+            )
+    return ""
 
 
 def _remove_quietly(client: Client, member: int) -> None:

@@ -85,6 +85,8 @@ def service_limits(config: NodeConfig) -> ServiceLimits:
         max_request_bytes=config.max_request_bytes,
         max_txn_ops=config.max_txn_ops,
         members=member_rules(config),
+        etcd_version=config.etcd_version,
+        nospace_alarm=config.nospace_alarm,
     )
 
 

@@ -30,11 +30,18 @@ def parse_seconds(text: str) -> float:
     return float(number) * multiplier / divisor
 
 
+def parse_whole(text: str) -> int:
+    """Also takes 8.589934592e+09, as Helm writes a large number. Raises ValueError."""
+    if re.fullmatch(r"[0-9.]+[eE]\+?[0-9]+", text) and float(text).is_integer():
+        return int(float(text))
+    return int(text)
+
+
 def parse_bytes(text: str) -> int:
     """Raises ValueError."""
     number, unit = _split(text, _BYTES)
     if not unit:
-        return int(number)
+        return parse_whole(number)
     size = float(number) * _BYTES[unit]
     if not size.is_integer():
         raise ValueError(f"not a whole number of bytes: {text}")

@@ -45,3 +45,8 @@ def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bo
 def version_of_operations(recorded: int) -> int:
     """The version that a member needs for all operations that may be in a log with this recorded version."""
     return max((row.version for row in OPERATIONS.values() if row.version <= recorded), default=0)
+
+
+ETCD_VERSION: Final = "3.5.27"
+"""The version of etcd that a member reports by default: the highest whose rules it keeps. Installers demand recent
+ones. From 3.5.28 on, MemberList would have to need a login, and Patroni before 4.1 could not connect."""

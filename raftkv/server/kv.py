@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.protocol import checks
-from raftkv.protocol.errors import ERRORS
+from raftkv.protocol.errors import ERRORS, NO_SPACE
 from raftkv.protocol.operations import Operation, Result, Status
 from raftkv.protocol.protobuf import only_header
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
@@ -45,9 +45,12 @@ class KV:
         max_operations: int,
         max_request_bytes: int = checks.MAX_REQUEST_BYTES,
         lacks_budget: Callable[[bool], bool] = lambda _: False,
+        raise_nospace: Callable[[Respond], None] | None = None,
     ) -> None:
         """`max_operations` is the most comparisons in a transaction, and the most operations in each of its branches.
-        `max_request_bytes` is the size of the largest write. For `lacks_budget` see `RangeReads`."""
+        `max_request_bytes` is the size of the largest write. For `lacks_budget` see `RangeReads`. `raise_nospace`
+        raises that alarm after a write has exceeded the quota, and calls its argument when it has finished."""
+        self._raise_nospace = raise_nospace
         self._backend = backend
         self.ranges = RangeReads(backend, sorter, run_in_background, lacks_budget)
         self._max_operations = max_operations
@@ -119,13 +122,18 @@ class KV:
             largest = self._max_request_bytes + _GRPC_BYTES
             respond(TOO_LARGE if size <= largest else too_large_message(size, largest))
             return
+        # A write that an alarm has refused must not raise it again: an operator may have disarmed it meanwhile.
+        raise_nospace = None if self._raise_nospace is None or self._has_nospace() else self._raise_nospace
 
         def on_outcome(outcome: Result | RpcError) -> None:
             if isinstance(outcome, RpcError):
                 self.failed_writes += 1
                 respond(outcome)
             elif outcome.status is Status.FAILED:
-                respond(ERRORS[outcome.value])
+                if raise_nospace is not None and ERRORS[outcome.value] is NO_SPACE and not self._has_nospace():
+                    raise_nospace(lambda _: respond(NO_SPACE))
+                else:
+                    respond(ERRORS[outcome.value])
             elif outcome.response is None:  # `Code.PUT`
                 respond(only_header(self._backend.encoded_header(outcome.revision)))
             elif isinstance(outcome.response, LargeResponse) and outcome.response.has_copies:
@@ -142,6 +150,10 @@ class KV:
             return self._with_header(read(machine), machine.revision)
 
         self._backend.read(read_with_header, caller, respond)
+
+    def _has_nospace(self) -> bool:
+        alarms = self._backend.host.state.alarms
+        return bool(alarms) and rpc.NOSPACE in [kind for _, kind in alarms.copy()]  # this copy is atomic
 
     def _read_copies(self, response: LargeResponse, revision: int, respond: Respond) -> None:
         response.read_copies()

@@ -18,6 +18,7 @@ from raftkv.protocol.operations import (
     find_refused,
 )
 from raftkv.protocol.requests import decode_request
+from raftkv.protocol.versions import ETCD_VERSION
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.server.member_rules import DEFAULT_RULES, MemberRules
@@ -55,6 +56,8 @@ class ServiceLimits(SizeLimits):
     """The largest write of etcd's API."""
     max_txn_ops: int = MAX_OPERATIONS
     members: MemberRules = DEFAULT_RULES
+    etcd_version: str = ETCD_VERSION
+    nospace_alarm: bool = False
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises

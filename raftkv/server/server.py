@@ -81,7 +81,10 @@ class Server:
         self._sorter = Sorter(machine, self.read_locally)
         largest = min(limits.max_request_bytes, limits.max_batch_bytes - ENCODING_BYTES)
         self.response_budget = budget = ResponseBudget(limits.max_unsent_bytes, limits.share_per_address)
-        self.kv = KV(self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget)
+        alarm = self._raise_nospace_alarm if limits.nospace_alarm else None
+        self.kv = KV(
+            self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm
+        )
         self.watches = EventHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
         self.leases = LeaseService(self.backend, self.kv, self.callers, self.link, self.read_locally, election_timeout)
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
@@ -137,11 +140,15 @@ class Server:
             request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.CORRUPT)
             self._write_as_member(request_operation(RequestKind.ALARM, request))
 
+    def _raise_nospace_alarm(self, done: Callable[[object], None]) -> None:
+        request = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=self.host.member_id, alarm=rpc.NOSPACE)
+        self._write_as_member(request_operation(RequestKind.ALARM, request), done)
+
     def _compact(self, revision: int) -> None:
         self._write_as_member(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=revision + 1)))
 
-    def _write_as_member(self, operation: Operation) -> None:
-        self.backend.write(operation, self.callers.this_member().revision, lambda _: None)
+    def _write_as_member(self, operation: Operation, done: Callable[[object], None] = lambda _: None) -> None:
+        self.backend.write(operation, self.callers.this_member().revision, done)
 
     # ---- regular work ------------------------------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import dataclasses
 import errno
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
@@ -38,11 +38,10 @@ METADATA: Final = "metadata"
 COMMITTED: Final = "committed"
 NESTED: Final = "member/raftkv"
 """Where `raftkv-etcd` keeps these files, within the directory that its user names."""
-LOST_AND_FOUND: Final = "lost+found"
-"""An ext file system has this directory at its root. So a data directory that is a mount point contains it."""
-_BEFORE_IDENTITY: Final = {LOCK, METADATA, IDENTITY, segment_name(1), LOST_AND_FOUND}
+_OF_VOLUMES: Final = ("lost+found", "@eaDir", "#recycle", "#snapshot", "$RECYCLE.BIN", "System Volume Information")
+_BEFORE_IDENTITY: Final = {LOCK, METADATA, IDENTITY, segment_name(1)}
 """What a directory without an identity may contain: the files of an interrupted first start, with or without
-TEMPORARY_SUFFIX, and LOST_AND_FOUND."""
+TEMPORARY_SUFFIX."""
 
 _OWN_DIRECTORY: Final = "give this node a directory of its own, or start the node to which it belongs"
 
@@ -120,6 +119,7 @@ class DataDirectory:
         """Called if the identity is missing. Raises if there is a file that an interrupted first start does not leave:
         it belongs to another program, or to a member that has lost its identity."""
         found = [n for n in names if n.removesuffix(TEMPORARY_SUFFIX) not in _BEFORE_IDENTITY and not is_quarantine(n)]
+        found = without_system_files(found)
         for name in found:
             if not is_data(name):
                 raise StorageError(f"{self.path}: holds {name!r}, but no identity of a node", "name an empty directory")
@@ -205,6 +205,12 @@ def is_data(name: str) -> bool:
     """Whether a running node writes a file of this name, other than the lock."""
     name = name.removesuffix(TEMPORARY_SUFFIX).removeprefix("new-")
     return name in (IDENTITY, METADATA, COMMITTED) or is_snapshot(name) or bool(segment_numbers([name]))
+
+
+def without_system_files(names: Iterable[str]) -> list[str]:
+    """Leave out what file systems, file servers and desktops put into an empty volume, such as .snapshot or .DS_Store.
+    No file of a node or of etcd is hidden."""
+    return [name for name in names if not name.startswith(".") and name not in _OF_VOLUMES]
 
 
 def files_of(directory: str) -> str:

@@ -101,6 +101,9 @@ def _options(request: pytest.FixtureRequest, common: dict[str, Any]) -> dict[str
 
 
 def _new_cluster(options: dict[str, Any]) -> RaftCluster:
+    from raftkv.protocol.platforms import require_posix
+
+    require_posix()
     from raftkv.local.forks import node_launcher
 
     node_launcher()  # call this first: the launcher's process starts up during the next import

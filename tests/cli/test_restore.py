@@ -315,6 +315,7 @@ def test_directory_that_is_not_empty_is_left_alone(admin: Admin, backup: Path):
 def test_restore_fills_the_top_of_a_mounted_volume(admin: Admin, backup: Path, driver: Driver):
     """It can't be replaced by another directory, and may have lost+found in it."""
     Path("volume/lost+found").mkdir(parents=True)
+    Path("volume/.snapshot").mkdir()
     before = Path("volume").stat().st_ino
     admin.done("restore", "backup", "1", *ADDRESSES, "--data-dir", "volume")
     assert Path("volume").stat().st_ino == before

@@ -31,6 +31,7 @@ from tests.support.fake_cluster import (
     then,
     wait_for,
 )
+from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import free_addresses, wait_until
 from tests.support.ways import UNLIKE
 
@@ -434,6 +435,7 @@ def test_leader_is_followed_though_the_known_member_was_started_with_other_names
     assert cluster.members[2].calls
 
 
+@needs_loopback_addresses
 def test_members_started_with_different_lists_are_named(cluster: FakeCluster) -> None:
     """They may belong to two clusters, so the leader of one must not get the writes for the other."""
     cluster.elect(2)

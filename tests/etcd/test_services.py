@@ -15,6 +15,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.http_errors import raises_status
 from tests.support.long_tests import slow_test
+from tests.support.platforms import needs_linux
 from tests.support.processes import Cluster, free_port, wait_until
 
 PUT, DELETE = 0, 1
@@ -80,6 +81,7 @@ def _is_compacted(calls, revision):
     return False
 
 
+@needs_linux
 def test_idle_watch_uses_little_processor_time(cluster, follower):
     def cpu_seconds():
         fields = Path(f"/proc/{cluster.followers()[0].pid}/stat").read_text().rpartition(")")[2].split()

@@ -13,6 +13,7 @@ import pytest
 from raftkv import Client
 from raftkv.local.calls import call
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import ROOT, free_port
 
 
@@ -37,6 +38,7 @@ def node(directory, *words: str):
             process.terminate()
 
 
+@needs_loopback_addresses
 def test_node_listens_elsewhere_than_its_address_says(tmp_path):
     """As with address translation. Nothing listens on port 1 of 127.0.0.2."""
     port = free_port()
@@ -49,6 +51,7 @@ def test_node_listens_elsewhere_than_its_address_says(tmp_path):
 
 
 @needs_ipv6
+@needs_loopback_addresses
 def test_port_alone_listens_on_all_addresses(tmp_path):
     port = free_port()
     with node(tmp_path, "1", "127.0.0.2:1", "--listen", f":{port}") as process:

@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
+from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import Node, free_port, wait_until
 from tests.support.rolling import Writers, has_caught_up
 
@@ -32,6 +33,7 @@ def start(cluster, tmp_path):
     return start
 
 
+@needs_loopback_addresses
 def test_node_does_not_start_with_the_certificate_of_another_host(cluster, start):
     start(cluster[1], "127.0.0.12", wait=False)
     finished = cluster[1].wait(60)
@@ -43,6 +45,7 @@ def test_node_does_not_start_with_the_certificate_of_another_host(cluster, start
 
 
 @slow_test
+@needs_loopback_addresses
 def test_member_that_was_down_follows_a_leader_that_was_added_meanwhile(cluster, start):
     for node in cluster.nodes:
         start(node)
@@ -65,6 +68,7 @@ def test_member_that_was_down_follows_a_leader_that_was_added_meanwhile(cluster,
 
 
 @slow_test
+@needs_loopback_addresses
 def test_member_that_was_removed_while_it_was_down_learns_of_it_though_its_certificate_is_refused(cluster, start):
     for node in cluster.nodes:
         start(node)
@@ -80,6 +84,7 @@ def test_member_that_was_removed_while_it_was_down_learns_of_it_though_its_certi
 
 
 @slow_test
+@needs_loopback_addresses
 def test_running_cluster_changes_to_tls_without_a_failed_call(cluster, start):
     cluster.start()
     for plain in ("on", "off"):

@@ -16,6 +16,7 @@ from raftkv import Error
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import slow_test
 from tests.support.plain_caller import PlainCaller
+from tests.support.platforms import needs_linux, needs_loopback_addresses
 from tests.support.processes import Cluster, unexpected_in
 from tests.support.settings import STEADY
 
@@ -25,6 +26,7 @@ def open_files(pid: int) -> int:
 
 
 @slow_test
+@needs_linux
 def test_a_node_raises_its_limit_of_file_descriptors(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, is_forked=False)  # so that it inherits the limit
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -37,6 +39,7 @@ def test_a_node_raises_its_limit_of_file_descriptors(make_cluster: MakeCluster) 
 
 
 @pytest.mark.builtin_transport  # grpcio does not close idle connections
+@needs_linux
 def test_a_node_without_free_file_descriptors_loses_nothing_and_recovers(
     make_cluster: MakeCluster,
 ) -> None:
@@ -139,6 +142,8 @@ def test_many_values_of_the_largest_size_are_replicated(make_cluster: MakeCluste
 
 @slow_test
 @pytest.mark.builtin_transport  # grpcio does not count connections
+@needs_loopback_addresses
+@needs_linux
 def test_one_address_leaves_connections_to_others_if_there_are_few(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, is_forked=False)
     cluster[1].start(open_files=200)  # half of them are for connections

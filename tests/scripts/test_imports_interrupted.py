@@ -50,7 +50,7 @@ def ctrl_c_at_the_import_of(module: str, directory: Path) -> dict[str, str]:
 
 @pytest.mark.parametrize(
     ("name", "package", "status"),
-    [("client.py", "google", 130), ("storage.py", "google_crc32c", 130), ("raft_node.py", "google", 0)],
+    [("client.py", "google", 130), ("storage.py", "fastcrc", 130), ("raft_node.py", "google", 0)],
 )
 def test_ctrl_c_during_the_imports_ends_a_program_silently(
     name: str, package: str, status: int, tmp_path: Path
@@ -97,7 +97,7 @@ def test_a_program_whose_ctrl_c_is_ignored_goes_on_ignoring_it(tmp_path: Path) -
     [
         ("raftkv playground --no-browser", "h11"),
         ("raftkv playground --no-browser", "bcrypt"),
-        ("raftkv serve", "google_crc32c"),
+        ("raftkv serve", "fastcrc"),
         ("raftkv GET k", "google"),
         ("raftkv cert user ann", "cryptography"),
         ("raftkv-node 1 127.0.0.1:1", "h11"),

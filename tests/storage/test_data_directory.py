@@ -50,8 +50,9 @@ def test_directory_and_its_parents_are_made_for_the_owner_only(tmp_path):
     assert {name.stat().st_mode & 0o777 for name in (tmp_path / "data" / "node-1").iterdir()} == {0o600}
 
 
-def test_empty_directory_is_accepted_even_at_the_top_of_a_file_system(tmp_path):
-    (tmp_path / "lost+found").mkdir()
+@pytest.mark.parametrize("name", ["lost+found", ".snapshot", ".DS_Store", ".zfs", "@eaDir"])
+def test_empty_directory_is_accepted_even_at_the_top_of_a_file_system(tmp_path, name):
+    (tmp_path / name).mkdir()
     open_files(tmp_path).close()
     open_files(tmp_path).close()
 

@@ -5,6 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
+
 from raftkv.node.certificates import new_ca, new_certificate
 from raftkv.rpc.tls.files import Pair, PemFile
 from raftkv.rpc.tls.server import ClientAccess, ServerTls
@@ -40,6 +44,16 @@ class Authority:
         files = Files(*(self._folder / f"{name}-{self._count}.{end}" for end in ("crt", "key")))
         files.cert.write_bytes(made.certificate_pem())
         files.key.write_bytes(made.key_pem(password))
+        return files
+
+    def issue_without_digital_signature(self, name: str) -> Files:
+        files = self.issue(name)
+        old = x509.load_pem_x509_certificate(files.cert.read_bytes())
+        kept = [each for each in old.extensions if not isinstance(each.value, x509.KeyUsage)]
+        times = old.not_valid_before_utc, old.not_valid_after_utc
+        builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), old.serial_number, *times, kept)
+        builder = builder.add_extension(x509.KeyUsage(False, False, True, True, *[False] * 5), critical=False)
+        files.cert.write_bytes(builder.sign(self.own.key, SHA256()).public_bytes(Encoding.PEM))
         return files
 
 

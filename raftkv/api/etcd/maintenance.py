@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from raftkv.api.etcd.database.auth_buckets import auth_buckets
 from raftkv.api.etcd.database.bolt_file import MAX_KEY_BYTES, Buckets, encode_database
 from raftkv.api.etcd.database.contents import DatabaseContents, changes_in, copy_at, encode_revision, hash_of
-from raftkv.api.etcd_names import VERSION, alarm_name
+from raftkv.api.etcd_names import alarm_name
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import NotLeader, NotTransferred, Transferred, TransferRequest
 from raftkv.rpc import StatusCode
@@ -38,6 +38,7 @@ class Maintenance:
     def __init__(self, server: Server) -> None:
         self._host = server.host
         self._rules = server.limits.members
+        self._version = server.limits.etcd_version
         self._backend = server.backend
         self._kv = server.kv
         self._read_locally = server.read_locally
@@ -52,7 +53,7 @@ class Maintenance:
         respond(
             rpc.StatusResponse(
                 header=self._backend.header(counts.revision),
-                version=VERSION,
+                version=self._version,
                 dbSize=max(counts.database_bytes, 1),
                 dbSizeInUse=max(counts.database_bytes, 1),
                 dbSizeQuota=counts.quota_bytes,
@@ -151,8 +152,8 @@ class Maintenance:
         for blob in _blobs_of(pages):
             digest.update(blob)
             remaining -= len(blob)
-            yield rpc.SnapshotResponse(header=header, remaining_bytes=remaining, blob=blob, version=VERSION)
-        yield rpc.SnapshotResponse(header=header, blob=digest.digest(), version=VERSION)
+            yield rpc.SnapshotResponse(header=header, remaining_bytes=remaining, blob=blob, version=self._version)
+        yield rpc.SnapshotResponse(header=header, blob=digest.digest(), version=self._version)
 
 
 def _blobs_of(pages: Iterator[bytes]) -> Iterator[bytes]:

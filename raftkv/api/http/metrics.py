@@ -13,10 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raftkv.api.etcd_names import CLUSTER_VERSION, VERSION, alarm_name
+from raftkv.api.etcd_names import alarm_name, cluster_version
 from raftkv.api.http.activity_metrics import HealthChecks, of_activity
 from raftkv.api.http.certificates import expiry_times
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, page, untyped
+from raftkv.protocol.platforms import has_pure_python_protobuf
 from raftkv.rpc.counting.tally import Tally
 from raftkv.server.failures import go_name
 from raftkv.server.server import Server
@@ -72,7 +73,7 @@ class Metrics:
         yield from self._of_node()
         yield from self._of_calls()
         yield _of_certificates(self._certificates)
-        yield from _of_process(self._started_at)
+        yield from _of_process(self._started_at, self._server.limits.etcd_version)
 
     def _of_raft(self) -> Iterator[Metric]:
         status = self._host.status()
@@ -196,12 +197,14 @@ def _of_certificates(files: Mapping[str, Path]) -> Metric:
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
-def _of_process(started_at: float) -> Iterator[Metric]:
+def _of_process(started_at: float, etcd_version: str) -> Iterator[Metric]:
     yield gauge("raftkv_build_info", {labels(version=__version__): 1}, "1, with the version of this program.")
+    slow = "1 if protobuf runs without its C extension, and takes many times as long; else 0."
+    yield gauge("raftkv_pure_python_protobuf", int(has_pure_python_protobuf()), slow)
     served = "1, with the version of etcd whose API this member serves."
-    yield gauge("etcd_server_version", {labels(server_version=VERSION): 1}, served)
+    yield gauge("etcd_server_version", {labels(server_version=etcd_version): 1}, served)
     seen = "1, with the cluster version that etcd's clients see."
-    yield gauge("etcd_cluster_version", {labels(cluster_version=CLUSTER_VERSION): 1}, seen)
+    yield gauge("etcd_cluster_version", {labels(cluster_version=cluster_version(etcd_version)): 1}, seen)
     usage = resource.getrusage(resource.RUSAGE_SELF)
     yield counter("process_cpu_seconds_total", usage.ru_utime + usage.ru_stime, "The processor time of this process.")
     yield gauge("process_start_time_seconds", started_at, "When this process started, in seconds since 1970.")

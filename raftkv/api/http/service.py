@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import resource
 from collections.abc import Mapping, Sequence
 from functools import partial
 
 from raftkv.api.admission import KINDS
-from raftkv.api.etcd_names import CLUSTER_VERSION, VERSION
+from raftkv.api.etcd_names import cluster_version
 from raftkv.api.http.gateway import PREFIXES, Gateway
 from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.metrics import Metrics
@@ -42,7 +43,7 @@ class HttpApi:
         self._metrics = metrics
         probes = Probes(server, metrics.health_checks)
         self._monitoring: dict[str, Handle] = {"/metrics": self._show_metrics, **probes.pages}
-        self.pages = {"/version": _show_version, **self._monitoring, **more_pages}
+        self.pages = {"/version": self._show_version, "/debug/vars": _show_variables, **self._monitoring, **more_pages}
         self._max_body_bytes = max(MAX_BODY_BYTES, 2 * server.limits.max_request_bytes)  # base64 and JSON take more
 
     def begin_http1(self, connection: ServerConnection) -> Http1Connection:
@@ -98,10 +99,16 @@ class HttpApi:
     def _show_metrics(self, _: HttpRequest, response: Response) -> None:
         response.respond(200, self._metrics.text().encode(), "text/plain; version=0.0.4; charset=utf-8")
 
+    def _show_version(self, _: HttpRequest, response: Response) -> None:
+        version = self._server.limits.etcd_version
+        versions = {"etcdserver": version, "etcdcluster": cluster_version(version)}
+        response.respond(200, json.dumps(versions, separators=(",", ":")).encode())
 
-def _show_version(_: HttpRequest, response: Response) -> None:
-    versions = {"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}
-    response.respond(200, json.dumps(versions, separators=(",", ":")).encode())
+
+def _show_variables(_: HttpRequest, response: Response) -> None:
+    """Go's expvar. It needs no login, so `cmdline` lacks the arguments: they may be those of any program."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    response.respond(200, json.dumps({"cmdline": ["raftkv"], "file_descriptor_limit": limit}).encode())
 
 
 def _refuse(_: HttpRequest, response: Response) -> None:

@@ -12,6 +12,7 @@ completes it.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import shutil
@@ -22,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.restore import UNFINISHED
-from raftkv.storage.data_directory import IDENTITY, LOCK, NESTED, is_data, make_directories
+from raftkv.storage.data_directory import IDENTITY, LOCK, NESTED, is_data, make_directories, without_system_files
 from raftkv.storage.disk import OS_DISK, Disk, disk_errors, replace_file
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.interface import StorageError
@@ -78,21 +79,33 @@ class MemberDirectory:
     def _etcds_files(self) -> list[Path]:
         found = [folder / name for folder in (self.database.parent, self.wal) for name in _names(folder)]
         ours = [self.database] if self._has_placeholder() else []
-        return [path for path in found if path not in ours and path.name not in ("db.tmp", "lost+found")]
+        return [path for path in found if path not in ours and path.name != "db.tmp"]
 
     def mark(self, is_forced: bool) -> None:
         """Write what launchers take for the sign of a member: without it, they wipe the directory or add the member
         again. The placeholder also keeps etcd from beginning an empty cluster here."""
         with disk_errors(str(self.path)), self._stopped(self.files):
             for folder in self.files, self.database.parent, self.wal:
-                if not folder.exists():
+                if not os.path.lexists(folder):
                     make_directories(self._disk, os.path.abspath(folder))
+            self._guard_against_etcdbrctl()
             if not self.database.exists():
                 self._write_placeholder()
             if is_forced and not self.forced.exists():
                 replace_file(self._disk, str(self.forced), b"").close()
             elif self.forced.exists() and not is_forced:
                 self._disk.remove(str(self.forced))
+                self._disk.sync_directory(str(self.member))
+
+    def _guard_against_etcdbrctl(self) -> None:
+        """Gardener's `etcdbrctl initialize` deletes a directory in which etcd's files are missing or invalid, but stops
+        if it can't tell. So `wal` becomes a link to itself where the directory has Gardener's name, or that tool's file
+        beside it. Elsewhere it has to stay a folder: RKE2 asks for one."""
+        path = self.path.absolute()
+        if (path.name == "new.etcd" or os.path.exists(path.parent / "safe_guard")) and not self.wal.is_symlink():
+            with suppress(OSError):  # the file system has no links
+                self.wal.rmdir()
+                self.wal.symlink_to(self.wal.name)
                 self._disk.sync_directory(str(self.member))
 
     def _write_placeholder(self) -> None:
@@ -174,9 +187,11 @@ class MemberDirectory:
 
 def _names(directory: Path) -> list[str]:
     try:
-        return os.listdir(directory)
-    except FileNotFoundError:
-        return []
+        return without_system_files(os.listdir(directory))
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.ELOOP):
+            return []
+        raise
 
 
 def _begins_with(path: Path, *beginnings: bytes) -> bool:

@@ -63,6 +63,10 @@ def _tls_version(text: str) -> str:
     return text.removeprefix("TLS")
 
 
+def _each(kind: str) -> Callable[[str], str]:
+    return lambda names: ",".join(kind + name.strip() for name in names.split(","))
+
+
 def _security(flags: str, words: str, setting: str = "", convert: Callable[[str], str] = str) -> FlagRow:
     return FlagRow(flags, words, setting, convert, is_security=True)
 
@@ -93,9 +97,7 @@ HONOURED: Final = (
     ),
     FlagRow("heartbeat-interval=MS", "how often the leader contacts a follower", "HEARTBEAT_INTERVAL", _milliseconds),
     FlagRow("election-timeout=MS", "how long a follower waits for a leader", "ELECTION_TIMEOUT", _milliseconds),
-    FlagRow(
-        "quota-backend-bytes=N", "the limit of all keys and values, which are in memory", "MAX_STATE_BYTES", _quota
-    ),
+    FlagRow("quota-backend-bytes=N", "the limit of all keys and values; raises NOSPACE", "MAX_STATE_BYTES", _quota),
     FlagRow("max-request-bytes=N", "the largest write. `MAX_BATCH_BYTES` grows with it", "MAX_REQUEST_BYTES"),
     FlagRow("max-txn-ops=N", "the most operations in a transaction", "MAX_TXN_OPS"),
     FlagRow(
@@ -131,8 +133,8 @@ HONOURED: Final = (
     _security("peer-client-cert-auth", "members with a CA always check each other's certificates"),
     _security("peer-crl-file=FILE", "the revoked certificates of members", "PEER_TLS_CRL"),
     _security("peer-skip-client-san-verification", "any certificate of the members' CA is a member's"),
-    _security("peer-cert-allowed-cn=NAME", "the one common name of all members", "PEER_TLS_NAME", "CN:{}".format),
-    _security("peer-cert-allowed-hostname=NAME", "or one alternative name of all", "PEER_TLS_NAME", "SAN:{}".format),
+    _security("peer-cert-allowed-cn=NAMES", "a member needs one of these common names", "PEER_TLS_NAME", _each("CN:")),
+    _security("peer-cert-allowed-hostname=NAMES", "or one of these alternative names", "PEER_TLS_NAME", _each("SAN:")),
     _security("tls-min-version=VERSION", "`TLS1.2` or `TLS1.3`", "TLS_MIN_VERSION", _tls_version),
     _security("tls-max-version=VERSION", "likewise", "TLS_MAX_VERSION", _tls_version),
     _security("cipher-suites=NAMES", "only these suites of TLS 1.2, as far as a node offers them", "TLS_CIPHERS"),
@@ -208,6 +210,9 @@ SECTIONS: Final = {"Honoured": HONOURED, "Accepted without effect": WITHOUT_EFFE
 _FLAGS: Final = [(flag, row) for rows in SECTIONS.values() for row in rows for flag in row.flags.split()]
 ROWS: Final = {flag.partition("=")[0]: row for flag, row in _FLAGS}
 """Name of a flag -> its row."""
+NUMBERS: Final = frozenset(
+    flag.partition("=")[0] for flag, _ in _FLAGS if re.search("=(N|MS|SECONDS|YEARS|TIME)$", flag)
+)
 SWITCHES: Final = frozenset(flag for flag, _ in _FLAGS if "=" not in flag)
 
 _USAGE: Final = """\

@@ -15,7 +15,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from raftkv.api.etcd_names import VERSION
 from raftkv.cli import node as node_program
 from raftkv.cli.arguments import SET_ADDRESSES, WrongUsage, version
 from raftkv.cli.etcd import members, recovery, settings
@@ -56,7 +55,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         if flags.is_set("help"):
             return print_result(help_text(), _CANNOT_WRITE)
         if flags.is_set("version"):  # launchers read the first line
-            return print_result(f"etcd Version: {VERSION}\nraftkv Version: {version()}", _CANNOT_WRITE)
+            reported = settings.reported_version(os.environ)
+            return print_result(f"etcd Version: {reported}\nraftkv Version: {version()}", _CANNOT_WRITE)
         arguments, config = _translate(flags)
         outputs = open_outputs(flags)
         MemberDirectory(arguments.data_dir).mark(flags.is_set("force-new-cluster"))

@@ -60,6 +60,7 @@ def _read_restored(directory: MemberDirectory, wal: Path) -> Restored | None:
 
 
 def _how_to_move_in(directory: MemberDirectory, flags: Flags) -> str:
+    aside = str(directory.path / "etcd-member")
     words = ["--name", flags.get("name", DEFAULT_NAME), "--data-dir", str(directory.path)]
     if listed := flags.get("initial-cluster"):
         words += ["--initial-cluster", listed, "--together"]
@@ -67,8 +68,9 @@ def _how_to_move_in(directory: MemberDirectory, flags: Flags) -> str:
         words += ["--initial-advertise-peer-urls", advertised]
     return (
         f"{directory.path}: holds etcd's data, which are left untouched, since its database may lack the newest "
-        f"writes; to bring them in, save a snapshot with `etcdctl snapshot save etcd.db`, move {directory.member} "
-        f"aside, and run `etcdutl snapshot restore` or `raftkv restore etcd.db {shlex.join(words)}`"
+        f"writes; to bring them in, run `mv {shlex.join([str(directory.member), aside])}` and "
+        f"`raftkv restore {shlex.join([aside, *words])}`; several members need copies of the same folder, or the same "
+        "file of `etcdctl snapshot save` in its place"
     )
 
 

@@ -49,8 +49,8 @@ def for_members(flags: Flags, urls: Sequence[str], scheme: str) -> dict[str, str
     elif not any(url.startswith(SECURE) for url in urls):
         _refuse_any(flags, (*_PEER_FILES, "peer-trusted-ca-file", *_PEER_CHECKS), "listen-peer-urls")
         return {"PEER_TLS": "off"}
-    if "," in ",".join(filter(None, map(flags.get, _PEER_NAMES))):
-        raise WrongUsage(f"--{' and --'.join(_PEER_NAMES)} may have only one name: give it to all certificates")
+    if all(map(flags.is_set, _PEER_NAMES)):
+        raise WrongUsage(f"{' and '.join(map(flags.spelling, _PEER_NAMES))} exclude each other: keep one")
     for name in filter(flags.is_set, _PEER_CHECKS):
         _require(flags, "peer-trusted-ca-file", flags.spelling(name))
     settings = {"PEER_TLS": "on"}

@@ -22,6 +22,7 @@ from raftkv.node.joining import NotAMember
 from raftkv.protocol.checks import ENCODING_BYTES
 
 _DEFAULT_CLIENT_URL: Final = "http://localhost:2379"
+_DEFAULTS: Final = {"LOG_FORMAT": "json", "DB_SIZE_WITH_HISTORY": "on", "NOSPACE_ALARM": "on"}
 _NOTABLE: Final = ("enable-v2", "enable-v2v3", "wal-dir")
 """Flags without effect that get a warning of their own."""
 _PORT_0: Final = re.compile(r"(https?://[^,/]*):0\b")
@@ -80,12 +81,24 @@ def node_config(flags: Flags, peers: Sequence[Peer], environment: Mapping[str, s
                 raise _invalid(flags, name) from None
     settings |= _for_history(flags) | security.for_tokens(flags) | _for_clients(flags) | _for_members(flags, peers)
     _lower_limits(flags, settings)
-    variables = {PREFIX + key: text for key, text in settings.items() if text}
-    limits = _limits_for_requests(settings.get("MAX_REQUEST_BYTES", ""))
-    defaults = {
-        PREFIX + key: text for key, text in {"LOG_FORMAT": "json", "DB_SIZE_WITH_HISTORY": "on", **limits}.items()
-    }
-    return load_config(Path(environment.get(f"{PREFIX}CONFIG") or os.devnull), {**defaults, **environment, **variables})
+    defaults = _DEFAULTS | _limits_for_requests(settings.get("MAX_REQUEST_BYTES", ""))
+    variables = {**_as_variables(defaults), **environment, **_as_variables(settings)}
+    return load_config(_settings_file(environment), variables)
+
+
+def reported_version(environment: Mapping[str, str]) -> str:
+    """The setting ETCD_VERSION, for launchers that ask for it without flags. Other settings may need those."""
+    with suppress(ConfigError):
+        return load_config(_settings_file(environment), environment).etcd_version
+    return environment.get(f"{PREFIX}ETCD_VERSION") or NodeConfig().etcd_version
+
+
+def _as_variables(settings: Mapping[str, str]) -> dict[str, str]:
+    return {PREFIX + key: text for key, text in settings.items() if text}
+
+
+def _settings_file(environment: Mapping[str, str]) -> Path:
+    return Path(environment.get(f"{PREFIX}CONFIG") or os.devnull)
 
 
 def in_etcds_terms(flags: Flags, said: Exception | str) -> str:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from raftkv.cli.arguments import WrongUsage
-from raftkv.cli.etcd.flags import ROWS, SWITCHES, flag_of, plain_name
+from raftkv.cli.etcd.flags import NUMBERS, ROWS, SWITCHES, flag_of, plain_name
 from raftkv.cli.etcd.members import DEFAULT_NAME
+from raftkv.node.units import parse_whole
 
 _ASKING: Final = ("h", "help", "version")
 _TRUTH: Final = {
@@ -65,6 +67,9 @@ class Flags:
             if value.lower() not in _TRUTH:
                 raise WrongUsage(f"{spelling} must be true or false, not {value!r}")
             value = _TRUTH[value.lower()]
+        elif name in NUMBERS:
+            with suppress(ValueError):  # it has a unit, or is reported later
+                value = str(parse_whole(value))
         self.values.pop(name, None)
         if value:
             self.values[name], self.spellings[name] = value, spelling
@@ -126,9 +131,11 @@ def _replace_by_file(others: Flags, path: str) -> Flags:
 def _read_file(path: str) -> Flags:
     import yaml  # here, because the import takes 20 ms
 
+    # Both leave all values as text. etcd's parser is a port of the one in C, which also takes tabs between words.
+    loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
     try:
         with open(path, "rb") as file:
-            document = yaml.load(file, yaml.BaseLoader) or {}  # this loader leaves all values as text
+            document, *others = [*filter(None, yaml.load_all(file, loader))] or [{}]
     except OSError as error:
         raise WrongUsage(f"{path}: cannot be read: {error.strerror}") from None
     except (yaml.YAMLError, RecursionError) as error:
@@ -136,10 +143,12 @@ def _read_file(path: str) -> Flags:
     if not isinstance(document, dict):
         raise WrongUsage(f"{path}: must have lines such as `name: default`")
     flags, unknown = Flags(), []
+    if others:
+        flags.warnings.append(f"only the first document in {path} counts, as in etcd: remove the line --- after it")
     for name, value, key in _entries(document):
         if isinstance(value, list) and all(isinstance(item, str) for item in value):
             value = ",".join(value)
-        if value in ("", "~", "null"):
+        if value in ("", "~", "null", "Null", "NULL"):
             continue
         if name not in ROWS:
             if "-transport-" in key:  # it may be a misspelled demand for TLS
@@ -156,10 +165,18 @@ def _read_file(path: str) -> Flags:
 
 def _entries(document: Mapping[str, object]) -> Iterator[tuple[str, object, str]]:
     """Yield the name of the flag, the value and the key of each entry, also of those in sections."""
-    for key, value in document.items():
+    for key, value in _merged(document).items():
         if key in _SECTIONS and isinstance(value, dict):
-            for inner, text in value.items():
+            for inner, text in _merged(value).items():
                 name = _SECTIONS[key] + inner
                 yield _RENAMED.get(name, name), text, f"{key}.{inner}"
         else:
             yield plain_name(key), value, key
+
+
+def _merged(mapping: Mapping[str, object]) -> dict[str, object]:
+    """Resolve YAML's `<<: *anchor`, with which both sections for TLS can share their files."""
+    shared = mapping.get("<<")
+    if not isinstance(shared, dict):
+        return dict(mapping)
+    return _merged(shared) | {key: value for key, value in mapping.items() if key != "<<"}

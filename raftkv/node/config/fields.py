@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.node.paths import parse_path
-from raftkv.node.units import parse_bytes, parse_seconds
+from raftkv.node.units import parse_bytes, parse_seconds, parse_whole
 from raftkv.protocol.addresses import AddressError, check_address
 from raftkv.protocol.endpoints import parse_endpoints, split_list
 
@@ -61,9 +61,9 @@ def choice(choices: Sequence[str], words: str) -> Any:
     return _field(choices[0], "choice", words, choices=tuple(choices))
 
 
-def text(words: str) -> Any:
-    """Any `str`, empty by default."""
-    return _field("", "text", words)
+def text(words: str, default: str = "") -> Any:
+    """Any `str`."""
+    return _field(default, "text", words)
 
 
 def address(words: str) -> Any:
@@ -105,14 +105,14 @@ def parse(key: str, field: Field[Any], written: str) -> Any:
     value: Any
     try:
         if kind == "number":
-            plain = int if isinstance(field.default, int) else float
+            plain = parse_whole if isinstance(field.default, int) else float
             value = {"seconds": parse_seconds, "bytes": parse_bytes}.get(unit, plain)(written)
         elif kind == "switch":
             value = configparser.ConfigParser.BOOLEAN_STATES[written.lower()]
         elif kind == "file":
             value = _readable(key, written) if written else None
         else:
-            value = written.lower() if kind == "choice" else written
+            value = written.lower() if kind == "choice" else written or field.default
     except ConfigError:
         raise
     except (ValueError, KeyError):

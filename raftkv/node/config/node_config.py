@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,6 +29,7 @@ from raftkv.node.config.fields import (
 from raftkv.protocol.checks import ENCODING_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
 from raftkv.protocol.endpoints import parse_endpoints, split_list
 from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
+from raftkv.protocol.versions import ETCD_VERSION
 
 _ONE_OPERATION_BYTES: Final = len(encode_batch(Batch([Operation(Code.SET)])))
 """The size of a batch with one operation, without its key and values."""
@@ -42,6 +44,7 @@ class NodeConfig:
 
     # Addresses
     name: str = text("this member's name in etcd's list of members")
+    etcd_version: str = text("the version of etcd that this member reports", ETCD_VERSION)
     listen: str = addresses("where this node listens, if others reach it elsewhere")
     client_listen: str = endpoints("where it listens for clients, apart from the members")
     client_advertise: str = endpoints("where clients reach it, if that is elsewhere")
@@ -109,6 +112,7 @@ class NodeConfig:
     max_history_revisions: int = number(1_000_000_000, 1, 1_000_000_000_000, "the same in revisions", "revisions")
     compaction_revisions: int = number(0, 0, 1_000_000_000_000, "compact to so many every 5 min; 0: never", "revisions")
     db_size_with_history: bool = switch(False, "whether the size that etcd's API reports includes the history")
+    nospace_alarm: bool = switch(False, "on: a full store raises etcd's alarm NOSPACE")
     watch_progress_interval: float = seconds(5.0, 0.01, 86400, "how often a quiet watch is told the revision")
 
     # Users
@@ -160,6 +164,8 @@ class NodeConfig:
     def __post_init__(self) -> None:
         for name, field in FIELDS.items():
             check(name.upper(), field, getattr(self, name))
+        if not re.fullmatch(r"3\.[0-9]+\.[0-9]+", self.etcd_version):
+            raise ConfigError(f"ETCD_VERSION must be a version such as {ETCD_VERSION}, not {self.etcd_version!r}")
         self._check_contradictions()
         self._check_ports()
         self._check_transport()

@@ -7,6 +7,7 @@ from typing import Final
 from raftkv.node.config.fields import MIB, other_unit
 from raftkv.node.config.node_config import FIELDS, NodeConfig
 from raftkv.node.units import show_seconds
+from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE, has_pure_python_protobuf
 
 _USUAL: Final = {
     "lease_duration": (0.02, 10, "after a leader has failed, writes may have to wait for that long"),
@@ -24,7 +25,7 @@ _USUAL: Final = {
 
 
 def unusual(config: NodeConfig) -> list[str]:
-    """Return a line for each setting whose value is allowed but unusual."""
+    """Return a line for each setting whose value is allowed but unusual, and for a slow installation."""
     lines = []
     for name, (low, high, meaning) in _USUAL.items():
         value, unit = getattr(config, name), FIELDS[name].metadata["unit"]
@@ -37,4 +38,6 @@ def unusual(config: NodeConfig) -> list[str]:
             "TRANSPORT = grpcio means that metrics, health checks over HTTP, JSON and the web page need a port of "
             "their own: they are off until HTTP_LISTEN is set"
         )
+    if has_pure_python_protobuf():
+        lines.append(f"{PURE_PYTHON}; {PURE_PYTHON_ADVICE}")
     return lines

@@ -30,6 +30,14 @@ _SELF_SIGNED: Final = 18
 """OpenSSL's X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT. Go leaves the authority key identifier out of a certificate with
 its CA's subject, and without it OpenSSL looks for no other issuer."""
 _SAME_SUBJECT: Final = "the same subject as its CA, which OpenSSL takes for self-signed (give it another common name)"
+_WRONG_PURPOSE: Final = 26
+"""X509_V_ERR_INVALID_PURPOSE. Go ignores the key usage, which RFC 8446 (4.4.2.2) demands. `ssl` can't leave out this
+check alone."""
+_USAGES: Final = (
+    "a key usage must include digitalSignature, which etcd does not check, and an extended key usage clientAuth for a "
+    "client, serverAuth for a server, and both for a member"
+)
+_HINTS: Final = {_SELF_SIGNED: f", or it has {_SAME_SUBJECT}", _WRONG_PURPOSE: f" ({_USAGES})"}
 
 
 def offered_suites(names: Iterable[str]) -> tuple[str, ...]:
@@ -92,11 +100,12 @@ def certificates_of(
 def why_refused(error: ssl.SSLError) -> str:
     """Why a certificate can't be used. (Not all of these errors are an SSLCertVerificationError.)"""
     reason = str(getattr(error, "verify_message", "")).rstrip(".") or reason_of(error)
-    return f"{reason}, or it has {_SAME_SUBJECT}" if seems_self_signed(error) else reason
+    return reason + hint_for(error)
 
 
-def seems_self_signed(error: ssl.SSLError) -> bool:
-    return getattr(error, "verify_code", 0) == _SELF_SIGNED
+def hint_for(error: ssl.SSLError) -> str:
+    """The end of a sentence about a certificate that OpenSSL refuses although Go may accept it; else empty."""
+    return _HINTS.get(getattr(error, "verify_code", 0), "")
 
 
 def explain(error: ssl.SSLError) -> str:
@@ -106,5 +115,6 @@ def explain(error: ssl.SSLError) -> str:
     reason = reason_of(error)
     alert = re.match(r"(?:tlsv1\d*|sslv3) alert (.*)", reason)
     if alert:
-        return f"the server refuses the TLS connection: {alert[1]}"
+        hint = _HINTS[_WRONG_PURPOSE] if alert[1] == "unsupported certificate" else ""
+        return f"the server refuses the TLS connection: {alert[1]}{hint}"
     return f"the server does not speak TLS correctly: {reason}"

@@ -5,6 +5,7 @@ A server has to do this itself for its clients' certificates: `ssl` has no funct
 
 from __future__ import annotations
 
+import re
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
@@ -41,11 +42,12 @@ def is_for_host(certificate: Certificate, host: str) -> bool:
 
 def has_name(certificate: Certificate, name: str) -> bool:
     """Like `is_for_host`, but the common name counts too: as a pattern only if there is no alternative host name.
-    With one of NAME_KINDS before the name, only names of that kind count."""
+    With one of NAME_KINDS before the name, only names of that kind count. Of a list of these, such as
+    `CN:a,CN:b`, one is enough. Any other comma is part of a name."""
     common = common_name(certificate)
     if name.startswith(NAME_KINDS):
-        kind, _, name = name.partition(":")
-        return bool(name) and (common == name if kind == "CN" else is_for_host(certificate, name))
+        listed = (each.split(":", 1) for each in re.split(rf",\s*(?={'|'.join(NAME_KINDS)})", name))
+        return any(one and (common == one if kind == "CN" else is_for_host(certificate, one)) for kind, one in listed)
     return is_for_host(certificate, name) or (common == name if _names(certificate, "DNS") else _fits(common, name))
 
 

@@ -19,8 +19,8 @@ from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.contexts import (
     DEFAULT_POLICY,
     Policy,
+    hint_for,
     own_certificate,
-    seems_self_signed,
     server_context,
     why_refused,
 )
@@ -74,8 +74,8 @@ class ClientAccess:
         self._next_note = 0.0
 
     def note_failure(self, error: ssl.SSLError) -> None:
-        """Log the one cause that a client can't tell from the alert that it gets, at most once a minute."""
-        if seems_self_signed(error) and time.monotonic() >= self._next_note:
+        """Log the causes that a client can't tell from the alert that it gets, at most once a minute."""
+        if hint_for(error) and time.monotonic() >= self._next_note:
             self._next_note = time.monotonic() + 60
             self._note(logging.WARNING, f"refuses a client's certificate: {why_refused(error)}")
 

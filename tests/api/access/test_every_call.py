@@ -9,11 +9,11 @@ from enum import Enum
 import pytest
 from google.protobuf.message import Message
 
-from raftkv.api.etcd_names import VERSION
 from raftkv.api.http.gateway import PATHS
 from raftkv.api.native.stream_requests import CALLS
 from raftkv.protocol.operations import Code, Operation, encode_operations
 from raftkv.protocol.requests import RequestKind
+from raftkv.protocol.versions import ETCD_VERSION
 from raftkv.state.text_commands import _CODES
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
@@ -55,7 +55,7 @@ _GROUPS = {
 }
 NEEDS = {f"/{service}/{name}": need for (service, need), names in _GROUPS.items() for name in names.split()}
 
-OPEN_PAGES = frozenset(["/version", "/health", "/livez", "/readyz", "/metrics", "/"])
+OPEN_PAGES = frozenset(["/version", "/debug/vars", "/health", "/livez", "/readyz", "/metrics", "/"])
 """The HTTP pages that need no user, as in etcd. Only raftkv has "/", which has no data: it loads /raft.json."""
 USER_PAGES = frozenset(["/raft.json", "/doctor.json"])
 """The HTTP pages for any user."""
@@ -200,7 +200,7 @@ def test_request_in_a_batch_needs_rights(ask, kind):
 
 def test_members_are_listed_without_a_login_as_in_the_reported_version_of_etcd(members):
     """Patroni before 4.1 asks for them before it logs in."""
-    assert tuple(map(int, VERSION.split("."))) < (3, 5, 28)
+    assert tuple(map(int, ETCD_VERSION.split("."))) < (3, 5, 28)
     channel = members.channel_to(members.leader())
     for token in ("", "expired"):
         _, details, response = outcome_of(channel, "/etcdserverpb.Cluster/MemberList", b"", token)

@@ -8,6 +8,7 @@ from http.client import HTTPConnection
 import bcrypt
 
 from tests.api.access.members import members_with_users
+from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import wait_until
 
 REQUESTS = 110
@@ -23,6 +24,7 @@ def log_in(address, source, password="alice"):
         connection.close()
 
 
+@needs_loopback_addresses
 def test_one_address_cannot_keep_others_from_logging_in(monkeypatch):
     go_on, check = threading.Event(), bcrypt.checkpw
     monkeypatch.setattr("bcrypt.checkpw", lambda *given: go_on.wait(30) and check(*given))

@@ -9,6 +9,7 @@ from raftkv.cli.daemon.health import check_health
 from raftkv.node.config import NodeConfig
 from raftkv.rpc.connection import PROBES
 from tests.support.certificates import Authority
+from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import Cluster, free_port, wait_until
 
 
@@ -55,6 +56,7 @@ def test_node_that_refuses_its_own_certificate_from_clients_is_asked_without_one
         assert node_program.main(cluster[1].command("--live")[2:]) == 0
 
 
+@needs_loopback_addresses
 def test_only_the_two_pages_need_no_tls_and_only_from_the_own_address(tmp_path):
     def respond(source, *pieces):
         host, _, port = cluster.addresses[0].rpartition(":")

@@ -210,6 +210,7 @@ TLS_CERT = 'raftkv_certificate_expiry_timestamp_seconds{certificate="TLS_CERT"}'
     ("change", "found"),
     [
         (change_metric('raftkv_alarm{alarm="NOSPACE"}', 1, (1, 2, 3)), ("critical", "alarm", [])),
+        (change_metric("raftkv_pure_python_protobuf", 1), ("warning", "pure_python", [2])),
         (change_clock(speed=1.05), ("critical", "clock_speed", [3])),
         (wipe, ("warning", "wiped", [3])),
         (change_metric('raftkv_peer_reachable{peer="2"}', 0, (1,)), ("warning", "cut_off", [2])),

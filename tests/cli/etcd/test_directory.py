@@ -248,3 +248,20 @@ def test_incomplete_restore_is_refused_and_untouched(etcd, damage):
     before = contents(DATA)
     assert "etcd" in etcd(START, status=1)
     assert contents(DATA) == before
+
+
+def test_hidden_files_in_the_placeholders_are_no_data_of_etcd(etcd):
+    etcd(START)
+    for folder in "snap", "snap/db", "wal":
+        (DATA / "member" / folder / ".DS_Store").touch()
+    assert etcd(START).warnings == []
+
+
+@pytest.mark.parametrize(("name", "beside"), [("new.etcd", "other"), ("data", "safe_guard")])
+def test_etcdbrctl_cannot_take_a_member_for_damaged(etcd, name, beside):
+    """That tool stops if stat fails for another reason than a missing file. In all other cases it would delete."""
+    Path(beside).touch()
+    for _ in range(2):
+        assert etcd(f"--data-dir={name}").warnings == []
+        with pytest.raises(OSError, match="Too many levels of symbolic links"):
+            os.stat(f"{name}/member/wal")

@@ -59,7 +59,7 @@ def test_defaults_are_etcds(etcd):
     assert (node.id, node.addresses, node.data_dir, node.warnings) == (1, ["localhost:2380"], Path("default.etcd"), [])
     expected = {"listen": "localhost:2380", "client_listen": "http://localhost:2379", "peer_tls": False}
     expected |= {"max_learners": 1, "strict_reconfig_check": True, "peer_scheme": "http"}
-    expected |= {"log_format": "json", "db_size_with_history": True}
+    expected |= {"log_format": "json", "db_size_with_history": True, "nospace_alarm": True}
     assert node.config == NodeConfig(name="default", **expected)
 
 
@@ -284,8 +284,10 @@ def test_allowed_name_of_members_is_of_one_kind(etcd, files):
     assert etcd(*words, "--peer-cert-allowed-cn=node").config.peer_tls_name == "CN:node"
     assert "does not have the name CN:localhost" in etcd(*words, "--peer-cert-allowed-cn=localhost")
     assert "does not have the name SAN:node" in etcd(*words, "--peer-cert-allowed-hostname=node")
-    assert "only one name" in etcd(*words, "--peer-cert-allowed-cn=node", "--peer-cert-allowed-hostname=localhost")
-    assert "only one name" in etcd(*words, "--peer-cert-allowed-cn=node,other")
+    assert "exclude each other" in etcd(*words, "--peer-cert-allowed-cn=node", "--peer-cert-allowed-hostname=localhost")
+    assert etcd(*words, "--peer-cert-allowed-cn=other, node").config.peer_tls_name == "CN:other,CN:node"
+    assert etcd(*words, "--peer-cert-allowed-hostname=a,localhost").config.peer_tls_name == "SAN:a,SAN:localhost"
+    assert "does not have the name CN:a,CN:b" in etcd(*words, "--peer-cert-allowed-cn=a,b")
 
 
 def test_file_replaces_flags_and_variables(etcd, files):
@@ -347,8 +349,9 @@ def test_etcds_directory_is_untouched_and_the_message_leads_in(etcd):
     words = ["--name=kv", "--data-dir=data", "--initial-advertise-peer-urls=http://127.0.0.1:1"]
     line = etcd(*words, status=1)
     assert sorted(map(str, Path("data").rglob("*"))) == ["data/member", "data/member/snap"]
-    Path("data").rename("old")
-    assert run_main(raftkv_main, *re.findall("`raftkv (.*)`", line)[0].split()).status == 0
+    Path("data/member").rename("old")
+    Path("etcd.db").rename("data/etcd-member")  # a snapshot in the folder's place
+    assert run_main(raftkv_main, *re.findall("`raftkv (.*?)`", line)[0].split()).status == 0
     node = etcd(*words, "--initial-cluster-state=existing")
     assert (node.id, node.addresses, node.warnings) == (1, ["1=127.0.0.1:1"], [])
     [warning] = etcd(*words, "--initial-advertise-peer-urls=http://127.0.0.1:2").warnings
@@ -404,3 +407,41 @@ def test_flags_that_the_manual_describes_exist():
     names = re.findall(r"`--([\w-]+)", section)
     assert len(names) > 10
     assert [name for name in names if name not in ROWS] == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "name: a\nquota-backend-bytes: 8.589934592e+09\n",
+        '{\n\t"name":\t"a",\n\t"quota-backend-bytes": 8589934592\n}\n',
+        "name: a\t# the host\nquota-backend-bytes:\t8589934592\t\n",
+        "---\nname: a\nquota-backend-bytes: 8589934592\n---\n",
+        "\ufeffname: a\r\nquota-backend-bytes: 8_589_934_592\r\nwal-dir: Null\r\n...\r\n",
+        "<<: {name: a, quota-backend-bytes: 1}\nquota-backend-bytes: 8589934592\n",
+    ],
+    ids=["Helm", "JSON with tabs", "tabs", "closing line", "Windows", "merge"],
+)
+def test_file_as_tools_write_it(etcd, text):
+    Path("etcd.yml").write_bytes(text.encode())
+    node = etcd("--config-file=etcd.yml")
+    assert (node.config.name, node.config.max_state_bytes, node.warnings) == ("a", 8 << 30, [])
+
+
+def test_second_document_in_the_file_is_ignored_with_a_warning(etcd):
+    Path("etcd.yml").write_text("name: 1e3\n---\nname: b\n")
+    node = etcd("--config-file=etcd.yml")
+    assert (node.config.name, ["only the first document" in each for each in node.warnings]) == ("1e3", [True])
+
+
+def test_variables_may_have_helms_numbers(etcd):
+    config = etcd(ETCD_QUOTA_BACKEND_BYTES="8.589934592e+09", RAFTKV_MAX_SESSIONS="1e+06").config
+    assert (config.max_state_bytes, config.max_sessions) == (8 << 30, 1_000_000)
+    assert etcd(RAFTKV_MAX_STATE_BYTES="8.589934592e+09").config.max_state_bytes == 8 << 30
+    assert "not a valid value" in etcd("--quota-backend-bytes=1.25e+01")
+
+
+def test_reported_version_suits_kubeadm_and_patroni_and_can_be_set(etcd):
+    version = etcd("--version", status=0).split()[2]
+    assert (3, 5, 24) <= tuple(map(int, version.split("."))) < (3, 5, 28)
+    assert etcd("--version", status=0, RAFTKV_ETCD_VERSION="3.6.6").startswith("etcd Version: 3.6.6\n")
+    assert "must be a version such as" in etcd(RAFTKV_ETCD_VERSION="v3.6")

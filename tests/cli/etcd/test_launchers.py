@@ -18,6 +18,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls
 from tests.support.etcd_program import READY, Machine
 from tests.support.long_tests import long_test
+from tests.support.platforms import needs_loopback_addresses
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import ROOT, free_addresses, free_port, wait_until
 
@@ -113,6 +114,7 @@ def kubeadm_pod(machine, name, port):
 
 @needs_etcdctl
 @pytest.mark.skipif(not KUBEADM.exists(), reason="kubeadm is not installed")
+@needs_loopback_addresses
 def test_kubeadms_command_probes_and_certificates(machine):
     port = free_ports_in_a_row(6)
     pod = kubeadm_pod(machine, "control-1", port)

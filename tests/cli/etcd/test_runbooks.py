@@ -303,6 +303,51 @@ def test_neither_program_starts_where_the_other_has_run(site):
     assert "holds etcd's data, which are left untouched" in a.start([a]).exits()
 
 
+@pytest.mark.parametrize("site", ["raftkv"], indirect=True)
+@pytest.mark.parametrize("program", [ETCD_35 / "etcd", ETCD_35.with_name("etcd")], ids=["3.5", "3.4"])
+def test_directory_of_a_stopped_etcd_is_imported_unless_its_log_has_more(site, program):
+    site.etcd = program
+    [a] = site.cluster("a")
+    a.stop()
+    a.start([a]).get("key")
+    a.stop()
+    shutil.copytree(a.directory, killed := a.directory.with_name("killed"))
+    site.etcd = site.machine.etcd
+    for command in re.findall(r"`((?:mv|raftkv) .*?)`", a.start([a]).exits()):
+        assert "missing" not in site.machine.run("sh", "-c", command)
+    assert a.start([a]).get("key") == ["value"]
+    a.stop()
+
+    site.etcd, a.directory = program, killed
+    database = (killed / "member/snap/db").read_bytes()
+    a.start([a]).ctl("put", "key", "only in etcd's log")
+    restore = "raftkv", "restore", killed, "--name=a", "--data-dir=new"
+    with pytest.raises(AssertionError, match="is in use; stop etcd"):
+        site.machine.run(*restore)
+    a.program.kill()
+    (killed / "member/snap/db").write_bytes(database)
+    with pytest.raises(AssertionError, match="may have writes that etcd's database lacks"):
+        site.machine.run(*restore)
+
+
+@pytest.mark.parametrize("site", ["raftkv"], indirect=True)
+def test_full_store_raises_an_alarm_until_it_is_disarmed(site):
+    a, b, c = cluster = [Member(site, name) for name in "abc"]
+    for each in cluster:
+        each.start(cluster, "--quota-backend-bytes=500000")
+    for each in cluster:  # some of them are followers
+        each.ctl("put", "small", "value")
+        assert any("space exceeded" in each.attempt("put", f"k{n}", "x" * 100_000)[1] for n in range(20))
+        assert "alarm:NOSPACE" in b.ctl("alarm", "list")
+        with pytest.raises(urllib.error.HTTPError, match="503") as refusal:
+            urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{each.client}/health")
+        refusal.value.close()
+        c.ctl("del", "--prefix", "k")
+        each.refuses("space exceeded", "put", "small", "value")
+        a.ctl("alarm", "disarm")
+        assert (each.ctl("put", "small", "value"), b.ctl("alarm", "list")) == ("OK\n", "")
+
+
 @pytest.mark.parametrize("certificates_first", [False, True], ids=["one restart", "certificates first"])
 def test_change_to_tls_one_by_one(site, certificates_first):
     a, b, c = cluster = site.cluster("abc")

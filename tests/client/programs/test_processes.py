@@ -8,6 +8,7 @@ from uuid import uuid4
 import pytest
 
 from tests.support.long_tests import slow_test
+from tests.support.platforms import MACOS, WINDOWS
 from tests.support.processes import ROOT
 
 PATCHES = {
@@ -258,24 +259,14 @@ def test_clients_work_if_gevent_leaves_threads_alone(addresses):
     run(addresses, "from gevent import monkey; monkey.patch_all(thread=False, queue=False)", IMPORT, CREATE, EVERYTHING)
 
 
-# ---- Windows ---------------------------------------------------------------------------------------------------------
+# ---- macOS -----------------------------------------------------------------------------------------------------------
 
-WINDOWS = """
-    import asyncio, os, select, selectors, signal, socket, subprocess, sys, time
-    sys.modules.update(dict.fromkeys(["fcntl", "termios", "tty", "pty", "resource", "pwd", "grp", "readline"]))
-    LACKS = {
-        os: "fork register_at_fork pread pwrite fdatasync posix_fadvise getuid geteuid killpg setsid ctermid "
-        "tcgetpgrp getpgrp fpathconf fchmod O_DIRECTORY O_NOCTTY O_CLOEXEC O_NONBLOCK",
-        select: "poll epoll POLLIN POLLOUT",
-        selectors: "PollSelector EpollSelector",
-        signal: "SIGHUP SIGQUIT SIGKILL SIGUSR1 SIGUSR2 SIGPIPE SIGSTOP SIGCONT SIGWINCH SIGALRM pthread_sigmask",
-        socket: "MSG_DONTWAIT MSG_NOSIGNAL TCP_USER_TIMEOUT SO_REUSEPORT",
-        time: "clock_gettime CLOCK_BOOTTIME CLOCK_MONOTONIC",
-    }
-    for module, names in LACKS.items():
-        for name in names.split():
-            vars(module).pop(name, None)
-"""
+
+def test_clients_work_with_the_sockets_of_macos(addresses):
+    run(addresses, MACOS, IMPORT, CREATE, EVERYTHING)
+
+
+# ---- Windows ---------------------------------------------------------------------------------------------------------
 
 
 def test_library_needs_nothing_that_windows_lacks(addresses, tmp_path):

@@ -15,6 +15,7 @@ from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from tests.rpc.test_loops import ask, second_loop
 from tests.support.bare_rpc import Bare, Serving, serving
+from tests.support.platforms import needs_loopback_addresses
 
 HELLO = frames.PREFACE + frames.settings()
 
@@ -41,6 +42,7 @@ def loop_of(rpc: Serving) -> Loop:
     return loop
 
 
+@needs_loopback_addresses
 def test_idle_connection_of_the_same_address_makes_capacity(rpc: Serving) -> None:
     with connect(rpc, "127.0.0.2") as other, connect(rpc) as idle, connect(rpc) as later:
         for client in (other, idle, later):
@@ -52,6 +54,7 @@ def test_idle_connection_of_the_same_address_makes_capacity(rpc: Serving) -> Non
                 assert ask(client, 3, "/Test/Slow") == b"second"
 
 
+@needs_loopback_addresses
 def test_address_with_busy_connections_gets_no_more(rpc: Serving) -> None:
     with ExitStack() as opened:
         for _ in range(2):

@@ -11,6 +11,7 @@ import pytest
 
 from raftkv.rpc.sockets import connecting
 from raftkv.rpc.sockets.connecting import avoid, connect
+from tests.support.platforms import needs_loopback_addresses
 
 
 class Resolver:
@@ -58,6 +59,7 @@ def reached(port: int, seconds: float = 5.0) -> str:
         return connected.getpeername()[0]
 
 
+@needs_loopback_addresses
 def test_name_is_resolved_again_for_each_connection(resolver, servers):
     resolver.addresses = ["127.0.0.2"]
     assert reached(servers) == "127.0.0.2"
@@ -65,11 +67,13 @@ def test_name_is_resolved_again_for_each_connection(resolver, servers):
     assert reached(servers) == "127.0.0.3"
 
 
+@needs_loopback_addresses
 def test_address_that_refuses_is_followed_by_the_next(resolver, servers):
     resolver.addresses = ["127.0.0.9", "::1", "127.0.0.3"]
     assert reached(servers) == "127.0.0.3"
 
 
+@needs_loopback_addresses
 def test_silent_address_does_not_use_up_the_time(resolver, servers):
     """A full queue of connections ignores new ones, like a machine that is gone."""
     with socket.create_server(("127.0.0.4", servers), backlog=0), ExitStack() as opened:
@@ -85,6 +89,7 @@ def test_silent_address_does_not_use_up_the_time(resolver, servers):
         assert time.monotonic() - began < 10
 
 
+@needs_loopback_addresses
 def test_wrong_server_is_followed_by_the_next_address(resolver, servers):
     resolver.addresses = ["127.0.0.2", "127.0.0.3"]
     assert reached(servers) == "127.0.0.2"
@@ -96,6 +101,7 @@ def test_wrong_server_is_followed_by_the_next_address(resolver, servers):
     assert reached(servers) == "127.0.0.2"
 
 
+@needs_loopback_addresses
 def test_name_leads_to_the_same_address_while_that_accepts_connections(resolver, servers):
     """Else a client could ask one member whether it leads, and send its writes to another."""
     resolver.addresses = ["127.0.0.3", "127.0.0.2"]
@@ -104,12 +110,14 @@ def test_name_leads_to_the_same_address_while_that_accepts_connections(resolver,
     assert reached(servers) == "127.0.0.3"
 
 
+@needs_loopback_addresses
 def test_refusal_of_all_addresses_is_the_error(resolver, servers):
     resolver.addresses = ["127.0.0.8", "127.0.0.9"]
     with pytest.raises(ConnectionRefusedError):
         connect(("kv", servers), 5.0)
 
 
+@needs_loopback_addresses
 def test_hanging_resolver_has_few_threads_and_delays_no_other_name(resolver, servers):
     resolver.may_respond.clear()
     for _ in range(8):
@@ -120,6 +128,7 @@ def test_hanging_resolver_has_few_threads_and_delays_no_other_name(resolver, ser
         pass
 
 
+@needs_loopback_addresses
 def test_name_is_looked_up_again_while_the_first_lookup_hangs(resolver, servers):
     """The system's resolver repeats a lost question only after five seconds."""
     lost, resolver.may_respond = resolver.may_respond, threading.Event()
@@ -131,6 +140,7 @@ def test_name_is_looked_up_again_while_the_first_lookup_hangs(resolver, servers)
     hanging.set()
 
 
+@needs_loopback_addresses
 def test_last_addresses_are_used_while_the_resolver_fails(resolver, servers):
     resolver.addresses = ["127.0.0.2"]
     assert reached(servers) == "127.0.0.2"
@@ -140,6 +150,7 @@ def test_last_addresses_are_used_while_the_resolver_fails(resolver, servers):
     assert reached(servers, 0.5) == "127.0.0.2"
 
 
+@needs_loopback_addresses
 def test_name_that_no_longer_exists_is_an_error(resolver, servers):
     resolver.addresses = ["127.0.0.2"]
     assert reached(servers) == "127.0.0.2"

@@ -12,9 +12,9 @@ import pytest
 from raftkv.rpc.call import DISCARD
 from raftkv.rpc.stream import Stream
 from raftkv.rpc.tls.client import ClientTls, Connector
-from raftkv.rpc.tls.files import Pair, PemFile
+from raftkv.rpc.tls.files import Pair, PemFile, TlsError
 from raftkv.rpc.tls.members import MemberTls
-from raftkv.rpc.tls.server import ServerTls
+from raftkv.rpc.tls.server import ClientAccess, ServerTls
 from tests.support.bare_rpc import Serving, serving
 from tests.support.certificates import Authority, Files, server_tls
 
@@ -164,3 +164,23 @@ def test_members_without_tls_are_reached_during_a_change(authority: Authority, f
         assert caller(server, changing) is False
         (line,) = notes
         assert line.startswith(f"connects to {server.address} without TLS, because the server's certificate is not")
+
+
+def test_member_needs_one_name_of_a_list(authority: Authority) -> None:
+    names = "CN:a,CN:b, Inc"
+    a, b = (member_tls(authority, authority.issue(name), names) for name in ("a", "b, Inc"))
+    with serving(tls=ServerTls(None, a, accepts_plain=False)) as server:
+        assert caller(server, b) is True
+        assert "must have the name" in str(caller(server, member_tls(authority, authority.issue("b"), "")))
+
+
+def test_refusals_name_the_missing_key_usage(authority: Authority) -> None:
+    """Kubernetes' recipe for openssl makes such certificates, and Go accepts them."""
+    recipe, notes = authority.issue_without_digital_signature("recipe"), []
+    with pytest.raises(TlsError, match="digitalSignature"):
+        member_tls(authority, recipe, "")
+    pair = Pair(PemFile("cert", recipe.cert), PemFile("key", recipe.key))
+    clients = ClientAccess(pair, PemFile("ca", authority.ca), True, lambda level, line: notes.append(line))
+    with serving(tls=ServerTls(clients, None, accepts_plain=False)) as server:
+        assert isinstance(caller(server, ClientTls(authority.ca, *recipe)), str)
+        assert ["digitalSignature" in line for line in notes] == [True]

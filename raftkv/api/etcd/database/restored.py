@@ -1,4 +1,4 @@
-"""Reads what `etcdutl snapshot restore` has written beside the database, and proves that etcd has not run on it since.
+"""Reads the log beside etcd's database, to prove that the database has all writes.
 
 etcd writes its database with a delay, so only its write-ahead log (WAL) has all committed writes. After a restore, the
 WAL has one entry of term 1 for each member, and a snapshot record that covers them. A leader's entries have later
@@ -23,8 +23,8 @@ from raftkv.protocol.json_fields import MALFORMED, text
 FIRST_WAL: Final = "0000000000000000-0000000000000000.wal"
 _METADATA, _ENTRY, _SNAPSHOT = 1, 2, 5
 """Types of records (etcd's walpb.Record)."""
-_CONF_CHANGE: Final = 1
-_MAX_RECORD_BYTES: Final = 1 << 16
+_NORMAL, _CONF_CHANGE = 0, 1
+_MAX_RECORD_BYTES: Final = 1 << 30
 _STATE_BUCKETS: Final = (b"key", b"lease", b"auth", b"authUsers", b"authRoles")
 
 
@@ -60,7 +60,7 @@ def read_restored(wal: BinaryIO, database: Database) -> Restored | None:
     except (DecodeError, *MALFORMED):
         return None
     meta = dict(database.items(b"meta"))
-    if not snapshot_index == len(members) == int.from_bytes(meta.get(b"consistent_index", b""), "big"):
+    if not snapshot_index == len(members) == _applied_index(database):
         return None
     hasher = blake2b(cluster_id + meta.get(b"scheduledCompactRev", b""), digest_size=16)
     for bucket in _STATE_BUCKETS:
@@ -69,12 +69,34 @@ def read_restored(wal: BinaryIO, database: Database) -> Restored | None:
     return Restored(name, peer_urls, hasher.digest())
 
 
+def has_later_writes(wal: BinaryIO, database: Database) -> bool:
+    """Whether this file of the WAL may have a write that the database lacks. Raises ValueError if the database is
+    damaged."""
+    applied = _applied_index(database)
+    try:
+        for kind, data in _records(wal):
+            if kind == _SNAPSHOT and _fields(data)[1] > applied:
+                return True
+            if kind == _ENTRY and (entry := _fields(data))[3] > applied and entry[1] == _NORMAL:
+                request = _fields(entry.get(4, b""))
+                # At each start, a member publishes its name by a PUT of the v2 API, which etcd 3.4 does not count.
+                if request and request.get(2) != b"PUT":
+                    return True
+    except (DecodeError, *MALFORMED):
+        return True
+    return False
+
+
+def _applied_index(database: Database) -> int:
+    return int.from_bytes(dict(database.items(b"meta")).get(b"consistent_index", b""), "big")
+
+
 def _records(wal: BinaryIO) -> Iterator[tuple[int, bytes]]:
     """Yield the type and the data of each record. The top byte of a frame's length has the size of its padding."""
     while frame := int.from_bytes(wal.read(8), "little"):
         size, padding = frame & (1 << 56) - 1, frame >> 56 & 7
         if size > _MAX_RECORD_BYTES:
-            raise ValueError("a restore writes no such record")
+            raise ValueError("etcd writes no such record")
         record = _fields(wal.read(size + padding)[:size])
         yield record[1], record.get(3, b"")
 
