@@ -57,6 +57,7 @@ from raftkv.replica.inputs import (
     Input,
     LocalQuery,
     NotTransferred,
+    Paused,
     Reachable,
     SnapshotRequest,
     TransferOutcome,
@@ -299,8 +300,12 @@ class NodeRuntime:
         self._storage.close()
 
     def _run_ticks(self) -> None:
+        due_at = self.now() + TICK_S
         while not self._stopping.wait(TICK_S):
+            if (late := self.now() - due_at) > self._config.heartbeat_interval:
+                self.delegate(Paused(late))
             self._tick()
+            due_at = self.now() + TICK_S
 
     def _tick(self) -> None:
         self.propose_settings()

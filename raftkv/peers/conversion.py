@@ -166,6 +166,7 @@ def reply_to_wire(reply: Reply, incarnation: bytes = b"", joined: int = 0, wants
             joined=joined,
             state_version=STATE_VERSION,
             wants_commits=wants_commits,
+            own_delay_ms=reply.own_delay_ms,
         )
     if isinstance(reply, TimeoutNowReply):
         return wire.TimeoutNowReply(term=reply.term, accepted=reply.accepted)
@@ -196,6 +197,7 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             incarnation=reply.incarnation,
             joined=reply.joined,
             wants_commits=reply.wants_commits,
+            own_delay_ms=reply.own_delay_ms,
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

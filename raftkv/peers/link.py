@@ -18,7 +18,7 @@ _RATE_WINDOW_BYTES: Final = 8 << 20
 
 class SilenceTimeout:
     """For how many seconds a connection may carry nothing while a reply is due. A retry gets twice the time of the
-    attempt that has timed out. Prompt replies bring it back to the configured value.
+    attempt that has timed out. Prompt replies, or a time without requests, bring it back to the configured value.
 
     Unlike the election timeout (`AdaptiveTimeout`), it grows after a single slow reply: no failover waits for it.
     """
@@ -35,6 +35,11 @@ class SilenceTimeout:
     def replied(self, waited: float, now: float) -> None:
         if self.seconds > self._minimum or MARGIN * waited > self._minimum:
             self._set(max(MARGIN * waited, self.seconds * 0.5 ** (max(now - self._set_at, 0.0) / _HALF_LIFE_S)), now)
+
+    def was_idle(self, seconds: float, now: float) -> None:
+        """Record that no reply was due for so long."""
+        if self.seconds > self._minimum:
+            self._set(self.seconds * 0.5 ** (seconds / _HALF_LIFE_S), now)
 
     def _set(self, seconds: float, now: float) -> None:
         self.seconds, self._set_at = min(max(seconds, self._minimum), MAX_GROWTH * self._minimum), now

@@ -314,6 +314,8 @@ class PeerSender:
             ended = appends.ended
             if ended is None:
                 self.sent_bytes += len(data)
+                if appends.replied_at and not appends.pending:
+                    path.timeout.was_idle(now - appends.replied_at, now)
                 appends.pending.append(_PendingAppend(now, len(data)))
                 appends.interruption, appends.term, appends.sent_at = interruption, request.term, now
         if ended is None:

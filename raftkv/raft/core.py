@@ -2,8 +2,8 @@
 
 `Raft` does no I/O and has no clock, threads or randomness of its own. The driver (`raftkv.replica`, or a test) calls
 one or more of its inputs: `step` (a message has arrived), `tick` (time has passed), `propose`, `read`,
-`change_configuration`, `transfer`, `unreachable` or `seems_stopped`. Then it carries out what `ready` returns, until
-that is None, and reports with `carried_out` how long that took. During long work of its own, it calls
+`change_configuration`, `transfer`, `unreachable`, `was_paused` or `seems_stopped`. Then it carries out what `ready`
+returns, until that is None, and reports with `carried_out` how long that took. During long work of its own, it calls
 `heartbeat_during_apply`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
@@ -33,6 +33,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
+from raftkv.raft.tracker.own_delays import Delay
 from raftkv.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta
 
 _VOTERS_SYNC: Final = 1.5
@@ -91,6 +92,8 @@ class Raft(Member):
     """What `ready` has returned and `advance` has not confirmed yet."""
     _has_synced = False
     """Whether the last Ready had anything to make durable."""
+    _longest_step = 0.0
+    """The longest time between two calls of `heartbeat_during_apply` for the last Ready. The first has the sync."""
 
     # ---- inputs ------------------------------------------------------------------------------------------------------
 
@@ -189,6 +192,12 @@ class Raft(Member):
         self._begin_input(now)
         if isinstance(self.role, Follower) and self.role.leader_id == peer:
             elections.replace_stopped_leader(self, self.role)
+
+    def was_paused(self, seconds: float, now: float) -> None:
+        """Call this when the process could not run for longer than a heartbeat interval. This is only a hint: a leader
+        to which it happens again and again hands over."""
+        self._begin_input(now)
+        self.own_delays.add_pause(Delay(seconds, self.now, self.log.last_index))
 
     def expect_cluster(self, exists: bool) -> None:
         """Say whether a cluster may exist already. While it may, a member with an empty log neither stands for election
@@ -302,6 +311,7 @@ class Raft(Member):
             raise InvariantBroken("advance() without its ready()")
         self._outstanding = None
         self._has_synced = bool(ready.entries) or ready.hard_state is not None
+        self._longest_step = 0.0
         if ready.snapshot is not None:
             self.log.end_install(ready.snapshot)
         self.log.persisted(ready.entries)
@@ -327,7 +337,7 @@ class Raft(Member):
         self._has_synced = False
         role, seconds = self.role, max(now - self.now, 0.0)
         self._begin_input(now)
-        self.sync_seconds = self.sync_seconds[1], seconds
+        self.own_delays.add_sync(Delay(max(seconds, self._longest_step), now, self.log.last_index))
         if isinstance(role, Leader):
             role.last_sync = now, seconds
             return
@@ -346,6 +356,7 @@ class Raft(Member):
     def heartbeat_during_apply(self, heartbeats: Iterable[AppendEntries], now: float) -> list[Message]:
         """Send and respond to heartbeats while the driver can't carry out a Ready, because it applies a long entry, for
         example. Returns the messages to send. All else waits for the next Ready, timeouts included."""
+        self._longest_step = max(self._longest_step, now - self.now)
         if isinstance(self.role, Leader):
             self.role.rounds.allow_for(max(now - self.now, 0.0))  # the driver reads no replies meanwhile
         self._begin_input(now)
@@ -420,6 +431,7 @@ class Raft(Member):
         if self.now >= leader.quorum_first.check_at:
             leader.quorum_first.check(self.log.committed_index, self.log.last_index, self.now)
         if self.now >= leader.heartbeat_due:
+            transfer.transfer_if_slow(self, leader)
             if self.now >= leader.heartbeat_due + self.election_timeout - self.config.heartbeat_interval:
                 transfer.transfer_after_stall(self, leader)
             replication.begin_round(self, leader)

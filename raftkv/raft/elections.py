@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import Final
 
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.member import Candidate, Follower, Leader, Member, PreCandidate
@@ -20,11 +21,16 @@ from raftkv.raft.tracker.quorum import is_quorum, quorum_size
 from raftkv.raft.tracker.quorum_first import QuorumFirst
 from raftkv.raft.types import NO_INCARNATION, Entry, EntryKind, Leadership
 
+_RESIGNATION_INTERVAL: Final = 120
+"""A member that has resigned as too slow, and is handed the leadership again, keeps it until so many configured
+election timeouts have passed. Perhaps the load makes every leader slow, and no transfer helps."""
+
 # ---- the candidate ---------------------------------------------------------------------------------------------------
 
 
 def start_pre_vote(member: Member) -> None:
     """Ask for pre-votes, because the election timeout has passed without a message from a leader."""
+    member.timeout.age(member.now)
     if not _may_start_election(member):
         member.role = Follower(member.draw_election_deadline())
         return
@@ -201,11 +207,13 @@ def _longest_silence(member: Member, follower: Follower) -> float:
     If the leader seems to have stopped, this is the time in which a working leader would send two heartbeats. Any
     heartbeat that arrives clears `leader_seems_stopped`, so a working leader is not deposed. Waiting for two heartbeats
     does not delay the new leader, which usually has to wait longer for the old leader's lease to end.
+
+    This member's own syncs do not count: if all disks were as slow, the candidate would have waited as long.
     """
     config = member.config
     if follower.leader_seems_stopped:
         return min(2 * config.heartbeat_interval, config.election_timeout)
-    return member.election_timeout
+    return member.timeout.seconds
 
 
 # ---- the winner ------------------------------------------------------------------------------------------------------
@@ -253,6 +261,7 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
     member.timeout.back_off(member.now - candidate.began_at, member.now)  # its first round takes as long as the votes
     promised_until = {**candidate.promised_until, member.id: member.promises.until(candidate.released)}
     serve_from = _end_of_promises(member, promised_until)
+    hold_off = _RESIGNATION_INTERVAL * member.config.election_timeout
     member.role = leader = Leader(
         progress={peer: Progress(next_index=last + 1) for peer in member.configuration.members - {member.id}},
         rounds=Rounds(member.id, member.now),
@@ -263,6 +272,7 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
         elected_at=member.now,
         log_time_ms=log_time_ms,
         quorum_first=QuorumFirst(member.config.thrifty_timeout),
+        judged_from=max(member.now, member.resigned_at + hold_off if candidate.released else 0.0),
     )
     use_configuration(member, leader)
     # A leader learns which entries are committed by committing one of its own term (section 8).

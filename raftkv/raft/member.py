@@ -11,18 +11,16 @@ import random
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any
 
 from raftkv.raft.log import Log, LogStore
 from raftkv.raft.messages import Message
 from raftkv.raft.tracker.lease import LeaderLease, Promises, Rounds
+from raftkv.raft.tracker.own_delays import OwnDelays
 from raftkv.raft.tracker.progress import CatchingUp, Progress
 from raftkv.raft.tracker.quorum_first import QuorumFirst
-from raftkv.raft.tracker.timeout import MAX_GROWTH, AdaptiveTimeout
+from raftkv.raft.tracker.timeout import AdaptiveTimeout
 from raftkv.raft.types import NOT_CAUGHT_UP, Config, Configuration, HardState, Leadership
-
-_SYNCS_IN_TIMEOUT: Final = 6
-"""The election timeout, in syncs. A leader sends no heartbeat during a sync, and needs five to adopt a snapshot."""
 
 # ---- roles -----------------------------------------------------------------------------------------------------------
 
@@ -107,6 +105,8 @@ class Leader:
     log_time_ms: int
     """The log time (see `Entry.time_ms`) when the leader begins to serve."""
     quorum_first: QuorumFirst
+    judged_from: float
+    """Only the leader's own delays after this time make it hand over (`transfer_if_slow`)."""
     reads: deque[WaitingRead] = field(default_factory=deque)
     """The reads that wait, in the order of their arrival."""
     has_quorum_until: float = -math.inf
@@ -254,8 +254,9 @@ class Member:
         self.timeout = AdaptiveTimeout(config.election_timeout)
         self.round_trips: dict[int, float] = {}
         """Peer -> the round-trip time to it in seconds, as far as the driver has measured that."""
-        self.sync_seconds = 0.0, 0.0
-        """How long the last two writes to the disk took."""
+        self.own_delays = OwnDelays(config.election_timeout)
+        self.resigned_at = -math.inf
+        """When this member last began to hand over because it was slow."""
         self.outbox: list[Message] = []
         self.has_unsent = False
         """Whether the leader has left entries that it may send to the next Ready."""
@@ -303,8 +304,8 @@ class Member:
     @property
     def election_timeout(self) -> float:
         """The configured timeout, or a longer one after failed elections, late messages or slow syncs. This member
-        assumes that the others' disks are as slow as its own. A single slow sync does not count."""
-        for_syncs = min(_SYNCS_IN_TIMEOUT * min(self.sync_seconds), MAX_GROWTH * self.config.election_timeout)
+        assumes that the others' disks are as slow as its own."""
+        for_syncs = self.own_delays.timeout_for_syncs(self.now)
         return max(self.timeout.seconds, for_syncs)
 
     @property

@@ -50,8 +50,10 @@ class AppendEntries(Envelope):
     """It has no entries, but is no heartbeat: it should arrive after the entries that were sent before it. It tells a
     waiting follower the commit index, or asks whether those entries have arrived. This field is not transmitted."""
 
-    def accepted(self, term: int, match_index: int) -> AppendEntriesReply:
-        return AppendEntriesReply(self.recipient, self.sender, term, True, self.round, match_index, call=self.call)
+    def accepted(self, term: int, match_index: int, own_delay_ms: int = 0) -> AppendEntriesReply:
+        return AppendEntriesReply(
+            self.recipient, self.sender, term, True, self.round, match_index, own_delay_ms=own_delay_ms, call=self.call
+        )
 
     def rejected(self, term: int, conflicting_term: int = 0, conflicting_index: int = 0) -> AppendEntriesReply:
         conflict = self.prev.index, conflicting_term, conflicting_index
@@ -73,6 +75,9 @@ class AppendEntriesReply(Envelope):
     """On failure: the follower's first uncommitted entry of `conflicting_term`, or the first index that it lacks."""
     wants_commits: bool = False
     """Whether the follower wants each new commit index at once, because its clients wait for it."""
+    own_delay_ms: int = 0
+    """On success: how long the follower's last syncs and pauses took (tracker/own_delays.py). Release 1.0.0 does not
+    say, and so counts as fast."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,7 +46,7 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     _commit(member, min(request.leader_commit, verified))
     if member.caught_up_at == NOT_CAUGHT_UP:
         catch_up.note_commit(member, request.leader_commit)
-    member.send(request.accepted(member.current_term, verified))
+    member.send(request.accepted(member.current_term, verified, member.own_delays.longest_ms(member.now)))
 
 
 def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
@@ -251,6 +251,7 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         _observe_round(member, leader)
         renew_lease(member, leader)
     if reply.success:
+        progress.own_delay = reply.own_delay_ms / 1000
         _record_match(member, leader, reply.sender, reply.match_index)
     elif progress.has_lost_entries(reply.rejected_index, reply.round):
         _reset_progress(member, leader, reply.sender)

@@ -15,12 +15,17 @@ A leader that still waits for the end of an earlier leader's lease refuses to tr
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Final
 
 from raftkv.raft.elections import start_election
 from raftkv.raft.member import Follower, Leader, Member, Transfer
 from raftkv.raft.messages import TimeoutNow, TimeoutNowReply
 from raftkv.raft.replication import begin_round
+from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import Leadership
+
+_MUCH_FASTER: Final = 4
+"""A leader hands over to members whose own delays are so many times shorter than its own."""
 
 
 class TransferRefused(Exception):
@@ -130,6 +135,27 @@ def transfer_after_stall(member: Member, leader: Leader) -> None:
         member.note(f"could not send a heartbeat for {member.election_timeout:.3g} s: {cause}")
         with suppress(TransferRefused):
             begin_transfer(member, leader, 0)
+
+
+def transfer_if_slow(member: Member, leader: Leader) -> None:
+    """Hand over if this leader has been slow for a while, and a quorum without it is much faster. A follower counts
+    only if it has the entries of that time: otherwise its report may be older than a delay that has hit all."""
+    seconds, index = member.own_delays.lasting(leader.judged_from, member.now)
+    if not seconds or leader.transfer is not None:
+        return
+    faster = {
+        peer: progress.own_delay
+        for peer, progress in leader.progress.items()
+        if peer in member.configuration.voters
+        and progress.match_index >= index
+        and _MUCH_FASTER * progress.own_delay <= seconds
+        and leader.rounds.has_responded_since(peer, max(progress.failed_at, member.now - member.election_timeout))
+    }
+    if is_quorum(member.configuration.voters, faster):
+        with suppress(TransferRefused):
+            begin_transfer(member, leader, min(faster, key=faster.__getitem__))
+            member.note(f"is much slower than a majority: three of its syncs or pauses took {seconds:.3g} s or more")
+            leader.judged_from = member.resigned_at = member.now  # if the transfer fails, writes go on for a while
 
 
 # ---- the target ------------------------------------------------------------------------------------------------------

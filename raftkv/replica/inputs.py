@@ -154,6 +154,13 @@ class SeemsStopped:
 
 
 @dataclass(frozen=True, slots=True)
+class Paused:
+    """This process could not run for so many seconds."""
+
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
 class SnapshotReceived:
     """A leader's snapshot has arrived completely."""
 
@@ -187,6 +194,7 @@ Input = (
     | Reachable
     | FollowerWaits
     | SeemsStopped
+    | Paused
     | SnapshotReceived
     | SnapshotRequest
     | SnapshotSaved

@@ -67,7 +67,7 @@ TIMEOUTS = [
     ),
     one_change(
         "a lengthened timeout never returns",
-        *(*_TIMEOUT, "self.seconds / 2, self._needed", "self.seconds, self._needed"),
+        *(_TIMEOUT[0], "AdaptiveTimeout.age", "self.seconds / 2, self._needed", "self.seconds, self._needed"),
         _TIMEOUT_TESTS,
     ),
     one_change(

@@ -44,3 +44,12 @@ def test_rate_counts_neither_the_round_trip_nor_the_wait_for_earlier_requests():
     link.add_request(1_000_000, sent_at=1.0, previous_reply_at=0.3, now=3.3)
     link.add_request(1_000_000, sent_at=1.0, previous_reply_at=3.3, now=5.3)
     assert link.rate == pytest.approx(500_000)
+
+
+def test_timeout_shrinks_while_no_reply_is_due():
+    timeout = SilenceTimeout(1.0)
+    timeout.replied(5.0, now=5.0)
+    timeout.was_idle(5.0, now=10.0)
+    assert timeout.seconds == 7.5
+    timeout.was_idle(100.0, now=110.0)
+    assert timeout.seconds == 1.0

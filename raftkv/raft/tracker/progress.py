@@ -57,6 +57,8 @@ class Progress:
     """When a call to the follower last failed."""
     last_response_time: float = math.inf
     """How long the follower took to respond to the last request with entries, in seconds."""
+    own_delay: float = 0.0
+    """`AppendEntriesReply.own_delay_ms` of the follower's last successful reply, in seconds."""
     snapshot_index: int = 0
     """SNAPSHOT only: the last entry that the snapshot includes."""
     first_round: int = 1

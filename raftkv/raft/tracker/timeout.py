@@ -14,7 +14,7 @@ MAX_GROWTH: Final = 16
 """The longest timeout, as a multiple of the configured one. It bounds the time to notice a real failure."""
 MARGIN: Final = 3
 """The timeout, as a multiple of a delay that has occurred repeatedly."""
-_PERIOD: Final = 20
+PERIOD: Final = 20
 """The timeout is halved at most once in this many configured timeouts."""
 
 
@@ -40,10 +40,7 @@ class AdaptiveTimeout:
         A single delay, such as a pause of a process, changes nothing: it would only slow down the next failover.
         Messages that were delayed at the same time count as one.
         """
-        if now >= self._period_ends_at:
-            self.seconds = max(self.seconds / 2, self._needed)
-            self._longest_delay /= 2
-            self._begin_period(now)
+        self.age(now)
         if MARGIN * (now - due_at) > self._minimum and due_at >= self._delay_ended_at:
             delay = min(now - due_at, self.seconds)  # a longer one may have been an outage
             repeated = min(delay, self._longest_delay)
@@ -51,6 +48,13 @@ class AdaptiveTimeout:
             self._needed = max(self._needed, min(MARGIN * repeated, MAX_GROWTH * self._minimum))
             self.seconds = max(self.seconds, self._needed)
 
+    def age(self, now: float) -> None:
+        """Halve the timeout if a period has passed whose delays did not call for it."""
+        if now >= self._period_ends_at:
+            self.seconds = max(self.seconds / 2, self._needed)
+            self._longest_delay /= 2
+            self._begin_period(now)
+
     def _begin_period(self, now: float) -> None:
         self._needed = self._minimum
-        self._period_ends_at = now + max(_PERIOD * self._minimum, MARGIN * self.seconds)
+        self._period_ends_at = now + max(PERIOD * self._minimum, MARGIN * self.seconds)

@@ -1,0 +1,77 @@
+"""The delays that a member causes itself: its syncs, and the times in which its process could not run.
+
+Timeouts adapt to a leader that gets slowly worse, so no election replaces it. Therefore followers report their own
+delays, and the leader compares them with its own (`transfer_if_slow` in transfer.py). A member judges itself by the
+shortest of its last delays, and reports the longest: members that are equally slow never seem faster than their leader.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from typing import Final, NamedTuple
+
+from raftkv.raft.tracker.timeout import MAX_GROWTH, PERIOD
+
+_SYNCS_IN_TIMEOUT: Final = 6
+"""The election timeout, in syncs. A leader sends no heartbeat during a sync, and needs five to adopt a snapshot."""
+_STALL_MEMORY: Final = 40
+"""For how many configured election timeouts a long sync or pause counts."""
+
+
+class Delay(NamedTuple):
+    seconds: float
+    ended_at: float
+    last_index: int
+    """Of the member's log at that time."""
+
+
+class OwnDelays:
+    """All times are in seconds."""
+
+    def __init__(self, election_timeout: float) -> None:
+        self._timeout = election_timeout
+        self._syncs = deque([Delay(0.0, -math.inf, 0)] * 3, maxlen=3)
+        self._stalls: deque[Delay] = deque(maxlen=100)
+        """The long syncs and pauses."""
+
+    def add_sync(self, delay: Delay) -> None:
+        self._syncs.append(delay)
+        self.add_pause(delay)
+
+    def add_pause(self, delay: Delay) -> None:
+        if delay.seconds >= self._timeout / 4:
+            self._stalls.append(delay)
+
+    def timeout_for_syncs(self, now: float) -> float:
+        """The election timeout that members need if all disks are as slow as this one. A single slow sync does not
+        count. Without syncs the result is halved in each period; one more slow sync restores it."""
+        latest = self._syncs[2]
+        needed = _SYNCS_IN_TIMEOUT * min(self._syncs[1].seconds, latest.seconds)
+        if needed <= self._timeout:
+            return self._timeout
+        periods = int(max(now - latest.ended_at, 0.0) / (PERIOD * self._timeout))
+        return math.ldexp(min(needed, MAX_GROWTH * self._timeout), -periods)
+
+    def longest_ms(self, now: float) -> int:
+        """The longest of the last delays, in milliseconds."""
+        longest = max(self._syncs[1].seconds, self._syncs[2].seconds)
+        if self._stalls:
+            longest = max([longest, *(stall.seconds for stall in self._recent_stalls(now))])
+        return int(longest * 1000)
+
+    def lasting(self, since: float, now: float) -> tuple[float, int]:
+        """If the member is slow: the shortest of the three delays that show it, and the last index at the second.
+        Otherwise zeros. These are three syncs in a row of half an election timeout, or three recent delays of a whole
+        one. Only delays that ended after `since` count."""
+        delays = [sync for sync in self._syncs if sync.ended_at > since and sync.seconds >= self._timeout / 2]
+        if len(delays) < 3:
+            delays = [
+                each for each in self._recent_stalls(now) if each.ended_at > since and each.seconds >= self._timeout
+            ]
+        return (min(delays[-3:]).seconds, delays[-2].last_index) if len(delays) >= 3 else (0.0, 0)
+
+    def _recent_stalls(self, now: float) -> deque[Delay]:
+        while self._stalls and now - self._stalls[0].ended_at > _STALL_MEMORY * self._timeout:
+            self._stalls.popleft()
+        return self._stalls
