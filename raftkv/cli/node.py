@@ -135,10 +135,10 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""
         node_log.refuse(program.name, f"{error}{advice}")
-        return 1
+        return _exit_status(1, node_log)
     except (ConfigError, CannotJoin, StorageError) as error:
         node_log.refuse(program.name, program.reword(error))
-        return 2 if isinstance(error, ConfigError) else 1
+        return _exit_status(2 if isinstance(error, ConfigError) else 1, node_log)
     except Exception as error:
         fail(error)
     signals.is_starting = False
@@ -163,7 +163,14 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         time.sleep(REDIRECT_S)
     node.stop()
     log.info("stopped")
-    return 0
+    return _exit_status(0, node_log)
+
+
+def _exit_status(status: int, node_log: TextLog) -> int:
+    """If an output of the log is blocked, end the process here: Python's own exit would wait for the output."""
+    if not node_log.flush():
+        os._exit(status)
+    return status
 
 
 def _probe(arguments: argparse.Namespace, config: NodeConfig, known: Identity | None, is_auto: bool) -> int:

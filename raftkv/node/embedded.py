@@ -1,7 +1,7 @@
 """Runs a node inside another program: `raftkv.RaftNode`.
 
-Unlike the program `raftkv-node` (cli/node.py), it leaves the process's signals, logging and garbage collector alone,
-and a failure stops only the node. The node's threads and parts are put together in node.py.
+Unlike the program `raftkv-node` (cli/node.py), it leaves the process's signals, log handlers and garbage collector
+alone, and a failure stops only the node. The node's threads and parts are put together in node.py.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -20,6 +20,7 @@ from raftkv.node import node
 from raftkv.node.config import unusual
 from raftkv.node.config.sources import parse_config
 from raftkv.node.joining import CannotJoin
+from raftkv.node.log_queue import QueuedLogger
 from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, server_tls
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
@@ -165,7 +166,8 @@ class RaftNode:
         return self._is_running and self._process == os.getpid()
 
     def _start(self, start: Start) -> None:
-        with self._lock:
+        with self._lock, ExitStack() as undo:
+            self._log = undo.enter_context(closing(QueuedLogger(log)))
             try:
                 place = locate(start)
                 if start.founders is None and canonical(place.address) != canonical(self.address):
@@ -178,6 +180,7 @@ class RaftNode:
                 log.warning(note)
             self._node.start()
             self._is_running = True
+            undo.pop_all()
 
     def _join(self, start: Start, client: Client) -> None:
         """Add the member if its directory is new, and start it. A node that has joined before asks for no change: it
@@ -219,9 +222,10 @@ class RaftNode:
             if self._is_running:
                 self._is_running = False
                 self._stopped.set()
-                if self.error is None:
-                    self._node.hand_over()
-                self._node.stop(node.STOP_GRACE if self.error is None else 0)
+                with closing(self._log):
+                    if self.error is None:
+                        self._node.hand_over()
+                    self._node.stop(node.STOP_GRACE if self.error is None else 0)
 
     def _fail(self, error: BaseException) -> None:
         """Stop in another thread: the caller may hold the replica's lock, or be a thread that `stop` waits for."""

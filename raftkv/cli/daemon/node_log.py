@@ -2,7 +2,7 @@
 
 `TextLog` writes lines for people. `JsonLog` writes one JSON object on each line, also for a failed start and for a
 traceback, because programs that collect logs expect nothing else. Only wrong arguments and settings are reported as
-text, before there is a log.
+text, before there is a log. Each output has a `LogQueue`, so one that blocks holds up neither the node nor the others.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from datetime import datetime, timezone
+from functools import partial
 from typing import Protocol
+
+from raftkv.node.log_queue import LogQueue
 
 log = logging.getLogger("raftkv")
 
@@ -23,31 +25,62 @@ class Output(Protocol):
     def flush(self) -> object: ...
 
 
+def _write_line(output: Output, line: str) -> None:
+    output.write(f"{line}\n")  # in one piece, since another thread may write to the same file
+    output.flush()
+
+
+class _Handler(logging.Handler):
+    def __init__(self, put: Callable[[logging.LogRecord], None]) -> None:
+        super().__init__()
+        self._put = put
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        """Takes no lock: the queues have their own."""
+        try:
+            self._put(record)
+        except Exception as error:  # arguments that do not fit the message
+            log.error("cannot format the line %r: %s", record.msg, type(error).__name__)
+        return True
+
+
 class TextLog(logging.Formatter):
     def __init__(self, node: int) -> None:
         super().__init__(f"%(asctime)s node {node} %(levelname)s %(message)s")
         self._node = node
+        self._queues: dict[Output, LogQueue[str]] = {}
 
     def start(self, level: str, outputs: Sequence[Output]) -> None:
         """Write the records of `logging` to these files from now on."""
-        handlers = [logging.StreamHandler(output) for output in outputs]
-        for handler in handlers:
-            handler.setFormatter(self)
-        logging.basicConfig(handlers=handlers, level=level.upper())
+        handler = _Handler(lambda record: self._put(self.format(record), *outputs))
+        logging.basicConfig(handlers=[handler], level=level.upper())
+        logging.captureWarnings(True)
+
+    def flush(self) -> bool:
+        """Wait a little until all lines are written, and return whether they are."""
+        return all([queue.flush() for queue in [*self._queues.values()]])  # noqa: C419 (each queue gets its time)
+
+    def _put(self, line: str, *outputs: Output) -> None:
+        for output in dict.fromkeys(outputs):
+            self._queues.setdefault(output, LogQueue(partial(_write_line, output), self.format)).put(line)
+
+    def _say(self, line: str, *outputs: Output) -> None:
+        """Write a line after which the process may end."""
+        self._put(line, *outputs)
+        self.flush()
 
     def ready(self, text: str) -> None:
         """Say on standard output that the node serves."""
-        with suppress(OSError):  # it may be a closed pipe
-            # Written in one piece, since other threads may already write their log to the same file.
-            print(f"{text}\n", end="", flush=True)
+        self.flush()  # launchers read the warnings of the start once they have this line
+        self._say(text, sys.stdout)
 
     def note(self, text: str) -> None:
         """Write a line about this node: the progress of its start, or why it has stopped."""
-        print(f"node {self._node} {text}", file=sys.stderr, flush=True)
+        self._say(f"node {self._node} {text}", sys.stderr)
 
     def refuse(self, program: str, text: str) -> None:
         """Say why the node can't start. `program` is the name of the command that the user has run."""
-        print(f"{program}: {text}", file=sys.stderr)
+        self._say(f"{program}: {text}", sys.stderr)
 
     def fail(self, text: str, bug: BaseException | None) -> None:
         """Say why the node has stopped by itself. `bug` is the unexpected exception that has stopped it, if there was
@@ -70,7 +103,7 @@ class JsonLog(TextLog):
         self._write(logging.CRITICAL, text, bug)
 
     def _write(self, level: int, text: str, error: BaseException | None = None) -> None:
-        print(self._line(level, text, error), file=sys.stderr, flush=True)
+        self._say(self._line(level, text, error), sys.stderr)
 
     def _line(self, level: int, text: str, error: BaseException | None = None) -> str:
         exception = None if error is None else (type(error), error, error.__traceback__)

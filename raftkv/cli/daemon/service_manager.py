@@ -11,8 +11,12 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Mapping
+from typing import Final
 
 log = logging.getLogger("raftkv")
+
+_SEND_S: Final = 2.0
+"""Sending blocks while the service manager does not read its socket."""
 
 
 class ServiceManager:
@@ -28,9 +32,10 @@ class ServiceManager:
             return
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+                notify.settimeout(_SEND_S)
                 notify.sendto(state.encode(), self._address)
         except OSError as error:
-            log.warning("the service manager can't be told %s: %s", state.partition("\n")[0], error.strerror)
+            log.warning("the service manager can't be told %s: %s", state.partition("\n")[0], error.strerror or error)
 
     def watch(self, responds: Callable[[float], bool]) -> None:
         """Call `responds` regularly from now on, and send a sign of life each time it returns True. Its argument is a

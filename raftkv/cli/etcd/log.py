@@ -8,7 +8,6 @@ import sys
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Final
@@ -51,11 +50,7 @@ class EtcdLog(JsonLog):
         super().ready(self._line(logging.INFO, text))
 
     def _write(self, level: int, text: str, error: BaseException | None = None) -> None:
-        line = self._line(level, text, error) + "\n"
-        for output in dict.fromkeys([sys.stderr, *self._outputs]):
-            with suppress(OSError):
-                output.write(line)
-                output.flush()
+        self._say(self._line(level, text, error), sys.stderr, *self._outputs)
 
     def format(self, record: logging.LogRecord) -> str:
         own = self.fields(record)

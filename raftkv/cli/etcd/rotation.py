@@ -84,7 +84,7 @@ class RotatingFile:
         return f"{self._path.stem}-{when:%Y-%m-%dT%H-%M-%S}.{when.microsecond // 1000:03}{self._path.suffix}"
 
     def _prune_later(self) -> None:
-        """The thread that logs may hold the replica's lock, and compressing takes seconds."""
+        """Compressing takes seconds, in which the lines of the log would wait."""
         if self._rotation is not None:
             threading.Thread(target=self._prune, args=(self._rotation,), name="log-rotation", daemon=True).start()
 

@@ -5,9 +5,13 @@ import logging
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from subprocess import PIPE
 
+import pytest
+
+from raftkv import Client
 from raftkv.cli.daemon.node_log import JsonLog, TextLog
 from tests.support.long_tests import slow_test
 from tests.support.processes import free_port
@@ -59,3 +63,27 @@ def test_node_writes_only_objects_from_start_to_end(tmp_path):
     assert [(each["level"], each["node"]) for each in map(json.loads, refused.stderr.splitlines())] == [("error", 1)]
     assert json.loads(log.splitlines()[-1])["message"] == "stopped"
     assert all(json.loads(line)["node"] == 1 for line in log.splitlines())
+
+
+@slow_test
+@pytest.mark.parametrize("log_format", ["text", "json"])
+def test_node_starts_serves_and_stops_while_nobody_reads_its_output(tmp_path, log_format):
+    address = f"127.0.0.1:{free_port()}"
+    words = [sys.executable, str(ROOT / "raft_node.py"), "1", address, "--data-dir", str(tmp_path)]
+    environment = {**os.environ, "RAFTKV_LOG_FORMAT": log_format}
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with suppress(BlockingIOError):
+        while True:
+            os.write(writer, b"\n")
+    os.set_blocking(writer, True)
+    with subprocess.Popen(words, cwd=tmp_path, env=environment, stdout=writer, stderr=writer) as node:
+        try:
+            with Client(address, timeout=60) as client:
+                client.set("key", "value")
+            node.terminate()
+            assert node.wait(60) == 0
+        finally:
+            node.kill()
+            os.close(reader)
+            os.close(writer)

@@ -56,3 +56,11 @@ def test_abstract_socket_is_reached():
 def test_lost_service_manager_does_not_stop_the_node(tmp_path, caplog):
     ServiceManager({"NOTIFY_SOCKET": str(tmp_path / "gone")}).tell("READY=1")
     assert "can't be told READY=1: No such file or directory" in caplog.text
+
+
+def test_service_manager_that_reads_nothing_blocks_no_thread(notified, caplog, monkeypatch):
+    monkeypatch.setattr("raftkv.cli.daemon.service_manager._SEND_S", 0.01)
+    manager = ServiceManager({"NOTIFY_SOCKET": notified.getsockname()})
+    while not caplog.text:
+        manager.tell("WATCHDOG=1")
+    assert "the service manager can't be told WATCHDOG=1" in caplog.text
