@@ -129,8 +129,12 @@ def transfer_before_leaving(member: Member, leader: Leader) -> None:
 
 
 def transfer_after_stall(member: Member, leader: Leader) -> None:
-    """Let another member take over: this leader could not send heartbeats for an election timeout."""
-    if leader.transfer is None:
+    """Let another member take over: this leader could not send heartbeats for an election timeout. But stay if
+    every quorum of the others has a member that reports such delays too."""
+    voters, stall = member.configuration.voters, member.now - leader.heartbeat_due
+    limit = max(stall / _MUCH_FASTER, member.config.election_timeout / 2)
+    slow = {peer for peer, progress in leader.progress.items() if peer in voters and progress.own_delay > limit}
+    if leader.transfer is None and (not slow or is_quorum(voters, voters - slow - {member.id})):
         cause = "its disk is slow, or its process was paused or is short of processor time"
         member.note(f"could not send a heartbeat for {member.election_timeout:.3g} s: {cause}")
         with suppress(TransferRefused):

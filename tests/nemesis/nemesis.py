@@ -36,6 +36,7 @@ from tests.nemesis.network import WHOLE, all_pairs
 from tests.nemesis.progress import Progress
 from tests.nemesis.proxy import ProxiedNetwork
 from tests.nemesis.report import DoneFault
+from tests.nemesis.sickness import Sickness
 from tests.nemesis.switch import SwitchedNetwork
 from tests.nemesis.users import ClusterWithUsers, UnauthorizedCallers
 from tests.nemesis.waiters import Waiters
@@ -147,11 +148,13 @@ class Run:
         only: Sequence[str] = (),
         grpcio: int = 0,
         lasting: Conditions | None = None,
+        has_sickness: bool = False,
     ) -> None:
         """`only`: the run has only faults with one of these words in their names; empty: all faults. `grpcio`:
         so many nodes use this transport."""
         self._grpcio = grpcio
         self._lasting = lasting or Conditions()
+        self._has_sickness = has_sickness
         self._only = only
         self._seed = seed
         self._seconds = seconds
@@ -191,6 +194,9 @@ class Run:
                 if not schedule.progress.wrong:
                     schedule.progress.check([])
                 self._impose(context, Conditions())  # the final checks read thousands of keys, one by one
+                sickness = Sickness(context)
+                if self._has_sickness and not schedule.progress.wrong:
+                    sickness.run()
             finally:
                 backups.stop()
                 waiters.stop()
@@ -212,6 +218,7 @@ class Run:
                 ),
             )
             final_checks.note(schedule.progress.examine())
+            final_checks.note(sickness.examine() if self._has_sickness else ())
             final_checks.note(backups.examine())
             final_checks.note(waiters.examine())
             final_checks.examine()
@@ -375,7 +382,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     nodes = f"--nodes {arguments.nodes}" + (f" --grpcio {arguments.grpcio}" if arguments.grpcio else "")
     nodes += f" --lasting {arguments.lasting}" if arguments.lasting else ""
     nodes += " --users" if arguments.users else ""
-    nodes += " --service" * arguments.service
+    nodes += " --service" * arguments.service + " --sick" * arguments.sick
     tell(f"seed {seed}: scripts/nemesis.py --seed {seed} --minutes {arguments.minutes:g} {nodes}")
     from tests.nemesis.service_run import ServiceRun  # here, because it imports this module
 
@@ -387,6 +394,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments.only,
         arguments.grpcio,
         arguments.lasting,
+        arguments.sick,
     )
     try:
         return 0 if run.carry_out() else 1
@@ -408,6 +416,9 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
         metavar="NAME[=VALUE]",
         help="TLS between members, and conditions that never end: rtt=200 (ms), rate=3 (Mbit/s), loss=1 (%%), "
         "sync=250 (ms), quota=20 (%% of a processor); without a name, all of them",
+    )
+    parser.add_argument(
+        "--sick", action="store_true", help="after the faults, a leader gets slowly worse; checks speed"
     )
     parser.add_argument("--users", action="store_true", help="with users, and callers without rights as the load")
     parser.add_argument("--service", action="store_true", help="the service of docs/workers.md, and long outages")
@@ -431,6 +442,8 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
         parser.error("--users has no lasting conditions")
     if arguments.service and (arguments.lasting or arguments.users):
         parser.error("--service has neither lasting conditions nor users")
+    if arguments.sick and (arguments.users or arguments.service):
+        parser.error("--sick goes with neither --users nor --service")
     if arguments.out and arguments.out.exists():
         parser.error(f"{arguments.out} exists: name a new directory")
     return arguments

@@ -47,6 +47,9 @@ RUNS = {
         *("--seed", "5"),  # it begins by killing the leader
         *("--only", "kill the leader", "part the leader", "wipe", "membership", "large"),
     ],
+    "test_a_run_with_a_sick_member_ends_well": [
+        *("--network", "proxy", "--nodes", "3", "--minutes", "0.1", "--sick", "--only", "kill the leader"),
+    ],
     "test_a_run_with_users_ends_well": [
         *("--network", "proxy", "--nodes", "3", "--minutes", "0.3", "--users", "--only", "wipe", "kill all"),
     ],
@@ -126,6 +129,13 @@ def test_a_run_with_harmed_data_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
     assert "ALL IS WELL" in said
     assert "data were harmed 0 times" not in said
+
+
+@long_test
+def test_a_run_with_a_sick_member_ends_well(run_of_its_own: NemesisRun) -> None:
+    said = run_of_its_own.said()
+    assert "ALL IS WELL" in said
+    assert "afterwards a failover takes" in said
 
 
 @long_test

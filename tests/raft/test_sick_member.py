@@ -108,6 +108,14 @@ def test_leader_of_a_quiet_cluster_with_slow_disks_stays():
     assert (lone.role, lone.raft.is_transferring) == ("leader", False)
 
 
+@pytest.mark.parametrize(("delay", "hands_over"), [(0.0, True), (0.3, True), (1.5, False)])
+def test_leader_that_stalls_once_stays_if_the_others_have_stalled_too(delay, hands_over):
+    lone = serving()
+    lone.wait(HEARTBEAT)
+    write(lone, 2.0, {2: delay, 3: delay})
+    assert lone.raft.is_transferring == hands_over
+
+
 def test_writes_go_on_after_a_failed_transfer():
     lone = serving()
     assert [write(lone, 0.3, {2: 0, 3: 0}) for _ in range(3)][-1] == [2]

@@ -221,6 +221,11 @@ class Member:
         return self._latency if self._in_round else 0.0
 
     @property
+    def busy_until(self) -> float:
+        """When the syncs of its last round end."""
+        return self._busy_until
+
+    @property
     def is_receiving(self) -> bool:
         """Whether a part of a snapshot has arrived."""
         return self._snapshots is not None and self._snapshots.is_receiving

@@ -84,6 +84,8 @@ BAD_DIRECTORIES_FROM: Final = 210
 """Half of the seeds from this one on have faults of directories, if they have three founding members or more."""
 LASTING_EVERY, LASTING_FROM = 10, 217
 """One of so many seeds, from this one on, has slow links or disks that stay slow when the faults end."""
+SICKNESS_EVERY, SICKNESS_FROM = 14, 219
+"""Likewise for delays that grow and end after the faults (sickness.py), unless the seed has lasting ones."""
 PROGRAMS_EVERY: Final = 16
 """One of so many seeds (12, 28, ...) has programs that use the client library's locks and elections."""
 
@@ -161,6 +163,7 @@ class Plan:
     """The names of processes that use locks and elections."""
     has_long_work: bool = False
     lasting: Lasting | None = None
+    has_sickness: bool = False
     is_upgraded: bool = False
     """The founding members begin with logs of the earlier release, which name no disks."""
     late_founder: int = 0
@@ -215,6 +218,8 @@ def draw(seed: int) -> Plan:
     plan = _with_old_disks(plan, random.Random(f"{seed}/return"))
     plan = _with_bad_directories(plan, random.Random(f"{seed}/directories"))
     plan = _with_lasting_conditions(plan, random.Random(f"{seed}/lasting"))
+    if seed >= SICKNESS_FROM and (seed - SICKNESS_FROM) % SICKNESS_EVERY == 0 and not plan.lasting:
+        plan = replace(_with_usual_settings(plan), has_sickness=True)
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
 
@@ -224,13 +229,18 @@ def _with_lasting_conditions(plan: Plan, rng: random.Random) -> Plan:
     if plan.seed < LASTING_FROM or (plan.seed - LASTING_FROM) % LASTING_EVERY:
         return plan
     delay, byte_time, sync_time = rng.choice([(1, 0, 0), (0, 0, 2), (0.02, 0.002, 0), (0.3, 0.0005, 0.5)])
-    # All times are relative to one timeout. As in a node, no entry needs a request, a file or a snapshot of its own.
+    lasting = Lasting(delay * plan.step, byte_time * plan.step, sync_time * plan.step)
+    return replace(_with_usual_settings(plan), lasting=lasting)
+
+
+def _with_usual_settings(plan: Plan) -> Plan:
+    """All times are relative to one timeout. As in a node, no entry needs a request, a file or a snapshot of its
+    own."""
     alike = {"election_timeout": plan.step, "max_append_bytes": 1 << 20, "max_apply_bytes": 1 << 20}
     return replace(
         plan,
         segment_bytes=max(plan.segment_bytes, 4_000),
         snapshots=plan.snapshots and replace(plan.snapshots, log_bytes=5_000, log_entries=1_000),
-        lasting=Lasting(delay * plan.step, byte_time * plan.step, sync_time * plan.step),
         configs={member: replace(config, **alike) for member, config in plan.configs.items()},
         clients=tuple(replace(client, timeout=20 * plan.step) for client in plan.clients),
     )

@@ -37,6 +37,7 @@ from tests.simulation.network import Network
 from tests.simulation.plan import Fault, Plan, draw
 from tests.simulation.programs.machines import Machines
 from tests.simulation.programs.surroundings import client_surroundings
+from tests.simulation.sickness import Sickness
 from tests.simulation.world import Violation, World
 
 _REST = 60
@@ -107,6 +108,9 @@ class Simulation:
         self.backups.end()
         if self.plan.lasting:
             self._check_progress()
+        sickness = Sickness(self._context, self._belonging) if self.plan.has_sickness and self._is_healed() else None
+        if sickness is not None:
+            sickness.grow_and_end()
         for client in self.clients:
             client.finish()
         if self.etcd is not None:
@@ -114,6 +118,9 @@ class Simulation:
         if self.machines is not None:
             self.machines.finish()
         self._come_to_rest()
+        if sickness is not None:
+            sickness.check_failover()
+            self._come_to_rest()
         if self._aftermath is not None:
             self._aftermath.settle()
             return
@@ -142,6 +149,23 @@ class Simulation:
             if since > deadline:
                 raise Violation(f"no stable leader under {self.plan.lasting}: {self._describe()}")
 
+    def _is_healed(self) -> bool:
+        """Wait a while until all members run and have their votes. `_come_to_rest` reports it if they never do."""
+        for _ in range(_REST):
+            self.world.run(self.world.now + self.plan.step)
+            statuses = [member.replica.status() if member.replica else None for member in self._belonging()]
+            if self._aftermath is None and self._has_settled_members() and all(s and s.has_vote for s in statuses):
+                return True
+        return False
+
+    def _has_settled_members(self) -> bool:
+        configuration = self.checks.configuration
+        return (
+            not configuration.learners
+            and self.checks.is_healed()
+            and self.checks.perhaps_members() == configuration.members
+        )
+
     def _come_to_rest(self) -> None:
         step = self.plan.step
         lacking, deadline = math.inf, 0.0
@@ -166,9 +190,7 @@ class Simulation:
             all_done(self.clients)
             and not (self.etcd and self.etcd.waiting)
             and not (self.machines and self.machines.waiting)
-            and not self.checks.configuration.learners
-            and self.checks.is_healed()
-            and self.checks.perhaps_members() == self.checks.configuration.members
+            and self._has_settled_members()
             and len(statuses) == len(belonging)
             and len({status.applied_index for status in statuses}) == 1
             and all(status.last_log_index == status.applied_index for status in statuses)
