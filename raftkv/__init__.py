@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from raftkv.client.coordination.elections import AsyncElection, Election
     from raftkv.client.coordination.leases import AsyncLease, Lease
     from raftkv.client.coordination.locks import AsyncLock, Lock
-    from raftkv.client.coordination.queues import AsyncJob, AsyncQueue, Job, Queue
+    from raftkv.client.coordination.queues import AsyncJob, AsyncQueue, Job, Queue, QueueStats
     from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore
     from raftkv.client.errors import Compacted, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
     from raftkv.client.keys.entries import Entries, Entry
@@ -77,6 +77,7 @@ __all__ = [
     "Permission",
     "Put",
     "Queue",
+    "QueueStats",
     "Semaphore",
     "Unchanged",
     "Users",
@@ -96,7 +97,7 @@ _NAMES = {
     "coordination.elections": "AsyncElection Election",
     "coordination.leases": "AsyncLease Lease",
     "coordination.locks": "AsyncLock Lock",
-    "coordination.queues": "AsyncJob AsyncQueue Job Queue",
+    "coordination.queues": "AsyncJob AsyncQueue Job Queue QueueStats",
     "coordination.semaphores": "AsyncSemaphore Semaphore",
     "keys.entries": "Entries Entry",
     "keys.transactions": "Absent Delete Equals Exists Get Outcome Put Unchanged",

@@ -163,6 +163,10 @@ def _line(operation: Operation, full: bool) -> str:
         words.append(f"--lease={lease:x}")
         if operation.key.startswith(b"--") or operation.value.startswith(b"--"):
             words.append("--")  # what follows is no option
+    numbers, tail = row.decode_numbers(operation.expected)
+    words += [f"--{name}={number:{'x' if name == 'lease' else 'd'}}" for name, number in numbers.items()]
+    if numbers and tail:
+        words.append("--tail=" + _value(tail, _is_odd_word, full))
     is_rest_of_line = row.encoding is Encoding.WORDS and row.arguments() == ["key", "value"]
     for name in row.arguments():
         if name == "key":

@@ -18,6 +18,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
+from raftkv.client import old_nodes
 from raftkv.client.access.access import Access, FilePath
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.arguments import (
@@ -29,6 +30,7 @@ from raftkv.client.arguments import (
     checked_range,
     checked_ttl,
     encoded_amount,
+    encoded_ttl,
     warn_if_pattern,
 )
 from raftkv.client.base import BaseClient
@@ -37,32 +39,31 @@ from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.leases import TTL_S, AsyncLease, OnLost
 from raftkv.client.coordination.locks import AsyncLock, plain_lock
 from raftkv.client.coordination.once import Once
-from raftkv.client.coordination.queues import AsyncQueue
+from raftkv.client.coordination.queues import AsyncQueue, QueueStats, stats_of
 from raftkv.client.coordination.schedule import Schedule
-from raftkv.client.coordination.semaphores import READER, WRITER, AsyncSemaphore, shared_lock
+from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.stop import Stop
-from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType
+from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
-from raftkv.client.keys.everyday import increment_with_ttl, read_together, set_ttl
+from raftkv.client.keys.many_keys import read_at_one_revision
 from raftkv.client.keys.transactions import (
-    Absent,
     Condition,
     HasId,
     Operation,
     Outcome,
-    Put,
     put_request,
     transaction_request,
 )
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import AsyncView
-from raftkv.client.pipeline.calls import GET, KEYS, PendingCall
+from raftkv.client.pipeline.calls import EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
 from raftkv.client.threads import in_thread
 from raftkv.client.users import AsyncUsers
 from raftkv.client.watches.feed import feed_opener
 from raftkv.client.watches.mirror import AsyncMirror, OnChange
 from raftkv.client.watches.watch import AsyncWatch
+from raftkv.protocol.lock_keys import READER, WRITER
 from raftkv.protocol.operations import Code
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
@@ -95,7 +96,7 @@ class AsyncClient(BaseClient):
         if ttl is None:
             await self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
         else:
-            await self._run(self._store.put(put_request(key, value, None), ttl))
+            await self._call(Code.SET_WITH_TTL, as_bytes("key", key), as_bytes("value", value), encoded_ttl(ttl))
 
     @overload
     async def get(self, key: str | bytes) -> bytes | None: ...
@@ -112,16 +113,22 @@ class AsyncClient(BaseClient):
         """Return the values that the keys had at one moment, in their order; None for a missing key. Linearizable."""
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise WrongType(f"get_many takes a list of keys, not {type(keys).__name__}")
-        return await self._run(read_together(self._store, [*map(checked_key, keys)]))
+        call = ManyKeysCall([*map(checked_key, keys)], time.monotonic() + self._timeout)
+        values: list[bytes | None] | None = None
+        with suppress(WrongValue):  # there are too many keys for one request
+            values = await self._send(call) if call.keys else []
+        return (
+            await self._run(read_at_one_revision(self._store, call.keys, call.deadline)) if values is None else values
+        )
 
     async def exists(self, key: str | bytes) -> bool:
         """Whether there is such a key. Linearizable."""
-        return bool((await self._read(RangeRequest(key=checked_key(key), count_only=True))).count)
+        return await self._call(EXISTS, checked_key(key)) is not None
 
     async def expire(self, key: str | bytes, ttl: Seconds | None) -> bool:
         """Let the key be deleted after `ttl` seconds from now, or never (None). This replaces its lease, and is a write
         of the same value. Returns False if there is no such key."""
-        return await self._run(set_ttl(self._store, checked_key(key), None if ttl is None else checked_ttl(ttl)))
+        return bool(await self._call(Code.EXPIRE, checked_key(key), b"", encoded_ttl(ttl)))
 
     async def incr(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> int:
         """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
@@ -131,8 +138,8 @@ class AsyncClient(BaseClient):
             client.incr("calls/anna", ttl=60)
         """
         if ttl is not None:
-            key, number, seconds = checked_key(key), encoded_amount(amount), checked_ttl(ttl)
-            return await self._run(increment_with_ttl(self._store, key, number, seconds))
+            key, number = checked_key(key), encoded_amount(amount)
+            return int(await self._call(Code.INCREMENT_WITH_TTL, key, number, encoded_ttl(ttl)))
         return int(await self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
 
     async def delete(self, key: str | bytes) -> bool:
@@ -142,8 +149,8 @@ class AsyncClient(BaseClient):
     async def set_if_absent(self, key: str | bytes, value: str | bytes, ttl: Seconds | None = None) -> bool:
         """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
         if ttl is not None:
-            request, timed = transaction_request(Absent(key), Put(key, value, ttl=ttl), ())
-            return (await self._run(self._store.transact_with_ttls(request, timed))).succeeded
+            key, value = as_bytes("key", key), as_bytes("value", value)
+            return bool(await self._call(Code.SET_IF_ABSENT_WITH_TTL, key, value, encoded_ttl(ttl)))
         return bool(await self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
     async def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
@@ -169,11 +176,17 @@ class AsyncClient(BaseClient):
         A later `put` or `set` replaces the TTL and the lease. If it has neither, the key stays until it is deleted.
         `update` changes only the value.
         """
-        return await self._run(self._store.put(put_request(key, value, lease), ttl))
+        request = put_request(key, value, lease)
+        if ttl is None:
+            return await self._run(self._store.put(request))
+        if lease is not None:
+            raise WrongType("give either ttl or lease")
+        return int(await self._call(Code.PUT_WITH_TTL, request.key, request.value, encoded_ttl(ttl)))
 
     async def ttl(self, key: str | bytes) -> int | None:
         """Return the whole seconds until the key is deleted; None if there is no such key, or it does not expire."""
-        return await self._run(self._store.ttl_of(checked_key(key)))
+        seconds = await self._call(TTL, checked_key(key))
+        return None if seconds is None else int(seconds)
 
     @overload
     def view(self, prefix: str | bytes, codec: Literal["json"] = "json") -> AsyncView[Any]: ...
@@ -365,6 +378,10 @@ class AsyncClient(BaseClient):
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts)
 
+    async def queues(self) -> dict[bytes, QueueStats]:
+        """Count the jobs of all queues that have any, and whose keys the user may read: name -> `Queue.stats()`."""
+        return {each.name: stats_of(each) for each in await self._run(self._store.queues())}
+
     async def every(
         self,
         name: str | bytes,
@@ -515,13 +532,20 @@ class AsyncClient(BaseClient):
 
     async def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
         """Send an operation in the session, and return its result."""
+        return await self._send(PendingCall(code, key, value, expected, time.monotonic() + self._timeout))
+
+    async def _send(self, call: PendingCall) -> Any:
         self._renew()
-        call = PendingCall(code, key, value, expected, time.monotonic() + self._timeout)
         loop = asyncio.get_running_loop()
         self._loop = self._loop or loop
         if self._loop is not loop:
             raise call.error(*self._cluster.worker.refusal() or _OTHER_LOOP)
-        return await self._driver.run_async(call)
+        try:
+            return await self._driver.run_async(call)
+        except NotApplied as error:
+            if not old_nodes.replaces(call, error):
+                raise
+        return await old_nodes.carry_out(self._store, call)
 
     async def _read(self, request: RangeRequest) -> RangeResponse:
         return await self._store.range(request)

@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from raftkv.client import old_nodes
 from raftkv.client.access.access import Access, FilePath
 from raftkv.client.administration import ClusterMember, NodeStatus
 from raftkv.client.arguments import (
@@ -25,6 +26,7 @@ from raftkv.client.arguments import (
     checked_range,
     checked_ttl,
     encoded_amount,
+    encoded_ttl,
     warn_if_pattern,
 )
 from raftkv.client.base import BaseClient
@@ -33,28 +35,26 @@ from raftkv.client.coordination.elections import AsyncElection, Election
 from raftkv.client.coordination.leases import TTL_S, AsyncLease, Lease, OnLost
 from raftkv.client.coordination.locks import Lock, plain_lock
 from raftkv.client.coordination.once import Once
-from raftkv.client.coordination.queues import AsyncQueue, Queue
+from raftkv.client.coordination.queues import AsyncQueue, Queue, QueueStats, stats_of
 from raftkv.client.coordination.schedule import Schedule
-from raftkv.client.coordination.semaphores import READER, WRITER, AsyncSemaphore, Semaphore, shared_lock
+from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore, shared_lock
 from raftkv.client.coordination.stop import Stop
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
-from raftkv.client.keys.everyday import increment_with_ttl, read_together, set_ttl
+from raftkv.client.keys.many_keys import read_at_one_revision
 from raftkv.client.keys.transactions import (
-    Absent,
     Condition,
     HasId,
     Operation,
     Outcome,
-    Put,
     put_request,
     transaction_request,
 )
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import View
-from raftkv.client.pipeline.calls import CALL, GET, KEYS, PendingCall
+from raftkv.client.pipeline.calls import CALL, EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
 from raftkv.client.pipeline.driver import GRACE_S
 from raftkv.client.pipeline.futures import CallFuture
 from raftkv.client.portal import Portal
@@ -63,6 +63,7 @@ from raftkv.client.users import Users
 from raftkv.client.watches.feed import feed_opener
 from raftkv.client.watches.mirror import AsyncMirror, Mirror, OnChange
 from raftkv.client.watches.watch import AsyncWatch, Watch
+from raftkv.protocol.lock_keys import READER, WRITER
 from raftkv.protocol.operations import Code
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
@@ -112,7 +113,7 @@ class Client(BaseClient):
         if ttl is None:
             self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
         else:
-            self._run(self._store.put(put_request(key, value, None), ttl))
+            self._call(Code.SET_WITH_TTL, as_bytes("key", key), as_bytes("value", value), encoded_ttl(ttl))
 
     @overload
     def get(self, key: str | bytes) -> bytes | None: ...
@@ -129,16 +130,20 @@ class Client(BaseClient):
         """Return the values that the keys had at one moment, in their order; None for a missing key. Linearizable."""
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise WrongType(f"get_many takes a list of keys, not {type(keys).__name__}")
-        return self._run(read_together(self._store, [*map(checked_key, keys)]))
+        call = ManyKeysCall([*map(checked_key, keys)], time.monotonic() + self._timeout)
+        values: list[bytes | None] | None = None
+        with suppress(WrongValue):  # there are too many keys for one request
+            values = self._send(call) if call.keys else []
+        return self._run(read_at_one_revision(self._store, call.keys, call.deadline)) if values is None else values
 
     def exists(self, key: str | bytes) -> bool:
         """Whether there is such a key. Linearizable."""
-        return bool((self._read(RangeRequest(key=checked_key(key), count_only=True))).count)
+        return self._call(EXISTS, checked_key(key)) is not None
 
     def expire(self, key: str | bytes, ttl: Seconds | None) -> bool:
         """Let the key be deleted after `ttl` seconds from now, or never (None). This replaces its lease, and is a write
         of the same value. Returns False if there is no such key."""
-        return self._run(set_ttl(self._store, checked_key(key), None if ttl is None else checked_ttl(ttl)))
+        return bool(self._call(Code.EXPIRE, checked_key(key), b"", encoded_ttl(ttl)))
 
     def incr(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> int:
         """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
@@ -148,8 +153,8 @@ class Client(BaseClient):
             client.incr("calls/anna", ttl=60)
         """
         if ttl is not None:
-            key, number, seconds = checked_key(key), encoded_amount(amount), checked_ttl(ttl)
-            return self._run(increment_with_ttl(self._store, key, number, seconds))
+            key, number = checked_key(key), encoded_amount(amount)
+            return int(self._call(Code.INCREMENT_WITH_TTL, key, number, encoded_ttl(ttl)))
         return int(self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
 
     def delete(self, key: str | bytes) -> bool:
@@ -159,8 +164,8 @@ class Client(BaseClient):
     def set_if_absent(self, key: str | bytes, value: str | bytes, ttl: Seconds | None = None) -> bool:
         """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
         if ttl is not None:
-            request, timed = transaction_request(Absent(key), Put(key, value, ttl=ttl), ())
-            return (self._run(self._store.transact_with_ttls(request, timed))).succeeded
+            key, value = as_bytes("key", key), as_bytes("value", value)
+            return bool(self._call(Code.SET_IF_ABSENT_WITH_TTL, key, value, encoded_ttl(ttl)))
         return bool(self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
     def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
@@ -186,11 +191,17 @@ class Client(BaseClient):
         A later `put` or `set` replaces the TTL and the lease. If it has neither, the key stays until it is deleted.
         `update` changes only the value.
         """
-        return self._run(self._store.put(put_request(key, value, lease), ttl))
+        request = put_request(key, value, lease)
+        if ttl is None:
+            return self._run(self._store.put(request))
+        if lease is not None:
+            raise WrongType("give either ttl or lease")
+        return int(self._call(Code.PUT_WITH_TTL, request.key, request.value, encoded_ttl(ttl)))
 
     def ttl(self, key: str | bytes) -> int | None:
         """Return the whole seconds until the key is deleted; None if there is no such key, or it does not expire."""
-        return self._run(self._store.ttl_of(checked_key(key)))
+        seconds = self._call(TTL, checked_key(key))
+        return None if seconds is None else int(seconds)
 
     @overload
     def view(self, prefix: str | bytes, codec: Literal["json"] = "json") -> View[Any]: ...
@@ -385,6 +396,10 @@ class Client(BaseClient):
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return Queue(self._portal, AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts))
 
+    def queues(self) -> dict[bytes, QueueStats]:
+        """Count the jobs of all queues that have any, and whose keys the user may read: name -> `Queue.stats()`."""
+        return {each.name: stats_of(each) for each in self._run(self._store.queues())}
+
     def every(
         self,
         name: str | bytes,
@@ -500,25 +515,32 @@ class Client(BaseClient):
 
     # ---- futures -----------------------------------------------------------------------------------------------------
 
-    def set_async(self, key: str | bytes, value: str | bytes) -> Future[None]:
+    def set_async(self, key: str | bytes, value: str | bytes, ttl: Seconds | None = None) -> Future[None]:
         """`set`, as a future."""
-        return self._begin(Code.SET, as_bytes("key", key), as_bytes("value", value))
+        if ttl is None:
+            return self._begin(Code.SET, as_bytes("key", key), as_bytes("value", value))
+        return self._begin(Code.SET_WITH_TTL, as_bytes("key", key), as_bytes("value", value), encoded_ttl(ttl))
 
     def get_async(self, key: str | bytes) -> Future[bytes | None]:
         """`get`, as a future."""
         return self._begin(GET, checked_key(key))
 
-    def incr_async(self, key: str | bytes, amount: int = 1) -> Future[int]:
+    def incr_async(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> Future[int]:
         """`incr`, as a future."""
-        return self._begin(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount))
+        if ttl is None:
+            return self._begin(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount))
+        return self._begin(Code.INCREMENT_WITH_TTL, as_bytes("key", key), encoded_amount(amount), encoded_ttl(ttl))
 
     def delete_async(self, key: str | bytes) -> Future[bool]:
         """`delete`, as a future."""
         return self._begin(Code.DELETE, as_bytes("key", key))
 
-    def set_if_absent_async(self, key: str | bytes, value: str | bytes) -> Future[bool]:
+    def set_if_absent_async(self, key: str | bytes, value: str | bytes, ttl: Seconds | None = None) -> Future[bool]:
         """`set_if_absent`, as a future."""
-        return self._begin(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value))
+        key, value = as_bytes("key", key), as_bytes("value", value)
+        if ttl is None:
+            return self._begin(Code.SET_IF_ABSENT, key, value)
+        return self._begin(Code.SET_IF_ABSENT_WITH_TTL, key, value, encoded_ttl(ttl))
 
     def compare_and_set_async(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> Future[bool]:
         """`compare_and_set`, as a future."""
@@ -595,8 +617,16 @@ class Client(BaseClient):
         return self._used_portal or vars(self).setdefault("_used_portal", Portal(store))
 
     def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
+        return self._send(PendingCall(code, key, value, expected, time.monotonic() + self._timeout))
+
+    def _send(self, call: PendingCall) -> Any:
         self._renew()
-        return self._driver.run(PendingCall(code, key, value, expected, time.monotonic() + self._timeout))
+        try:
+            return self._driver.run(call)
+        except NotApplied as error:
+            if not old_nodes.replaces(call, error):
+                raise
+        return self._run(old_nodes.carry_out(self._store, call))
 
     def _read(self, request: RangeRequest) -> RangeResponse:
         # This is twice as fast as `_store.range`, because it does not pass through the event loop's thread.

@@ -8,6 +8,7 @@ of time.monotonic; without one, a call may take the client's timeout.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import random
 import socket
@@ -20,18 +21,21 @@ from weakref import WeakMethod
 
 from google.protobuf.message import Message
 
+from raftkv.client import old_nodes
 from raftkv.client.arguments import Seconds, checked_ttl
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import FailureKind, received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
+from raftkv.client.keys.transactions import puts_in
 from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.waiting import call_soon
 from raftkv.protocol import errors
-from raftkv.protocol.operations import Code, Operation
-from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_TTL_S, RequestKind, put_operation, request_operation
+from raftkv.protocol.operations import MAX_TTL_S, Operation
+from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, put_operation, request_operation
+from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -39,7 +43,7 @@ _ATTEMPT_S: Final = 1.0
 """How long to wait for the response to a lease's renewal, besides the time of the network, before another attempt."""
 
 
-class _StoreCall(PendingCall):
+class StoreCall(PendingCall):
     """A call whose errors speak of a request of etcd's API."""
 
     def __init__(self, operation: Operation | tuple[int, bytes, bytes, bytes], deadline: float, meaning: str) -> None:
@@ -55,6 +59,17 @@ class _StoreCall(PendingCall):
             error = received_error(WrongValue if code == "INVALID_ARGUMENT" else NotApplied, code, text, self.meaning)
         error._has_timed_out = time.monotonic() >= self.deadline
         return error
+
+
+class Wakeup:
+    """Ends a wait for a lock or a job."""
+
+    def __init__(self) -> None:
+        self.outcome: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+    def set(self, revision: int = 0) -> None:
+        if not self.outcome.done():
+            self.outcome.set_result(revision)
 
 
 class RemoteStore:
@@ -90,6 +105,8 @@ class RemoteStore:
         these calls has had its turn."""
         self._granted_ttls: set[int] = set()
         """TTLs that the cluster has granted without making them longer."""
+        self._min_ttl: int | None = None
+        self._tokens = itertools.count(1)
 
     def renew(self) -> None:
         """After a fork, let the client replace its parts. An object that the program may keep, such as a lock, calls
@@ -107,6 +124,7 @@ class RemoteStore:
         for forget in self.at_start_over:
             forget()
         self._granted_ttls.clear()
+        self._min_ttl = None
         self._driver.start_over()
 
     async def wait_for_calls(self) -> None:
@@ -119,16 +137,9 @@ class RemoteStore:
         """Read keys. The read is linearizable unless the request is serializable."""
         return rpc.RangeResponse.FromString(await self._call("Range", request, NOT_READ, deadline))
 
-    async def put(self, request: rpc.PutRequest, ttl: Seconds | None = None) -> int:
-        """Write a key. With `ttl`, it gets a lease of its own, which ends after so many seconds, or when the
-        key is overwritten or deleted. Returns the revision."""
-        deadline = time.monotonic() + self.timeout
-        leases = await self._attach_leases([] if ttl is None else [(request, ttl)], deadline)
-        try:
-            return (await self._write(put_operation(request), deadline)).revision
-        except NotApplied:
-            await self._revoke_unused(leases, deadline)
-            raise
+    async def put(self, request: rpc.PutRequest) -> int:
+        """Write a key, and return the revision."""
+        return (await self._write(put_operation(request))).revision
 
     async def transact_with_ttls(
         self, request: rpc.TxnRequest, puts: Sequence[tuple[rpc.PutRequest, Seconds]], deadline: float | None = None
@@ -143,7 +154,7 @@ class RemoteStore:
             raise
         if leases:
             carried_out = request.success if response.succeeded else request.failure
-            await self._revoke_unused(leases - {op.request_put.lease for op in carried_out}, deadline)
+            await self._revoke_unused(leases - {put.lease for put in puts_in(carried_out)}, deadline)
         return response
 
     async def _attach_leases(self, puts: Sequence[tuple[rpc.PutRequest, Seconds]], deadline: float) -> set[int]:
@@ -169,7 +180,7 @@ class RemoteStore:
         shorter than the minimum of `grant`."""
         if ttl > MAX_TTL_S:
             return (await self.grant(ttl)).ID  # the cluster refuses it
-        request = rpc.LeaseGrantRequest(ID=_new_lease_id(), TTL=ttl)
+        request = rpc.LeaseGrantRequest(ID=new_lease_id(), TTL=ttl)
         await self._write(request_operation(RequestKind.LEASE_GRANT, request, ENDS_WITH_KEYS), deadline)
         return request.ID
 
@@ -177,18 +188,6 @@ class RemoteStore:
         for lease in leases:
             with suppress(Error):  # if this fails, the lease expires by itself
                 await self.revoke(lease, deadline)
-
-    async def increment(self, key: bytes, amount: bytes, deadline: float) -> int:
-        """Add a decimal number to the key's value, and return the result."""
-        return int(await self._finish(_StoreCall((Code.INCREMENT, key, amount, b""), deadline, NOT_DONE)))
-
-    async def ttl_of(self, key: bytes) -> int | None:
-        """Return the remaining seconds of a key's lease; None if there is no such key, or it has no lease."""
-        deadline = time.monotonic() + self.timeout
-        found = (await self.range(rpc.RangeRequest(key=key, keys_only=True))).kvs
-        if not (found and found[0].lease):
-            return None
-        return await self.time_to_live(found[0].lease, deadline)
 
     async def transact(self, request: rpc.TxnRequest, deadline: float | None = None) -> rpc.TxnResponse:
         """Carry out a transaction at most once, even if it is sent again. The leader checks the request, since only it
@@ -204,8 +203,10 @@ class RemoteStore:
 
     async def grant(self, ttl: int) -> rpc.LeaseGrantResponse:
         """Create a lease of `ttl` seconds. The cluster may make it longer."""
-        lease = _new_lease_id()
-        request = rpc.LeaseGrantRequest(ID=lease, TTL=ttl, process=_this_process())
+        return await self.grant_as(new_lease_id(), ttl)
+
+    async def grant_as(self, lease: int, ttl: int) -> rpc.LeaseGrantResponse:
+        request = rpc.LeaseGrantRequest(ID=lease, TTL=ttl, process=this_process())
         if ttl in self._granted_ttls:
             # The method LeaseGrant would not change this TTL. So write the lease directly: a write can share a message
             # with others.
@@ -275,37 +276,89 @@ class RemoteStore:
         data = await self._call("LeaseLeases", rpc.LeaseLeasesRequest(), NOT_READ)
         return [lease.ID for lease in rpc.LeaseLeasesResponse.FromString(data).leases]
 
+    async def min_ttl(self) -> int:
+        """The shortest time to live of a lease that the client renews. A shorter one would not outlast an election."""
+        if self._min_ttl is None:
+            data = await self._call("Wait", wire.WaitRequest(), NOT_DONE)
+            self._min_ttl = wire.WaitResponse.FromString(data).min_lease_ttl
+        return self._min_ttl
+
+    async def queues(self, name: bytes = b"") -> Sequence[wire.QueuesResponse.Queue]:
+        """Count the jobs of a queue, or of all that the user may read."""
+        return wire.QueuesResponse.FromString(
+            await self._call("Queues", wire.QueuesRequest(name=name), NOT_READ)
+        ).queues
+
+    async def has_free_job(self, name: bytes) -> bool:
+        """Whether a job of this queue may be free."""
+        return bool(
+            wire.WaitResponse.FromString(await self._call("Wait", wire.WaitRequest(name=name), NOT_DONE)).revision
+        )
+
+    async def wait(self, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
+        """Wait at the leader, and return the revision of the `Wakeup`. `is_behind` is set if that takes a wait. 0 means
+        that the caller has to ask again."""
+        request.token, driver = next(self._tokens), self._driver
+        driver.waits[request.token] = partial(call_soon, asyncio.get_running_loop(), wakeup.set)
+        try:
+            data = await self._call("Wait", request, NOT_DONE)
+            if revision := wire.WaitResponse.FromString(data).revision:
+                driver.waits.pop(request.token, None)
+                return revision
+            is_behind.set()
+            self.outage.end()
+            return await wakeup.outcome
+        except NotApplied as error:
+            if not old_nodes.is_missing(error):
+                raise
+            driver.waits.pop(request.token, None)
+            return await old_nodes.wait(self, request, wakeup, is_behind)
+        finally:
+            driver.end_wait(request.token)
+
     # ---- calls in the client's session -------------------------------------------------------------------------------
+
+    def new_call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> StoreCall:
+        """A write for `finish`."""
+        return StoreCall((code, key, value, expected), time.monotonic() + self.timeout, NOT_DONE)
+
+    async def apply(self, code: int, key: bytes, value: bytes, expected: bytes) -> Any:
+        """Apply an operation, and return its result."""
+        return await self.finish(self.new_call(code, key, value, expected))
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Call a method of etcd's API at the leader, and repeat the call if the leader changes."""
         deadline = deadline or time.monotonic() + self.timeout
-        data: bytes = await self._finish(
-            _StoreCall((CALL, method.encode(), request.SerializeToString(), b""), deadline, meaning)
+        data: bytes = await self.finish(
+            StoreCall((CALL, method.encode(), request.SerializeToString(), b""), deadline, meaning)
         )
         return data
 
     async def _write(self, operation: Operation, deadline: float | None = None) -> RequestOutcome:
         """Apply a request of etcd's API in the client's session."""
         deadline = deadline or time.monotonic() + self.timeout
-        outcome: RequestOutcome = await self._finish(_StoreCall(operation, deadline, NOT_DONE))
+        outcome: RequestOutcome = await self.finish(StoreCall(operation, deadline, NOT_DONE))
         return outcome
 
-    async def _finish(self, call: _StoreCall) -> Any:
+    async def finish(self, call: StoreCall) -> Any:
         self.renew()
         self._loop = asyncio.get_running_loop()
         future = call.future = self._loop.create_future()
         self.calls.add(future)
         try:
             return await self._driver.run_async(call)
+        except NotApplied as error:
+            if not old_nodes.replaces(call, error):
+                raise
         finally:
             self.calls.discard(future)
+        return await old_nodes.carry_out(self, call)
 
 
-def _this_process() -> bytes:
+def this_process() -> bytes:
     return os.fsencode(f"{socket.gethostname()}, process {os.getpid()}")
 
 
-def _new_lease_id() -> int:
+def new_lease_id() -> int:
     """With 17 digits or more, it can't be taken for a hexadecimal id (cli/commands/options.py)."""
     return random.SystemRandom().randrange(10**16, 1 << 63)

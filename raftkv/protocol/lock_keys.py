@@ -1,14 +1,52 @@
 """Names the keys with which clients wait for a lock or an election, as etcd's Go package `concurrency` does.
 
-Three places must use the same keys: the client library (wait_queue.py), the node's services Lock and Election
-(server/locks.py), and the permission check for these services (server/access/permissions.py). The functions are
-not in wait_queue.py because it imports asyncio, which a node does not need.
+Each client has a *ticket*: a key `<name>/<lease in hex>` with that lease. The oldest ticket holds the lock. Other keys
+may begin with `<name>/` too: a program's data, or the tickets of a lock with a longer name.
+
+A *shared* lock, which is a semaphore or a lock for readers and writers, has tickets under two names. Clients wait in
+`<name>/queue`, and move to `<name>/holders` in turn. The value of a waiting ticket is a claim, and that of a holder the
+kind of its claim. Clients of 1.0.0 wait with just the kind, and have to move by themselves.
 """
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+QUEUE, HOLDERS = b"/queue", b"/holders"
+READER, WRITER, PERMIT = b"read", b"write", b""
+_CLAIM: Final = re.compile(rb"(read|write|) ([1-9][0-9]{0,18})")
+
+
+class Claim(NamedTuple):
+    kind: bytes
+    limit: int
+    """The most holders at once. Readers have no such limit."""
+
+    def encode(self) -> bytes:
+        return b"%s %d" % self
+
+    def has_capacity(self, count: int, values: Iterable[bytes]) -> bool:
+        """Whether the client may hold the lock beside `count` others, whose tickets have these values."""
+        if self.kind == READER:
+            return not any(value.startswith(WRITER) for value in values)
+        return count < self.limit
+
+
+def decode_claim(value: bytes) -> Claim | None:
+    found = _CLAIM.fullmatch(value)
+    return Claim(found[1], int(found[2])) if found else None
 
 
 def key_of(name: bytes, lease: int) -> bytes:
     """Return the key of the client with this lease."""
     return b"%s/%x" % (name, lease)
+
+
+def name_of(key: bytes) -> bytes:
+    """Return the name to which a ticket belongs."""
+    return key.rpartition(b"/")[0]
 
 
 def bounds(name: bytes) -> tuple[bytes, bytes]:

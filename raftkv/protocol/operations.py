@@ -19,8 +19,6 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import Any, Final, NamedTuple, Protocol
 
-from raftkv.version import __version__
-
 FORMAT_VERSION: Final = 1
 _BATCH: Final = struct.Struct("<BQQI")
 _HEADER: Final = struct.Struct("<BQIII")
@@ -44,6 +42,20 @@ class Code(IntEnum):
     PUT = 7
     REQUEST = 8
     INCREMENT = 9
+    SET_WITH_TTL = 10
+    PUT_WITH_TTL = 11
+    SET_IF_ABSENT_WITH_TTL = 12
+    INCREMENT_WITH_TTL = 13
+    EXPIRE = 14
+    LOCK = 15
+    UNLOCK = 16
+    LOCK_SHARED = 17
+    UNLOCK_SHARED = 18
+    MARK = 19
+    PUT_JOB = 20
+    TAKE_JOB = 21
+    ACK_JOB = 22
+    RETURN_JOB = 23
 
 
 class Encoding(Enum):
@@ -56,6 +68,8 @@ class Encoding(Enum):
     """A key and a value. `expected` has the id of the key's lease, if any (requests.py)."""
     MESSAGE = 3
     """A request of etcd's API, with its kind in `key` (requests.py). The request decides which rights it needs."""
+    NUMBERS = 4
+    """As WORDS, but `expected` has the row's `numbers`, each an i64, and then any bytes, the *tail*."""
 
 
 class Returns(Enum):
@@ -70,6 +84,11 @@ class Returns(Enum):
     """The id of the new session, in `Result.value`."""
     RESPONSE = 4
     """The response of etcd's API, and the revision in `Result.value`."""
+    REVISION = 5
+    """A condition, and in `Result.value` a revision as etcd counts them, or 0."""
+    VALUE = 6
+    """The same, and bytes in `Result.response`, which are never empty. A session does not store them: for a repeated
+    operation, a function in state/operations.py finds them again."""
 
 
 class Needs(Enum):
@@ -83,7 +102,8 @@ class Needs(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """The definition of an operation. Its effect on a key is a function in state/effects.py."""
+    """The definition of an operation. Its effect is a function in state/effects.py, or, with the encoding NUMBERS, in
+    state/operations.py."""
 
     usage: str
     """The name and the arguments, in the order in which a dump shows them."""
@@ -96,10 +116,44 @@ class Row:
     """Whether the key stays attached to its lease."""
     limits_key: bool = True
     """Whether MAX_KEY_BYTES applies. Clients of etcd's API may have written longer keys."""
+    numbers: str = ""
+    """The names of the numbers of the encoding NUMBERS. One that is called `lease` needs the right to that lease."""
+    prefixes: str = ""
+    """If given, the key is a name, and the rights are needed for all keys that begin with it and one of these words.
+    A word like `/a/?n` counts only if the number `n` is not 0."""
+    has_reserve: bool = False
+    """Whether it works in a full store, and during the alarm NOSPACE. Workers need it to empty the store."""
+
+    def decode_numbers(self, expected: bytes) -> tuple[dict[str, int], bytes]:
+        """Return the numbers by name, and the tail. Raises Malformed."""
+        names = self.numbers.split()
+        try:
+            return dict(zip(names, NUMBERS[len(names)].unpack_from(expected), strict=True)), expected[8 * len(names) :]
+        except struct.error:
+            raise Malformed(f"{self.usage} needs {len(names)} numbers") from None
 
     def arguments(self) -> list[str]:
         """The field of `Operation` that holds each argument of the usage."""
-        return [word if word in ("key", "expected") else "value" for word in self.usage.split()[1:]]
+        return [_FIELDS.get(word, "value") for word in self.usage.split()[1:]]
+
+
+NUMBERS: Final = [struct.Struct(f"<{count}q") for count in range(6)]
+"""Count -> the layout of so many numbers."""
+_FIELDS: Final = {"key": "key", "name": "key", "expected": "expected"}
+
+
+def encode_numbers(*numbers: int) -> bytes:
+    return NUMBERS[len(numbers)].pack(*numbers)
+
+
+def _timed(usage: str, returns: Returns, needs: Needs, is_update: bool = False) -> Row:
+    """An operation on a key that gets a lease of `ttl` seconds."""
+    return Row(usage, Encoding.NUMBERS, returns, needs, version=8, limits_key=not is_update, numbers="ttl")
+
+
+def _of_worker(usage: str, returns: Returns, numbers: str, prefixes: str) -> Row:
+    """An operation of a client that holds a lock or a job with a lease, or wants to."""
+    return Row(usage, Encoding.NUMBERS, returns, Needs.READ_WRITE, 8, False, False, numbers, prefixes, has_reserve=True)
 
 
 OPERATIONS: Final[dict[int, Row]] = {
@@ -114,6 +168,35 @@ OPERATIONS: Final[dict[int, Row]] = {
     Code.INCREMENT: Row(
         "INCR key amount", Encoding.WORDS, Returns.NUMBER, Needs.READ_WRITE, version=5, keeps_lease=True
     ),
+    Code.SET_WITH_TTL: _timed("SET key value", Returns.NOTHING, Needs.WRITE),
+    Code.PUT_WITH_TTL: _timed("PUT key value", Returns.NUMBER, Needs.WRITE),
+    Code.SET_IF_ABSENT_WITH_TTL: _timed("SETNX key value", Returns.CONDITION, Needs.READ_WRITE),
+    Code.INCREMENT_WITH_TTL: _timed("INCR key amount", Returns.NUMBER, Needs.READ_WRITE),
+    Code.EXPIRE: _timed("EXPIRE key", Returns.CONDITION, Needs.READ_WRITE, is_update=True),
+    Code.LOCK: _of_worker("LOCK name value", Returns.REVISION, "lease ttl waits", "/"),
+    Code.UNLOCK: _of_worker("UNLOCK name", Returns.CONDITION, "lease revision", "/"),
+    Code.LOCK_SHARED: _of_worker("LOCK-SHARED name claim", Returns.REVISION, "lease ttl waits", "/queue/ /holders/"),
+    Code.UNLOCK_SHARED: _of_worker("UNLOCK-SHARED name", Returns.CONDITION, "lease revision", "/queue/ /holders/"),
+    Code.MARK: _of_worker("MARK name value", Returns.CONDITION, "lease revision ttl", "/"),
+    Code.PUT_JOB: Row(
+        "PUT-JOB name value",
+        Encoding.NUMBERS,
+        Returns.CONDITION,
+        Needs.WRITE,
+        version=8,
+        numbers="delay",
+        prefixes="/.jobs/ /.taken/?delay",
+    ),
+    Code.TAKE_JOB: _of_worker(
+        "TAKE-JOB name", Returns.VALUE, "lease ttl max_attempts", "/.jobs/ /.taken/ /.failed/?max_attempts"
+    ),
+    Code.ACK_JOB: _of_worker("ACK-JOB name", Returns.CONDITION, "lease revision", "/.jobs/ /.taken/"),
+    Code.RETURN_JOB: _of_worker(
+        "RETURN-JOB name",
+        Returns.CONDITION,
+        "lease revision delay counts sets_aside",
+        "/.jobs/ /.taken/ /.failed/?sets_aside",
+    ),
 }
 
 
@@ -127,11 +210,14 @@ def has_any(codes: bytes, wanted: bytes) -> bool:
 
 
 ETCD_WRITES: Final = codes_where(lambda row: row.returns is Returns.RESPONSE)
+WITH_NUMBERS: Final = codes_where(lambda row: row.encoding is Encoding.NUMBERS)
+NEED_HISTORY: Final = ETCD_WRITES + WITH_NUMBERS
+"""These operations are valid only once the history has begun, since only then do snapshots have leases."""
 
 
 class Status(IntEnum):
     """How an operation ended. If the status is not DONE, this attempt has changed no key (an earlier one may have). The
-    exception is NOT_DONE for a transaction of etcd's API."""
+    exceptions are NOT_DONE for a transaction of etcd's API, and NOT_DONE with a revision."""
 
     DONE = 0
     """Applied. `Returns` says what `Result.value` is."""
@@ -159,6 +245,10 @@ gets only `Result.value`. The client library then reconstructs the response: it 
 the history. If the bit is set, the transaction has increased the revision, so the values before it are those of the
 previous revision."""
 
+MAX_TTL_S: Final = 9_000_000_000
+MAX_PROCESS_BYTES: Final = 100
+"""So much is kept of the name of the process that asks for a lease."""
+
 NO_SPACE_TEXT: Final = "the state is as large as it may be (MAX_STATE_BYTES): delete something, or raise the limit"
 """The error message for NO_SPACE."""
 
@@ -166,13 +256,16 @@ MISSING, FOUND, ASK_AGAIN = 0, 1, 2
 """Values of `ClientReply.found`, one for each key. ASK_AGAIN: the key was not read, because the values before it have
 reached MAX_READ_BYTES, because the node has too many unsent responses, or because rights have changed meanwhile."""
 
+TRY_NOW: Final = -1
+"""In place of the revision of a `Wakeup`: the client shall send the operation that takes the job or the lock."""
+
 _REQUEST_BYTES: Final = 1 << 16
 """A transaction may be this many bytes larger than the largest value."""
 
 DENIED: Final = "permission denied"
 """The beginning of the reason if an operation is REFUSED because the user has no right to it."""
 
-OUTDATED: Final = f"a member of the cluster is older than raftkv {__version__}, and lacks this operation: upgrade it"
+OUTDATED: Final = "a member of the cluster is of an earlier release, and lacks this operation: upgrade it"
 """The reason if an operation is REFUSED because not all members can apply it."""
 
 REFUSED: Final = 255
@@ -209,7 +302,7 @@ class Result:
     """After a PUT or REQUEST that is DONE or NOT_DONE, the store's revision, plus CHANGED if a transaction has changed
     a key. Otherwise see `Status`."""
     response: Any = field(default=None, compare=False)
-    """The response to a REQUEST, without the header. Sessions do not store it."""
+    """The response to a REQUEST, without the header, or the bytes of `Returns.VALUE`. Sessions do not store it."""
 
     @property
     def revision(self) -> int:

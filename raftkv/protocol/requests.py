@@ -61,9 +61,6 @@ MESSAGES: Final[dict[RequestKind, tuple[type[Message], type[Message]]]] = {
 """Kind -> the types of the request and of the response."""
 AUTH_CHANGES: Final = frozenset(kind for kind in RequestKind if kind.name.startswith(("AUTH_", "USER_", "ROLE_")))
 LEASE_ID: Final = struct.Struct("<q")
-MAX_PROCESS_BYTES: Final = 100
-"""So much of `LeaseGrantRequest.process` is kept."""
-MAX_TTL_S: Final = 9_000_000_000
 ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
 

@@ -193,6 +193,10 @@ class Backend:
         changes again."""
         self.host.enqueue(LocalQuery(_guarded(read), _PendingRead(self, self._begin(done)), index))
 
+    def run_locked(self, work: Callable[[StateMachine], None]) -> None:
+        """Let the thread that holds the replica's lock do this soon."""
+        self.read_after(0, work, lambda _: None)
+
     def flush(self) -> None:
         """Pass the collected writes on to the replica or to the leader."""
         if self._collected:

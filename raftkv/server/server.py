@@ -31,9 +31,11 @@ from raftkv.server.limits import ServiceLimits
 from raftkv.server.locks import Locks
 from raftkv.server.member_calls import member_streams
 from raftkv.server.member_changes import MemberChanges
+from raftkv.server.queues import Queues
 from raftkv.server.retention import Retention
 from raftkv.server.states import Admission, State
 from raftkv.server.users import UserService
+from raftkv.server.waits import Waits
 from raftkv.server.watches.hub import EventHub
 from raftkv.server.watches.responses import Encoder
 from raftkv.state.etcd.requests import is_corrupt
@@ -88,6 +90,8 @@ class Server:
         self.watches = EventHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
         self.leases = LeaseService(self.backend, self.kv, self.callers, self.link, self.read_locally, election_timeout)
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
+        self.waits = Waits(self.backend)
+        self.queues = Queues(self.backend)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
         self.users = UserService(self.kv, self.backend, self.tokens, self._passwords)
@@ -158,6 +162,7 @@ class Server:
         self.admission.follow_start()
         revision = self._machine.revision
         if revision != self._revision:
+            self.waits.follow(self._machine)
             self.watches.follow(self._machine, self._revision)
             self._revision = revision
 
@@ -166,6 +171,7 @@ class Server:
         self.backend.tick()
         self.kv.ranges.tick()
         self.locks.tick()
+        self.waits.tick()
         self.link.tick()
         self._token_exchange.tick()
         self.directory.tick()

@@ -20,8 +20,19 @@ from typing import Final
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
-from raftkv.protocol.operations import DONE, Code, Fields, Malformed, Result, Status
-from raftkv.protocol.versions import STATE_VERSION
+from raftkv.protocol.operations import (
+    DONE,
+    ETCD_WRITES,
+    NEED_HISTORY,
+    WITH_NUMBERS,
+    Code,
+    Fields,
+    Malformed,
+    Result,
+    Status,
+    has_any,
+)
+from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
@@ -29,8 +40,10 @@ from raftkv.state.entries import UNCHECKED, decode_writes
 from raftkv.state.etcd.leases import LeaseRecord, Leases, decode_renewals
 from raftkv.state.history import History
 from raftkv.state.hooks import NO_HOOKS, Hooks
+from raftkv.state.operations import execute_operation, recall
 from raftkv.state.pauses import in_pieces
 from raftkv.state.profiles import Profiles, Schemes, with_announced, without_removed
+from raftkv.state.revision_times import RevisionTimes, with_time
 from raftkv.state.sessions import SessionRecord, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
 from raftkv.state.term_settings import TermSettings, decode_settings, decode_version
@@ -53,8 +66,6 @@ _OUTDATED: Final = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
 # Plain ints, because a comparison with a member of an Enum takes as long as looking up a key in the store.
 _OPEN_SESSION: Final = int(Code.OPEN_SESSION)
 _CLOSE_SESSION: Final = int(Code.CLOSE_SESSION)
-_PUT: Final = int(Code.PUT)
-_REQUEST: Final = int(Code.REQUEST)
 
 Execute = Callable[[bytes, list[Fields]], list[Result]]
 """Takes the codes of a batch's operations, and the operations. Applies them, or refuses all of them."""
@@ -84,6 +95,7 @@ class FrozenState:
     has_renewals: bool = False
     profiles: Profiles = field(default_factory=dict)
     schemes: Schemes = field(default_factory=dict)
+    revision_times: RevisionTimes = ()
 
 
 def require_known_version(version: int, where: str) -> None:
@@ -109,6 +121,8 @@ class StateMachine(Store):
         self.profiles: Profiles = {}
         self.schemes: Schemes = {}
         """Replaced as a whole, so any thread may read it."""
+        self.revision_times: RevisionTimes = ()
+        """Kept only while there are jobs, whose ages they tell."""
         self._settings = BEFORE_SETTINGS
         self._sessions: OrderedDict[int, SessionRecord] = OrderedDict()
 
@@ -126,7 +140,10 @@ class StateMachine(Store):
         elif entry.kind is EntryKind.CONFIGURATION and self.profiles:
             self.profiles = without_removed(self.profiles, entry.payload)
         self._drop_sessions()
+        before = self.revision
         results = self._apply_operations(entry)
+        if self.revision != before and self.cluster_version >= QUEUES_VERSION:
+            self.revision_times = with_time(self.revision_times, before + 1, self.time_ms) if self.jobs.queues else ()
         if self.leases.emptied:
             self.leases.drop_emptied()
         self._limit_history()
@@ -168,6 +185,7 @@ class StateMachine(Store):
             self.has_renewals,
             self.profiles,
             self.schemes,
+            self.revision_times,
         )
 
     def thaw(self) -> None:
@@ -184,7 +202,7 @@ class StateMachine(Store):
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
         self.alarms, self.auth = set(state.alarms), state.auth
         self.cluster_version, self.has_renewals = state.cluster_version, state.has_renewals
-        self.profiles, self.schemes = state.profiles, state.schemes
+        self.profiles, self.schemes, self.revision_times = state.profiles, state.schemes, state.revision_times
         self._sessions = OrderedDict(state.sessions)
         self.time_ms, self.cluster_id = state.time_ms, state.cluster_id
         self._use_settings(state.settings)
@@ -266,7 +284,7 @@ class StateMachine(Store):
             auth_revision, session, lowest_pending, codes, operations = decode_writes(entry)
         except (Malformed, UnicodeDecodeError):
             return [MALFORMED]
-        if (_PUT in codes or _REQUEST in codes) and not self.etcd_api_enabled:
+        if not self.etcd_api_enabled and has_any(codes, NEED_HISTORY):
             return [MALFORMED]
         execute: Execute
         if auth_revision == UNCHECKED:
@@ -303,15 +321,21 @@ class StateMachine(Store):
         self.has_renewals = True
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
-        if _PUT not in codes and _REQUEST not in codes:
+        if not has_any(codes, NEED_HISTORY):
             return self.execute(operations)
         from raftkv.state.etcd.requests import execute_request  # so that importing machine.py needs no protobuf
 
+        if not self.has_renewals and has_any(codes, WITH_NUMBERS):
+            self._renew_leases(b"")  # without renewals, a snapshot would not say which leases end with their keys
         before = self.auth
-        results = [
-            execute_request(self, each, is_checked) if each[0] in (_PUT, _REQUEST) else self.execute([each])[0]
-            for each in operations
-        ]
+        results: list[Result] = []
+        for each in operations:
+            if each[0] in WITH_NUMBERS:
+                results.append(execute_operation(self, each))
+            elif each[0] in ETCD_WRITES:
+                results.append(execute_request(self, each, is_checked))
+            else:
+                results += self.execute([each])
         if self.auth is not before:
             self._auth_changed()
         return results
@@ -363,5 +387,7 @@ class StateMachine(Store):
                 else:
                     [result] = execute(codes, [operation])
                     session.results[sequence] = result.without_response()
+            else:
+                result = recall(self, operation, result)
             results.append(result)
         return results

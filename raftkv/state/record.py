@@ -63,6 +63,11 @@ def version_of(record: bytes) -> int:
     return int(version) & ~LEASED
 
 
+def create_revision_of(record: bytes) -> int:
+    revision: int = unpack_head(record)[0]
+    return revision
+
+
 def mod_revision_of(record: bytes) -> int:
     revision: int = _MOD_REVISION.unpack_from(record)[0]
     return revision

@@ -131,6 +131,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
         **({"has_renewals": True} if state.has_renewals else {}),
         **({"profiles": profiles_to_json(state.profiles)} if state.profiles else {}),
         **({"schemes": sorted(state.schemes.items())} if state.schemes else {}),
+        **({"revision_times": state.revision_times} if state.revision_times else {}),
     }
     if state.settings.max_history_changes:
         fields |= {"compacted": state.history.compacted, "alarms": sorted(state.alarms)}
@@ -292,6 +293,7 @@ def _decode_header(body: bytes, name: str) -> dict[str, Any]:
         "has_renewals": bool(fields.get("has_renewals")),
         "profiles": profiles_from_json(fields.get("profiles", ())),
         "schemes": schemes_from_json(fields.get("schemes", ())),
+        "revision_times": tuple((number(revision), number(ms)) for revision, ms in fields.get("revision_times", ())),
         "alarms": frozenset((number(member), _signed(kind)) for member, kind in fields.get("alarms", ())),
     }
     # Format 1 has no history, so only the last revision can be read.

@@ -15,8 +15,11 @@ from typing import Final, NamedTuple
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
 from raftkv.protocol.operations import DONE, OPERATIONS, Code, Fields, Operation, Result, Status
+from raftkv.protocol.queue_keys import IN_QUEUES
 from raftkv.state.activity import Activity
 from raftkv.state.auth.auth import NO_AUTH
+from raftkv.state.coordination.job_index import JobIndex
+from raftkv.state.coordination.ticket_index import TicketIndex
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, CopyOnWriteDict, ShardedDict
 from raftkv.state.effects import EFFECTS
 from raftkv.state.etcd.leases import Leases
@@ -35,11 +38,15 @@ from raftkv.state.record import (
     pack_head,
     unpack_head,
     value_of,
+    version_of,
 )
 
 KEY_OVERHEAD_BYTES: Final = 160
 """Added to `state_bytes` for each key. It is about the memory that a node needs for a key, besides the key and the
 value themselves. All members must use the same number, so it can never change."""
+
+LEASE_BYTES: Final = -LEASE_AT
+"""A key with a lease counts so much more."""
 
 # Constants, because reading a member of an Enum takes as long as finding a key.
 _SET: Final = int(Code.SET)
@@ -47,11 +54,15 @@ _DONE: Final = Status.DONE
 _NO_LIMIT: Final = 1 << 64
 """More bytes than a setting can allow."""
 
+_FIRST_LEASE: Final = 1 << 62
+"""The ids of the leases that the state machine grants are above this. All members must use the same number."""
+
 Alarm = tuple[int, int]
 """(id of the member that has raised the alarm, kind of the alarm: etcd's AlarmType)"""
 
-_NO_SPACE: Final = Result(Status.NO_SPACE)
+NO_SPACE: Final = Result(Status.NO_SPACE)
 MALFORMED: Final = Result(Status.MALFORMED)
+NOT_DONE: Final = Result(Status.NOT_DONE)
 
 
 def count_state_bytes(count: int, size: int) -> int:
@@ -111,6 +122,8 @@ class Store:
         self._key_count = 0
         self.index = KeyIndex((), self.find, self.pause)
         """The sorted keys. Not part of the replicated state."""
+        self.jobs, self.tickets = JobIndex(self.find, self.pause), TicketIndex()
+        """Derived from the keys, and current after each write."""
         self._all_keys: list[bytes] = []
         self._all_keys_at = 0
         """The revision of the copy that `all_keys` made last. Not part of the replicated state."""
@@ -123,11 +136,14 @@ class Store:
         COMPARE_AND_SET, whose comparison may fail first. Safe from any thread."""
         if operation.code not in (Code.SET, Code.SET_IF_ABSENT):
             return True
-        old = self._records.get(operation.key)
-        if old is not None and operation.code is Code.SET_IF_ABSENT:
+        if operation.code is Code.SET_IF_ABSENT and self.find(operation.key) is not None:
             return True
-        growth = _growth(operation.key, len(operation.value), old)
-        return growth <= 0 or self.state_bytes + growth <= self._limit
+        return self.fits(operation.key, len(operation.value))
+
+    def fits(self, key: bytes, value_bytes: int, reserve: int = 0) -> bool:
+        """Whether a value of this size needs no more space, or stays within the limit plus `reserve`."""
+        growth = _growth(key, value_bytes, self._records.get(key))
+        return growth <= 0 or self.state_bytes + growth <= self._limit + reserve
 
     @property
     def _limit(self) -> int:
@@ -178,6 +194,21 @@ class Store:
         self.index = KeyIndex(records, self.find, self.pause)
         self._key_count, self.state_bytes, self.revision = len(records), state_bytes, revision
         self._all_keys, self._all_keys_at = [], -1
+        self.jobs, self.tickets = JobIndex(self.find, self.pause), TicketIndex()
+        for part in records.parts:
+            if leases or IN_QUEUES in b"".join(part):
+                for some in in_pieces(list(part), self.pause):
+                    for key in some:
+                        self._update_indexes(key, None, part[key])
+
+    def _update_indexes(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """Call this after each change of a key, with its records before and after."""
+        if IN_QUEUES in key:
+            self.jobs.update(key, old, new)
+        if old is not None and old[FLAGS_AT] & 0x80:
+            self.tickets.remove(key, old)
+        if new is not None and new[FLAGS_AT] & 0x80:
+            self.tickets.add(key, new)
 
     def execute(self, operations: Iterable[Fields]) -> list[Result]:
         """Apply operations to the keys, in order.
@@ -191,7 +222,7 @@ class Store:
         results: list[Result] = []
         append = results.append
         history, changed = self.history, self.index.changed
-        begin, replaced_bytes, deletes = len(history.new_keys), 0, 0
+        begin, replaced_bytes, deletes, has_detached = len(history.new_keys), 0, 0, False
         note_key, note_record = history.new_keys.append, history.new_records.append
         note_previous = history.new_previous.append
         for code, key, value, expected, _ in operations:
@@ -225,6 +256,7 @@ class Store:
                     records.delete(key)
                     if old[FLAGS_AT] & 0x80:
                         self.leases.detach(lease_of(old), key)
+                        has_detached = True
                     changed.append(key)
                     note_key(key)
                     note_record(deletion_at(revision))
@@ -235,7 +267,7 @@ class Store:
             if old is None:
                 grown = state_bytes + len(key) + len(value) + KEY_OVERHEAD_BYTES
                 if grown > limit:
-                    append(_NO_SPACE)
+                    append(NO_SPACE)
                     continue
                 revision += 1
                 key_count += 1
@@ -245,7 +277,7 @@ class Store:
                 old_bytes = len(old)
                 grown = state_bytes + len(value) + VALUE_AT - old_bytes
                 if state_bytes < grown > limit:
-                    append(_NO_SPACE)
+                    append(NO_SPACE)
                     continue
                 replaced_bytes += old_bytes
                 revision += 1
@@ -253,6 +285,7 @@ class Store:
                 if version >= LEASED and not keeps_lease:
                     version -= LEASED
                     self.leases.detach(lease_of(old), key)
+                    has_detached = True
                 record = pack_head(created, revision, version + 1) + value
             state_bytes = grown
             part[key] = record
@@ -266,12 +299,16 @@ class Store:
         self.activity.deletes += deletes
         self.revision, self.state_bytes, self._key_count = revision, state_bytes, key_count
         history.size += CHANGE_BYTES * (len(history.new_keys) - begin) + replaced_bytes
+        if has_detached or IN_QUEUES in b"".join(history.new_keys[begin:]):
+            for change in history.changes(len(history) - len(history.new_keys) + begin):
+                self._update_indexes(change.key, change.previous, change.record if version_of(change.record) else None)
         return results
 
-    # ---- writes by requests of etcd's API (etcd/requests.py) ---------------------------------------------------------
+    # ---- writes by requests of etcd's API (etcd/requests.py), and by operations.py -----------------------------------
 
-    def put(self, key: bytes, value: bytes, lease: int, revision: int) -> None:
-        """Write a key, and attach it to this lease (0: to none) instead of its previous one."""
+    def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1) -> None:
+        """Write a key, and attach it to this lease (0: to none) instead of its previous one. Its version grows by
+        `step`."""
         old = self._records.get(key)
         created, version = revision, 0
         if old is None:
@@ -283,13 +320,41 @@ class Store:
             if old_lease := lease_of(old):
                 version -= LEASED
                 self.leases.detach(old_lease, key)
-        record = encode_record(value, created, revision, version + 1, lease)
+        record = encode_record(value, created, revision, version + step, lease)
         self.state_bytes += _size(key, record)
         if lease:
             self.leases.attach(lease, key)
         self._records.put(key, record)
         self.history.add(key, record, old)
         self.activity.puts += 1
+        self._update_indexes(key, old, record)
+
+    def delete(self, key: bytes, old: bytes, revision: int) -> None:
+        """Delete a key whose record is `old`."""
+        self._records.delete(key)
+        self.state_bytes -= _size(key, old)
+        self._key_count -= 1
+        if lease := lease_of(old):
+            self.leases.detach(lease, key)
+        self.history.add(key, deletion_at(revision), old)
+        self.index.changed.append(key)
+        self.activity.deletes += 1
+        self._update_indexes(key, old, None)
+
+    def grant(self, id: int, ttl: int, process: bytes = b"", ends_with_keys: bool = False) -> None:
+        self.leases.grant(id, ttl, self.time_ms if self.has_renewals else 0, process, ends_with_keys)
+        self.activity.granted_ttls.add(ttl)
+
+    def lease_for_key(self, ttl: int) -> int:
+        """Grant a lease for one key of the next revision, and return its id. It ends when it loses this key. Returns 0
+        if `ttl` is 0."""
+        if not ttl:
+            return 0
+        id = _FIRST_LEASE + self.revision
+        while id in self.leases:  # a client has chosen it
+            id += 1
+        self.grant(id, ttl, ends_with_keys=True)
+        return id
 
     def delete_all(self, keys: list[bytes], revision: int, is_range: bool = False) -> list[bytes]:
         """Delete keys that exist, and return their records. `is_range`: `index.keys` has just returned them."""
@@ -298,10 +363,11 @@ class Store:
             records = self._records.pop_all(some)
             self.state_bytes -= count_state_bytes(len(some), sum(map(len, some)) + sum(map(len, records)))
             self._key_count -= len(some)
-            if self.leases:
-                for key, record in zip(some, records, strict=True):
-                    if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
+            for key, record in zip(some, records, strict=True):
+                if record[FLAGS_AT] & 0x80 or IN_QUEUES in key:
+                    if (lease := lease_of(record)) in self.leases:
                         self.leases.detach(lease, key)
+                    self._update_indexes(key, record, None)
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
             deleted += records
         if is_range:

@@ -286,7 +286,9 @@ class RaftCluster:
         for node in self.nodes:
             if not node.is_running:
                 raise node.ended()
-        replies = [reply for node in self.nodes if (reply := node.status()) and is_settled(reply)]
+        replies = [
+            reply for node in self.nodes if (reply := node.status()) and is_settled(reply) and reply.state_version
+        ]
         # A leader of an earlier term may not know yet that an election is going on.
         return len(replies) == len(self.nodes) and max((reply.term, reply.serving) for reply in replies)[1]
 

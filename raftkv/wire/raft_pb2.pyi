@@ -1,9 +1,21 @@
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class Read(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    VALUES: _ClassVar[Read]
+    EXISTENCE: _ClassVar[Read]
+    TIMES_TO_LIVE: _ClassVar[Read]
+    VALUES_TOGETHER: _ClassVar[Read]
+VALUES: Read
+EXISTENCE: Read
+TIMES_TO_LIVE: Read
+VALUES_TOGETHER: Read
 
 class Identity(_message.Message):
     __slots__ = ("cluster_id", "sender", "recipient", "members_digest", "incarnation", "protocol", "recipient_joined", "joined", "token")
@@ -210,7 +222,7 @@ class ServeClientReply(_message.Message):
     def __init__(self, data: _Optional[str] = ..., leader_id: _Optional[int] = ..., success: bool = ..., leader_address: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ClientRequest(_message.Message):
-    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message")
+    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message", "read")
     ID_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
@@ -224,6 +236,7 @@ class ClientRequest(_message.Message):
     SENDER_FIELD_NUMBER: _ClassVar[int]
     CALL_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
     id: int
     batch: bytes
     get: _containers.RepeatedScalarFieldContainer[bytes]
@@ -237,10 +250,68 @@ class ClientRequest(_message.Message):
     sender: int
     call: str
     message: bytes
-    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: bool = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: bool = ..., auth_revision: _Optional[int] = ..., is_anonymous: bool = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ...) -> None: ...
+    read: Read
+    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: bool = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: bool = ..., auth_revision: _Optional[int] = ..., is_anonymous: bool = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+
+class WaitRequest(_message.Message):
+    __slots__ = ("token", "name", "lease", "is_shared", "ended")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    IS_SHARED_FIELD_NUMBER: _ClassVar[int]
+    ENDED_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    name: bytes
+    lease: int
+    is_shared: bool
+    ended: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, token: _Optional[int] = ..., name: _Optional[bytes] = ..., lease: _Optional[int] = ..., is_shared: bool = ..., ended: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class WaitResponse(_message.Message):
+    __slots__ = ("revision", "min_lease_ttl")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    MIN_LEASE_TTL_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    min_lease_ttl: int
+    def __init__(self, revision: _Optional[int] = ..., min_lease_ttl: _Optional[int] = ...) -> None: ...
+
+class Wakeup(_message.Message):
+    __slots__ = ("token", "revision")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    revision: int
+    def __init__(self, token: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class QueuesRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    def __init__(self, name: _Optional[bytes] = ...) -> None: ...
+
+class QueuesResponse(_message.Message):
+    __slots__ = ("queues",)
+    class Queue(_message.Message):
+        __slots__ = ("name", "waiting", "running", "delayed", "failed", "oldest_age_ms")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        WAITING_FIELD_NUMBER: _ClassVar[int]
+        RUNNING_FIELD_NUMBER: _ClassVar[int]
+        DELAYED_FIELD_NUMBER: _ClassVar[int]
+        FAILED_FIELD_NUMBER: _ClassVar[int]
+        OLDEST_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+        name: bytes
+        waiting: int
+        running: int
+        delayed: int
+        failed: int
+        oldest_age_ms: int
+        def __init__(self, name: _Optional[bytes] = ..., waiting: _Optional[int] = ..., running: _Optional[int] = ..., delayed: _Optional[int] = ..., failed: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ...) -> None: ...
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    queues: _containers.RepeatedCompositeFieldContainer[QueuesResponse.Queue]
+    def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
 
 class ClientReply(_message.Message):
-    __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results")
+    __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups")
     ID_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +323,7 @@ class ClientReply(_message.Message):
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
+    WAKEUPS_FIELD_NUMBER: _ClassVar[int]
     id: int
     code: int
     details: str
@@ -263,7 +335,8 @@ class ClientReply(_message.Message):
     number: int
     members: _containers.RepeatedCompositeFieldContainer[Member]
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
-    def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ...) -> None: ...
+    wakeups: _containers.RepeatedCompositeFieldContainer[Wakeup]
+    def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ("examine", "view", "tokens_used_within_ms")
@@ -344,7 +417,7 @@ class Member(_message.Message):
     def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: bool = ..., is_wiped: bool = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "examination", "view", "lease_wait_ms", "token_uses", "committed_members", "committed_members_index", "token")
+    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "token_uses", "committed_members", "committed_members_index", "token")
     ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -366,6 +439,7 @@ class StatusReply(_message.Message):
     MEMBERSHIP_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_DIGEST_FIELD_NUMBER: _ClassVar[int]
     SERVES_REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    STATE_VERSION_FIELD_NUMBER: _ClassVar[int]
     EXAMINATION_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     LEASE_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -394,6 +468,7 @@ class StatusReply(_message.Message):
     membership: str
     members_digest: bytes
     serves_requests: bool
+    state_version: int
     examination: Examination
     view: bytes
     lease_wait_ms: int
@@ -401,7 +476,7 @@ class StatusReply(_message.Message):
     committed_members: _containers.RepeatedScalarFieldContainer[int]
     committed_members_index: int
     token: bytes
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ...) -> None: ...
 
 class ChangeMembershipRequest(_message.Message):
     __slots__ = ("add", "remove", "add_learner", "promote", "schemes")

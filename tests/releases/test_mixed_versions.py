@@ -1,4 +1,4 @@
-"""Clients and nodes of the last release work with those of this version, whichever leads."""
+"""Clients and nodes of the last releases work with those of this version, whichever leads."""
 
 import os
 import sys
@@ -12,7 +12,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
-from tests.support.releases import LAST_RELEASE, OLDER_RELEASES, program_of
+from tests.support.releases import OLDER_RELEASES, PEER_RELEASES, program_of
 from tests.support.settings import STEADY
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -23,9 +23,9 @@ OLD, NEW = 1, 2
 LEADERS = pytest.mark.parametrize(("leader", "follower"), [(OLD, NEW), (NEW, OLD)], ids=["old leads", "new leads"])
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    return program_of(LAST_RELEASE, tmp_path_factory.mktemp("released"))
+@pytest.fixture(scope="module", params=PEER_RELEASES)
+def release(request, tmp_path_factory):
+    return program_of(request.param, tmp_path_factory.mktemp("released"))
 
 
 @pytest.fixture(scope="module")

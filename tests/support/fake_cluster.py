@@ -30,7 +30,7 @@ from typing import Any, NoReturn
 import grpc
 
 from raftkv.api.native.key_lists import keys_with_prefix
-from raftkv.api.native.stream_requests import reply_with_results, reply_with_values
+from raftkv.api.native.replies import reply_with_results, reply_with_values
 from raftkv.protocol.operations import Batch, SizeLimits, decode_batch, find_refused, without_operations
 from raftkv.raft.types import EntryKind
 from raftkv.rpc.errors import RpcError

@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "9add7d6282dd"
+LAST_RELEASE = "41fb915f8c18"
+PEER_RELEASES = ["9add7d6282dd", LAST_RELEASE]
+"""The releases whose nodes work with those of this version."""
 OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 
 

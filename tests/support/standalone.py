@@ -107,6 +107,8 @@ class StandaloneCluster(RaftCluster):
             node.wait_ready()
         if is_new and self.has_settings:
             wait_until(lambda: all(is_settled(n.status()) for n in chosen), "the settings are applied", START_SECONDS)
+            if self.program == type(self).program:  # not that of a release
+                wait_until(lambda: all(n.status(60).state_version for n in chosen), "the version is recorded", 60)
 
     def kill(self, nodes: Iterable[StandaloneNode] = ()) -> None:
         """kill -9 for these nodes at the same moment, by default for all."""

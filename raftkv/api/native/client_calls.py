@@ -203,7 +203,11 @@ class UnaryCall(NativeRequests):
         )
 
     def _with_results(self, results: Sequence[Result]) -> wire.ServeClientReply:
-        return self._success(results=[wire.OperationResult(status=r.status, value=r.value) for r in results])
+        values = [each.response if isinstance(each.response, bytes) else b"" for each in results]
+        pairs = zip(results, values, strict=True)
+        return self._success(
+            results=[wire.OperationResult(status=r.status, value=r.value, response=v) for r, v in pairs]
+        )
 
     def _redirect(self, leader_id: int) -> wire.ServeClientReply:
         """The response if this member does not lead: nothing has been done. `leader_id` is 0 if none is known."""

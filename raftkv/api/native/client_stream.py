@@ -206,8 +206,12 @@ class ClientStream:
     def announce(self, members: Sequence[wire.Member]) -> None:
         """Tell the client the new members and addresses. It can't ask for them once all members that it knows are
         gone."""
+        self.notify(wire.ClientReply(members=members))
+
+    def notify(self, reply: wire.ClientReply) -> None:
+        """Send a reply that belongs to no request."""
         with self._lock:
             if self._is_closed or self._has_client_finished:
                 return
             self._unsent += 1  # `sent` will be called for it, as for a response
-        self.respond(wire.ClientReply(members=members))
+        self.respond(reply)

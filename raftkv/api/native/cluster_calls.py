@@ -15,6 +15,7 @@ from typing import Final
 from raftkv.api.ports import claims_membership
 from raftkv.peers.membership import MisdirectedRequest, members_to_wire
 from raftkv.protocol.addresses import AddressError, check_reachable, known_spelling, parse_members
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.configuration import Add, Promote, Remove
 from raftkv.replica.inputs import (
     Applied,
@@ -77,6 +78,7 @@ class ClusterCalls:
             committed_members_index=status.committed_configuration[0],
             token=membership.token,
             serves_requests=self._host.etcd_api_enabled,
+            state_version=STATE_VERSION if self._host.supports(STATE_VERSION) else 0,
             examination=self._host.examine() if request.examine else None,
             view=self._host.view(request.view) if request.HasField("view") else b"",
             token_uses=self._token_uses(request.tokens_used_within_ms, call),

@@ -37,13 +37,17 @@ from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys
 from raftkv.state.entries import proposal_of
 from raftkv.state.machine import StateMachine
+from raftkv.state.record import lease_of, pack_head
 from raftkv.state.store import Found
+from raftkv.wire import raft_pb2 as wire
 
 Refusals = Mapping[int, str]
 """Position of an operation or a key -> why it is refused, in order."""
 NOT_READ: Final = Found([], 0)
 """The client has to ask for all keys again."""
 _NEW_OPERATIONS: Final = codes_where(lambda row: row.version > OLDEST_VERSION)
+_EMPTY: Final = pack_head(0, 0, 1)
+"""A record with an empty value."""
 _REQUEST: Final = int(Code.REQUEST)
 
 
@@ -104,8 +108,11 @@ class NativeRequests:
         waiter = _Waiter(self, id, len(text.encode() or batch), respond, is_write=True)
         self.context.host.enqueue(Write(proposal_of(batch, auth_revision, text), waiter))
 
-    def read_keys(self, id: int, keys: Sequence[bytes], size: int, respond: Callable[[Refusals, Found], None]) -> None:
-        """`size` is that of the request. `respond` gets NOT_READ if the caller has lost a right meanwhile."""
+    def read_keys(
+        self, id: int, keys: Sequence[bytes], size: int, respond: Callable[[Refusals, Found], None], read: int = 0
+    ) -> None:
+        """`size` is that of the request, and `read` a `wire.Read`. `respond` gets NOT_READ if the caller has lost a
+        right meanwhile."""
         caller, host = self.caller, self.context.host
         invalid = self.context.limits.check_keys(keys)
         denied = {} if caller.is_unchecked else denied_keys(caller, keys)
@@ -121,11 +128,20 @@ class NativeRequests:
                     Authorization(caller, [ReadKeys(key) for key in keys if key]).check()
                 except RpcError:
                     found = NOT_READ
-            respond(refused, found)
+            respond(refused, _without_values(found) if read == wire.EXISTENCE else found)
 
-        found = NOT_READ if len(refused) == len(keys) else host.read_under_lease(keys)
+        def find(machine: StateMachine) -> Found:
+            found = machine.find_each(keys)
+            if read != wire.TIMES_TO_LIVE:
+                return found
+            time_left = self.context.server.leases.time_left(machine)
+            leases = [lease_of(record) if record else 0 for record in found.records]
+            return Found([_EMPTY + b"%d" % time_left(lease) if lease else None for lease in leases], 0)
+
+        needs_lock = read in (wire.TIMES_TO_LIVE, wire.VALUES_TOGETHER)
+        found = NOT_READ if len(refused) == len(keys) else None if needs_lock else host.read_under_lease(keys)
         if found is None:
-            host.enqueue(Query(lambda machine: machine.find_each(keys), _Waiter(self, id, size, respond_if_allowed)))
+            host.enqueue(Query(find, _Waiter(self, id, size, respond_if_allowed)))
         else:
             respond_if_allowed(found)
 
@@ -141,6 +157,10 @@ class NativeRequests:
 
         self.caller.require(authorization.permissions)
         self.context.host.enqueue(Query(StateMachine.all_keys, _SlowWaiter(self, id, len(prefix), respond_if_allowed)))
+
+
+def _without_values(found: Found) -> Found:
+    return Found([record and _EMPTY for record in found.records], 0)
 
 
 class _Waiter:

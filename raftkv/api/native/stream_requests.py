@@ -1,17 +1,6 @@
-"""Decodes the requests of the RPC ServeClientStream, keeps its writes in order, and encodes the responses.
+"""Decodes the requests of the RPC ServeClientStream, and responds to each.
 
-Writes are proposed in the order in which they were sent, and none may overtake an earlier one. So if a write fails
-(another member leads, or too many requests wait already), the stream accepts no more writes, and refuses those that are
-not proposed yet (`is_waiting`). The client then opens another stream, and sends its pending writes again.
-
-When a user loses a right, the state machine refuses the writes that were checked before this change, and would apply
-those that are checked after it. So the stream also accepts no more writes if earlier ones are still pending after
-such a change, or were refused because of it. If such a refusal does not reach the client, the client repeats the write
-on another stream, and gets the refusal that the session has stored. Later writes may have been applied by then, so the
-client lets the write fail (client/pipeline/session.py).
-
-Only the revocation of a lease may be applied out of order. The state machine refuses it if the lease has other keys
-than at the check, but applies the writes that were proposed with it or soon after it.
+write_order.py keeps the writes in order, and replies.py encodes the responses.
 
 The code of a response is a gRPC status. These codes mean that a write has not been done: INVALID_ARGUMENT,
 RESOURCE_EXHAUSTED, FAILED_PRECONDITION, PERMISSION_DENIED and UNAUTHENTICATED. FAILED_PRECONDITION means that this
@@ -20,8 +9,7 @@ member does not lead, that an earlier write of the stream has failed, or that ri
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -32,24 +20,18 @@ from raftkv.api.guard import refusal_of
 from raftkv.api.native.client_stream import ClientStream
 from raftkv.api.native.context import ClientContext
 from raftkv.api.native.key_lists import encode_with_keys
+from raftkv.api.native.replies import LARGE, measure, reply_with_results, reply_with_values, take_large, with_responses
 from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
-from raftkv.api.native.session_ids import SessionIds
-from raftkv.protocol import errors
+from raftkv.api.native.stream_waits import StreamWaits
+from raftkv.api.native.write_order import WriteOrder
 from raftkv.protocol.operations import (
-    ASK_AGAIN,
-    DONE,
-    FOUND,
-    MISSING,
-    REFUSED,
     Code,
     Result,
     Returns,
-    Status,
     codes_of,
     codes_where,
     has_any,
 )
-from raftkv.protocol.protobuf import MAX_MESSAGE_BYTES, field_head
 from raftkv.replica.inputs import FollowerWaits, NotLeader, Unknown
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call
@@ -64,29 +46,12 @@ from raftkv.server.methods import Method
 from raftkv.server.server import Server
 from raftkv.server.steps import run_steps
 from raftkv.state.etcd.responses import LargeResponse
-from raftkv.state.pauses import let_others_run
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_UNCHECKED: Final = Result(Status.FAILED, errors.USER_EMPTY.number)
-"""Authentication has been enabled since the write was proposed, so it was not applied."""
-_NOT_APPLIED: Final = Result(Status.SESSION_UNKNOWN)
-"""The client gets this result in place of `_UNCHECKED`, so that it sends the write again in a new session. Clients of
-earlier versions take FAILED for a success, except in responses to requests of etcd's API."""
-
-_OUTDATED: Final = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
-"""Rights have changed since the write was checked, or the lease to revoke has got other keys."""
-_FAILED: Final = Status.FAILED  # a constant, because reading a member of an Enum calls a function
-
 _RETURN_NUMBERS: Final = codes_where(lambda row: row.returns is Returns.NUMBER)
 _REQUEST: Final = int(Code.REQUEST)
-_RESULTS: Final = wire.ClientReply.RESULTS_FIELD_NUMBER << 3 | 2
-_RESPONSE: Final = wire.OperationResult.RESPONSE_FIELD_NUMBER << 3 | 2
-_LARGE: Final = b"\0"
-"""Stands for a `LargeResponse` in a reply. No message is encoded like this."""
-_MAX_RESPONSES_BYTES: Final = MAX_MESSAGE_BYTES - (64 << 20)
-"""The rest is for the other results of a batch."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
@@ -99,10 +64,11 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "LeaseKeepAlive": (rpc.LeaseKeepAliveRequest, lambda server: server.leases.keep_alive),
     "LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, lambda server: server.leases.time_to_live),
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
+    "Queues": (wire.QueuesRequest, lambda server: server.queues.count),
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
 _UNKNOWN_CALL: Final = Empty, lambda server: lambda request, caller, reply: reply(UNKNOWN_METHOD)
-_CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive")
+_CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
 refusal would wrongly say that nothing has been done."""
 
@@ -112,17 +78,12 @@ class StreamRequests(NativeRequests):
         super().__init__(context, call.account, caller)
         self._call = call
         self._server = context.server
-        self._is_broken = False
-        """Whether a write has failed, so that no later one may be applied. It is never reset."""
-        self._open_writes: deque[None] = deque()
-        """Counts the batches without a result; single operations on a deque are atomic."""
-        self._restricted_at = 0
-        """`Auth.restricted_at` when the latest write was checked."""
-        self._session_ids = SessionIds(caller.auth.token_key, caller.name) if caller.name else None
+        self._order = WriteOrder(caller)
+        self._waits: StreamWaits | None = None
         self.stream = ClientStream(context, call, self._take)
 
     def is_waiting(self) -> bool:
-        return not (self._is_broken or self.stream.is_over)
+        return not (self._order.is_broken or self.stream.is_over)
 
     def _take(self, data: bytes) -> None:
         request = wire.ClientRequest()
@@ -144,7 +105,8 @@ class StreamRequests(NativeRequests):
             if batch:
                 self._write(request, batch)
             elif keys:
-                self.read_keys(request.id, keys, len(data), partial(self._respond_with_keys, request.id, len(keys)))
+                respond = partial(self._respond_with_keys, request.id, len(keys))
+                self.read_keys(request.id, keys, len(data), respond, request.read)
             elif has_prefix:
                 self.list_keys(request.id, request.keys, partial(self._respond_with_list, request.id))
             elif request.read_index or request.keep_alive or request.time_to_live:
@@ -160,7 +122,7 @@ class StreamRequests(NativeRequests):
 
     def fail(self, id: int, cause: RpcError | NotLeader | Unknown, is_write: bool = False) -> None:
         if is_write:
-            self._is_broken = True
+            self._order.is_broken = True
         if isinstance(cause, Unknown):
             cause = RpcError(StatusCode.UNAVAILABLE, cause.reason)
         error = _NOT_LEADER if isinstance(cause, NotLeader) else refusal_of(PATH, cause)
@@ -175,35 +137,20 @@ class StreamRequests(NativeRequests):
         if is_forwarded:
             self._require_member()
         revision = request.auth_revision if is_forwarded else caller.revision
-        session_ids, opens_session = self._session_ids, False
-        if session_ids is not None:
-            if caller.auth.restricted_at != self._restricted_at and self._open_writes:
-                raise RpcError(StatusCode.FAILED_PRECONDITION, "rights have changed: send the writes again")
-            self._restricted_at = caller.auth.restricted_at
-            batch, opens_session = session_ids.decrypt_in(batch)
-        if self._is_broken:  # not earlier: `finish` sets it before it counts its batch off
-            raise RpcError(StatusCode.FAILED_PRECONDITION, "an earlier write of this stream was not carried out")
+        batch, opens_session = self._order.admit(batch, caller)
         batch, refused = self.check_batch(batch, is_forwarded)
         codes = codes_of(batch)
         has_numbers, has_requests = has_any(codes, _RETURN_NUMBERS), _REQUEST in codes and not is_forwarded
 
         def finish(results: Sequence[Result]) -> None:
-            failed = [result for result in results if result.status is _FAILED]
-            if not revision and _UNCHECKED in failed:
-                self._is_broken = True  # authentication may be disabled again, and then later writes would be applied
-                results = [_NOT_APPLIED if result == _UNCHECKED else result for result in results]
-            if session_ids is not None and _OUTDATED in failed:
-                self._is_broken = True  # the client sends this write again
-            self._open_writes.pop()
-            if session_ids is not None and opens_session:
-                results = [Result(each.status, each.value and session_ids.encrypt(each.value)) for each in results]
+            results = self._order.end(results, revision, opens_session)
             if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
                 reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)
                 self.context.run_long(partial(self._respond_to_large_writes, [*results], reply_of))
             else:
                 self.stream.respond(reply_with_results(id, refused, is_forwarded, has_numbers, results))
 
-        self._open_writes.append(None)
+        self._order.begin()
         if batch:
             self.propose(id, batch, revision, finish)
         else:
@@ -212,24 +159,10 @@ class StreamRequests(NativeRequests):
     def _respond_to_large_writes(
         self, results: list[Result], reply_of: Callable[[list[Result]], wire.ClientReply]
     ) -> None:
-        """A response is left out only if it can't be sent at all. The client then tries to read its keys again, but
-        the history lacks what a transaction has read between its writes."""
-        large: list[LargeResponse] = []
-        size = 0
-        for position, result in enumerate(results):
-            response = result.response
-            if isinstance(response, LargeResponse):
-                if response.has_copies:
-                    response.read_copies()
-                if response.has_too_many_keys or size + _measure(response) > _MAX_RESPONSES_BYTES:
-                    results[position] = result.without_response()
-                else:
-                    results[position] = Result(result.status, result.value, _LARGE)
-                    large.append(response)
-                    size += response.encoded_size()
+        large, size = take_large(results)
 
         def respond() -> None:
-            self.stream.respond(reply_of(results), 0, partial(_with_responses, large))
+            self.stream.respond(reply_of(results), 0, partial(with_responses, large))
 
         if size > MAX_UNSENT_OF_STREAM:
             self.context.run_within_budget(respond)
@@ -283,6 +216,9 @@ class StreamRequests(NativeRequests):
         if not server.host.is_leader:
             raise _NOT_LEADER.new()
         request_type, method_of = CALLS.get(request.call, _UNKNOWN_CALL)
+        if request.call == "Wait":
+            waits = self._waits = self._waits or StreamWaits(self.context, self._call, self.stream)
+            request_type, method_of = wire.WaitRequest, lambda _: waits.wait
         try:
             message = request_type.FromString(request.message)
         except DecodeError:
@@ -312,73 +248,6 @@ class StreamRequests(NativeRequests):
             self.stream.respond(wire.ClientReply(id=request.id, results=[result], details=text), reserved)
 
     def _respond_large(self, id: int, response: LargeResponse) -> None:
-        _measure(response)
-        reply = wire.ClientReply(id=id, results=[wire.OperationResult(response=_LARGE)])
-        self.stream.respond(reply, response.size, partial(_with_responses, [response]))
-
-
-# ---- encoding --------------------------------------------------------------------------------------------------------
-
-
-def _measure(response: LargeResponse) -> int:
-    for _ in response.measure():
-        let_others_run()
-    return response.encoded_size()
-
-
-def _with_responses(large: list[LargeResponse], reply: wire.ClientReply) -> Iterator[bytes]:
-    """Encode a reply, with these measured responses in the places of `_LARGE`."""
-    responses = iter(large)
-    for result in reply.results:
-        if result.response == _LARGE:
-            response, result.response = next(responses), b""
-            size = response.encoded_size()
-            head = result.SerializeToString() + field_head(_RESPONSE, size)
-            yield field_head(_RESULTS, len(head) + size) + head
-            yield from response.pieces()
-        else:
-            yield field_head(_RESULTS, result.ByteSize()) + result.SerializeToString()
-    del reply.results[:]
-    yield reply.SerializeToString()
-
-
-def reply_with_results(
-    id: int, refused: Refusals, statuses_only: bool, has_numbers: bool, results: Sequence[Result]
-) -> wire.ClientReply:
-    if not (refused or has_numbers) and results.count(DONE) == len(results):
-        return wire.ClientReply(id=id, statuses=bytes(len(results)))  # the usual case; Status.DONE is 0
-    statuses = bytearray([result.status for result in results])
-    reply = wire.ClientReply(id=id)
-    if refused:
-        for position in refused:
-            statuses.insert(position, REFUSED)
-        reply.refused.extend(refused.values())
-    reply.statuses = bytes(statuses)
-    if session := max([result.value for result in results], default=0):
-        reply.session = session
-    if (session or has_numbers) and not statuses_only:
-        # The values may be revisions or error numbers instead of a session's id, so send each of them.
-        add = reply.results.add  # five times as fast as creating each message first
-        for each in results:
-            outcome = add()
-            outcome.value = each.value
-            if (response := each.response) is not None:
-                outcome.response = response if isinstance(response, bytes) else response.SerializeToString()
-        for position in refused:
-            reply.results.insert(position, wire.OperationResult())
-    return reply
-
-
-def reply_with_values(id: int, count: int, values: Sequence[bytes | None], refused: Refusals) -> wire.ClientReply:
-    """Return the response to a `get` of `count` keys. `values` may have only the values of the first ones."""
-    found, present = [], []
-    for value in values:
-        if value is None:
-            found.append(MISSING)
-        else:
-            found.append(FOUND)
-            present.append(value)
-    found += [ASK_AGAIN] * (count - len(values))
-    for position in refused:
-        found[position] = REFUSED
-    return wire.ClientReply(id=id, found=bytes(found), values=present, refused=refused.values())
+        measure(response)
+        reply = wire.ClientReply(id=id, results=[wire.OperationResult(response=LARGE)])
+        self.stream.respond(reply, response.size, partial(with_responses, [response]))

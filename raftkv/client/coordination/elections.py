@@ -12,7 +12,8 @@ from contextlib import suppress
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.holding import AsyncHolding, Holding, caller
 from raftkv.client.coordination.leases import LeaseRenewer, OnLost
-from raftkv.client.coordination.wait_queue import Ticket, read_tickets
+from raftkv.client.coordination.tickets import read_tickets
+from raftkv.client.coordination.wait_queue import Ticket
 from raftkv.client.errors import NotApplied, NotHeld
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import bounds
@@ -30,7 +31,7 @@ class AsyncElection(AsyncHolding):
     """
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
-        super().__init__(renewer, name, lambda value: Ticket(renewer, name, ttl, value), on_lost)
+        super().__init__(renewer, name, lambda value: Ticket(renewer, name, renewer.reuse(ttl), value), on_lost)
         self._store = renewer.store
         self._led_before = False
         """The last `campaign` has only changed the value."""

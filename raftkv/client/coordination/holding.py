@@ -204,7 +204,7 @@ class AsyncHolding(AsyncReleasing):
             hearing.cancel()
 
     async def _await_sent(self) -> None:
-        """Wait for a request of the attempt whose effect can't be withdrawn. A lock has none."""
+        """Wait for a request of the attempt that should not be withdrawn. A lock has none."""
 
     def _no_response(self, waited: float) -> Error:
         search = self._renewer.store.cluster.search
@@ -249,8 +249,9 @@ class AsyncHolding(AsyncReleasing):
         return self._ticket is not None
 
     def _withdraw(self, ticket: Ticket) -> None:
-        task = self._renewer.drop(ticket.lease)
-        if task is not None and ticket.key:
+        if not ticket.has_key:
+            self._renewer.keep_idle(ticket.lease)
+        elif task := self._renewer.drop(ticket.lease, ticket.undo):
             self._renewer.withdrawals.add(task)
             task.add_done_callback(self._renewer.withdrawals.discard)
 
@@ -307,7 +308,7 @@ class AsyncHolding(AsyncReleasing):
         if ticket is not None:
             self._is_taken.clear()
             ticket.unguard()
-            self._renewer.drop(ticket.lease)
+            self._renewer.drop(ticket.lease, ticket.undo)
             self._gate.release()
 
 

@@ -20,8 +20,10 @@ from raftkv.client.clock import now
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
 from raftkv.client.failures import REFUSALS
 from raftkv.client.outage import STALL
+from raftkv.client.pipeline.calls import Applied
 from raftkv.client.portal import Blocking, Portal
-from raftkv.client.store import RemoteStore
+from raftkv.client.store import RemoteStore, StoreCall, new_lease_id, this_process
+from raftkv.protocol.operations import Code, encode_numbers
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.portable import start_thread
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -44,7 +46,7 @@ _CHECK_INTERVAL_S: Final = 0.5
 an expired lease is reported after at most this time."""
 _IDLE_S: Final = 5.0
 """How long an unused lease is kept for the next lock."""
-_MAX_IDLE: Final = 8
+_MAX_IDLE: Final = 256
 """The most unused leases that are kept."""
 _AGAIN_S: Final = 0.2
 """The pause after a renewal or a revocation that has failed."""
@@ -59,6 +61,7 @@ INHERITED: Final = (
 
 OnLost = Callable[[], object]
 """A function that is called when a lease is lost. With AsyncClient, it may be a coroutine function."""
+Undo = Callable[[], Coroutine[Any, Any, object]]
 
 
 class AsyncLoss(asyncio.Event):
@@ -122,6 +125,8 @@ class AsyncLease:
         """The lease has been granted, and is neither revoked nor known to be lost."""
         self.renew_at = 0.0
         self.idle_since = float("inf")
+        self.trusts_clock = True
+        """If not, the lease counts as alive until the cluster says that it has ended."""
         self._epoch = renewer.epoch
 
     def __repr__(self) -> str:
@@ -170,13 +175,17 @@ class AsyncLease:
     @property
     def is_alive(self) -> bool:
         """Whether the lease is certain to exist in the cluster."""
-        return self._is_kept and now() < self._until
+        return self._is_kept and (now() < self._until or not self.trusts_clock)
 
     def has_run_out(self) -> bool:
         """Whether the lease has expired, but `lose` has not been called yet."""
-        return self._is_kept and now() >= self._until
+        return self._is_kept and now() >= self._until and self.trusts_clock
 
     # ---- for the renewer ---------------------------------------------------------------------------------------------
+
+    def reserve(self, id: int) -> None:
+        """An operation may grant the lease with this id. Until it is granted, `drop` revokes that; 0: it has not."""
+        self._id = id
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
         self._id, self._ttl, self._until = id, ttl, _end_of(ttl, sent)
@@ -190,7 +199,7 @@ class AsyncLease:
             self._until = max(self._until, _end_of(ttl, sent))
 
     def next_event(self) -> float:
-        return min(self._until, self.renew_at)
+        return min(self._until, self.renew_at) if self.trusts_clock else self.renew_at
 
     def end(self) -> None:
         """Mark the lease as ended, lost or not, and wake the tasks that wait for this."""
@@ -243,7 +252,7 @@ class LeaseRenewer:
         """The running tasks of `start`. They need a reference, since the event loop keeps none."""
         self.withdrawals: set[asyncio.Task[None]] = set()
         """The tasks that are deleting the keys of failed attempts to get a lock."""
-        self._idle: list[AsyncLease] = []
+        self._idle: dict[AsyncLease, None] = {}
         """Leases without keys, for the next locks."""
         self._ran_at = 0.0
         """When `_run` has last looked at the leases."""
@@ -265,14 +274,48 @@ class LeaseRenewer:
                 self._check()  # `close` has cancelled only the grant, not this task
             granting.add_done_callback(self._return)
             raise
+        await self._keep(lease, granted.ID, granted.TTL, sent)
+
+    async def attach(
+        self, lease: AsyncLease, code: int, name: bytes, value: bytes, number: int, sending: Callable[[StoreCall], None]
+    ) -> Applied:
+        """Apply an operation that may give the lease a key, and that grants it if it is new. `sending` gets the call
+        first. If the lease has ended, it counts as lost, and nothing is done."""
         self._check()
-        if now() - sent > granted.TTL / _RENEWALS:
+        if lease.id:
+            sending(call := self.store.new_call(code, name, value, encode_numbers(lease.id, 0, number)))
+            try:
+                return cast(Applied, await self.store.finish(call))
+            except NotApplied as refusal:
+                if refusal.code != "NOT_FOUND":
+                    raise
+                self.lose(lease)  # it was revoked, or has expired while this process was paused
+                return Applied(False, 0)
+        ttl = max(lease.ttl, await self.store.min_ttl())
+        lease.reserve(id := new_lease_id())
+        sending(call := self.store.new_call(code, name, value, encode_numbers(id, ttl, number) + this_process()))
+        try:
+            sent, applied = now(), cast(Applied, await self.store.finish(call))
+        except BaseException as error:
+            if call.is_withdrawn or isinstance(error, NotApplied):
+                lease.reserve(0)
+            raise
+        if applied.is_done or (applied.revision and code != Code.TAKE_JOB):  # else no key has got the lease
+            await self._keep(lease, id, ttl, sent)
+        else:
+            lease.reserve(0)
+        return applied
+
+    async def _keep(self, lease: AsyncLease, id: int, ttl: int, sent: float) -> None:
+        """Renew a lease from now on, whose grant was sent at `sent`."""
+        self._check()
+        if now() - sent > ttl / _RENEWALS:
             # The response was late, and the TTL counts from the sending. So renew the lease at once.
-            sent, ttl = now(), await self.store.keep_alive(granted.ID)
-            if not ttl:
+            sent = now()
+            if not await self.store.keep_alive(id):
                 raise NotApplied("the lease had ended before its grant was known", "UNAVAILABLE")
             self._check()
-        lease.begin(granted.ID, granted.TTL, sent)
+        lease.begin(id, ttl, sent)
         lease.renew_at = sent + lease.ttl / _RENEWALS
         self._leases[lease] = None
         if self._task is None or self._task.done():
@@ -294,9 +337,9 @@ class LeaseRenewer:
 
     def reuse(self, ttl: int) -> AsyncLease:
         """Return a lease for the key of a lock: an unused one if possible, and otherwise a new one."""
-        for lease in self._idle:
+        for lease in reversed(self._idle):  # so that those expire that are not needed any more
             if lease.ttl == ttl and lease.remaining > ttl / 2:
-                self._idle.remove(lease)
+                del self._idle[lease]
                 lease.idle_since = float("inf")
                 return lease
         return AsyncLease(self, ttl)
@@ -315,24 +358,29 @@ class LeaseRenewer:
             except Error as error:
                 self.drop(lease)
                 return not isinstance(error, NotHeld)
-            if lease.is_alive and len(self._idle) < _MAX_IDLE:  # it may have expired before its key was deleted
-                lease.idle_since = now()
-                self._idle.append(lease)
-            else:
-                self.drop(lease)
+            self.keep_idle(lease)
             return True
 
         job = self.start(free())
         await asyncio.wait({job}, timeout=lease.remaining)
         return not job.done() or job.cancelled() or job.result()
 
-    def drop(self, lease: AsyncLease) -> asyncio.Task[None] | None:
-        """Stop renewing a lease, and revoke it in the background."""
+    def keep_idle(self, lease: AsyncLease) -> None:
+        """Keep a lease that has no key for another lock or job."""
+        lease.events, lease.on_lost, lease.trusts_clock = [lease.lost], None, True
+        if lease.is_alive and len(self._idle) < _MAX_IDLE:  # it may have expired before its key was deleted
+            lease.idle_since = now()
+            self._idle[lease] = None
+        else:
+            self.drop(lease)
+
+    def drop(self, lease: AsyncLease, undo: Undo | None = None) -> asyncio.Task[None] | None:
+        """Stop renewing a lease, and revoke it in the background, after `undo`."""
         if lease.has_run_out():
             self.lose(lease)
         lease.end()
         self._forget(lease)
-        return self.start(self._revoke(lease.id)) if lease.id and not self._is_closed else None
+        return self.start(self._revoke(lease.id, undo)) if lease.id and not self._is_closed else None
 
     async def close(self) -> None:
         """Revoke all leases when the client is closed. They do not count as lost."""
@@ -358,11 +406,13 @@ class LeaseRenewer:
         task.add_done_callback(self._jobs.discard)
         return task
 
-    async def _revoke(self, id: int) -> None:
+    async def _revoke(self, id: int, undo: Undo | None = None) -> None:
         """Revoke a lease. During an outage, try again until it is over: otherwise the lease's key could keep other
         clients from a lock for the rest of its TTL, which does not run during the outage."""
         while True:
             try:
+                if undo is not None:
+                    await undo()
                 await self.store.revoke(id)
                 return
             except Error as error:
@@ -418,8 +468,7 @@ class LeaseRenewer:
 
     def _forget(self, lease: AsyncLease) -> None:
         self._leases.pop(lease, None)
-        if lease in self._idle:
-            self._idle.remove(lease)
+        self._idle.pop(lease, None)
 
 
 class Lease(Blocking[AsyncLease]):

@@ -42,7 +42,9 @@ def plain_lock(
     renewer: LeaseRenewer, name: str | bytes, ttl: Seconds, on_lost: OnLost | None, reentrant: bool = False
 ) -> AsyncLock:
     prefix, seconds = checked_name(name), checked_ttl(ttl)
-    return AsyncLock(renewer, prefix, lambda value: Ticket(renewer, prefix, seconds, value), on_lost, reentrant)
+    return AsyncLock(
+        renewer, prefix, lambda value: Ticket(renewer, prefix, renewer.reuse(seconds), value), on_lost, reentrant
+    )
 
 
 class Lock(Holding[AsyncLock]):

@@ -12,7 +12,6 @@ from typing import Final
 from raftkv.client.arguments import check_function
 from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.errors import Error
-from raftkv.client.keys.transactions import Put
 from raftkv.client.store import RemoteStore
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
@@ -39,10 +38,10 @@ class Once:
         """Write the key. No other process can begin while the lock is held, so wait that long for the cluster."""
         while True:
             try:
-                await self._lock.holder().transact(Put(self._done, b"").operation(), ttl=self._keep)
+                await self._lock.holder().mark(b"done", b"", self._keep)
                 return
             except Error as error:
-                # NOT_FOUND: the key's lease has expired during a stall.
+                # NOT_FOUND: on nodes of 1.0.0, the key's lease has expired during a stall.
                 if not (self._store.outage.is_transient(error) or error.code == "NOT_FOUND") or self._lock.is_lost():
                     raise
             await asyncio.sleep(_AGAIN_S)

@@ -1,11 +1,7 @@
 """Work queues (`client.queue`): a job stays in the queue until a worker acknowledges it.
 
-Each job is a key `<name>/.jobs/<id>`. A worker holds it like a lock (holding.py), by a key `<name>/.taken/<id>` with
-its lease. The acknowledgement deletes both keys. If the worker dies, only the second one goes, and the job is free
-again. The dots keep these keys apart from those of a queue or lock with a name like `<name>/jobs`.
-
-A delayed job has a key in `.taken` whose lease nobody renews, so the cluster times the delay, and no clocks are
-compared. A job that is set aside moves to `<name>/.failed/<id>` in one transaction.
+The state machine picks the job (state/coordination/queues.py), and a worker holds it like a lock (holding.py). Idle
+workers wait at the leader (server/waits.py). protocol/queue_keys.py describes the keys.
 """
 
 from __future__ import annotations
@@ -14,132 +10,157 @@ import asyncio
 import logging
 import time
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
 from uuid import uuid4
 
-from raftkv.client.arguments import Seconds, as_bytes, as_seconds, checked_ttl
+from raftkv.client.arguments import Seconds, as_bytes, as_seconds, check_type, checked_ttl
 from raftkv.client.coordination.holding import AsyncHolding, Holding, caller, unless_failed
-from raftkv.client.coordination.leases import LeaseRenewer, OnLost
+from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer, OnLost
 from raftkv.client.coordination.stop import Stop, unless_stopped
 from raftkv.client.coordination.wait_queue import Ticket
-from raftkv.client.errors import NOT_DONE, NotApplied, NotHeld, WrongValue
-from raftkv.client.keys.codecs import Choice, Codec
+from raftkv.client.errors import NOT_DONE, Error, NotHeld, OutcomeUnknown, WrongValue
+from raftkv.client.keys.codecs import Choice, Codec, Functions
 from raftkv.client.keys.entries import entry_of
-from raftkv.client.keys.transactions import Absent, Delete, Get, Operation, Put, Unchanged, transaction_request
+from raftkv.client.keys.transactions import (
+    Absent,
+    Condition,
+    Delete,
+    Operation,
+    Put,
+    PutJob,
+    Unchanged,
+    transaction_request,
+)
 from raftkv.client.keys.views import AsyncView, View
 from raftkv.client.portal import Blocking
-from raftkv.client.watches.change import next_change
+from raftkv.client.search import Backoff
 from raftkv.protocol.lock_keys import bounds
+from raftkv.protocol.operations import Code, encode_numbers
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, decode_job, is_delayed
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.raft_pb2 import QueuesResponse
 
 V = TypeVar("V")
 _LOG: Final = logging.getLogger(__name__)
-_CANDIDATES: Final = 8
-"""How many free jobs a worker reads at once. Other workers may take the first ones before it."""
+_MAX_ID_BYTES: Final = 1024
+_CLEARED_AT_ONCE: Final = 200
+_SENT_S: Final = 5.0
+"""How long after its timeout `take` waits for the response to an operation that it has sent."""
+_SENT_POLL_S: Final = 0.005
+_NO_JOB: Final = TakenJob(b"", b"", 0, False)
+
+
+@dataclass(frozen=True)
+class QueueStats:
+    """How many jobs of a queue are in each state."""
+
+    waiting: int = 0
+    running: int = 0
+    delayed: int = 0
+    failed: int = 0
+    oldest_age: float = 0.0
+    """The seconds since the oldest waiting job was put, without the time in which the cluster had no leader."""
+
+
+def stats_of(queue: QueuesResponse.Queue) -> QueueStats:
+    return QueueStats(queue.waiting, queue.running, queue.delayed, queue.failed, queue.oldest_age_ms / 1000)
 
 
 def _checked_delay(delay: Seconds) -> int | None:
     return checked_ttl(delay, "delay") if as_seconds("delay", delay) else None
 
 
+def _check_parts(what: str, text: bytes) -> None:
+    if b"." in text and {b".jobs", b".taken"} & {*text.split(b"/")}:
+        raise WrongValue(f"the parts .jobs and .taken of {what} are reserved for the keys of queues; {NOT_DONE}")
+
+
+def _checked_id(id: str | None) -> str:
+    if id is None:
+        return uuid4().hex
+    check_type("id", id, str)
+    if not 0 < len(data := as_bytes("id", id)) <= _MAX_ID_BYTES:
+        raise WrongValue(f"the id of a job must have 1 to {_MAX_ID_BYTES} bytes, not {len(data)}; {NOT_DONE}")
+    _check_parts("an id", data.replace(b".failed", b".jobs"))
+    return id
+
+
 class _Jobs(Generic[V]):
-    """The keys of one queue."""
+    """What the objects of one queue share."""
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
-        if {b".jobs", b".taken"} & {*name.split(b"/")}:
-            text = f"the parts .jobs and .taken of a name are reserved for the keys of queues; {NOT_DONE}"
-            raise WrongValue(text)
-        self.renewer, self.name, self.ttl, self.max_attempts = renewer, name, ttl, max_attempts
-        self.codec, self.codec_choice = Codec[V](codec), codec
-        self.failed = bounds(name + b"/.failed")
-        self.jobs, self.taken = bounds(name + b"/.jobs"), bounds(name + b"/.taken")
+        _check_parts("a name", name)
+        self.renewer, self.name, self.ttl, self.max_attempts = renewer, name, ttl, max_attempts or 0
+        self.codec = Codec[V](codec)
+        self.seems_empty = False
+        """Then a worker asks the leader before it tries to take a job, so that an idle one adds nothing to the log."""
 
-    async def free(self) -> tuple[list[KeyValue], int]:
-        """Return the oldest jobs that no worker holds, without values, and a revision not later than the reads."""
-        store = self.renewer.store
-        taken = await store.range(rpc.RangeRequest(key=self.taken[0], range_end=self.taken[1], keys_only=True))
-        request = rpc.RangeRequest(key=self.jobs[0], range_end=self.jobs[1], keys_only=True)
-        request.sort_target, request.sort_order = rpc.RangeRequest.CREATE, rpc.RangeRequest.ASCEND
-        request.limit = len(taken.kvs) + _CANDIDATES
-        held = {item.key.removeprefix(self.taken[0]) for item in taken.kvs}
-        jobs = (await store.range(request)).kvs
-        return [job for job in jobs if self.id_of(job) not in held], taken.header.revision
+    @property
+    def tolerant_codec(self) -> Functions[Any]:
+        """Gives the bytes of a job that can't be decoded, which may be why it has failed."""
 
-    def id_of(self, job: KeyValue) -> bytes:
-        return job.key.removeprefix(self.jobs[0])
+        def decode(data: bytes) -> V | bytes:
+            with suppress(WrongValue):
+                return self.codec.decode(b"", data)
+            return data
 
-    def is_exhausted(self, job: KeyValue) -> bool:
-        """Whether the job has had all its attempts. Each has raised the version of its key."""
-        return self.max_attempts is not None and job.version > self.max_attempts
+        return self.codec.encode, decode
 
-    def setting_aside(self, job: KeyValue) -> list[rpc.RequestOp]:
-        return [Put(self.failed[0] + self.id_of(job), job.value).operation(), Delete(job.key).operation()]
-
-    async def set_aside(self, key: bytes) -> None:
-        """Set the job aside if it is exhausted and free. Its last worker has died, or lost it."""
-        store = self.renewer.store
-        for job in filter(self.is_exhausted, (await store.range(rpc.RangeRequest(key=key))).kvs):
-            when = [Unchanged(entry_of(job)).compare(), Absent(self.taken[0] + self.id_of(job)).compare()]
-            if (await store.transact(rpc.TxnRequest(compare=when, success=self.setting_aside(job)))).succeeded:
-                self.log_set_aside(job)
-
-    def log_set_aside(self, job: KeyValue) -> None:
+    def log_set_aside(self, job: TakenJob) -> None:
         text = "raftkv: job %s of the queue %r is set aside after %d attempts"
-        _LOG.warning(text, self.id_of(job).decode(errors="replace"), self.name, job.version - 1)
+        _LOG.warning(text, job.id.decode(errors="replace"), self.name, job.attempts)
 
 
 class _JobTicket(Ticket):
     """A worker's hold on a job."""
 
-    def __init__(self, jobs: _Jobs[Any], sending: asyncio.Lock) -> None:
-        super().__init__(jobs.renewer, jobs.name, jobs.ttl)
-        self.job = KeyValue()
+    def __init__(self, jobs: _Jobs[Any]) -> None:
+        super().__init__(jobs.renewer, jobs.name, AsyncLease(jobs.renewer, jobs.ttl))
+        self.job = _NO_JOB
         self._jobs = jobs
-        self._sending = sending
-        self._is_finished = False
+        self._was_done = self.is_finished = False
+        self._is_taking = False
+        """An operation that takes a job has no response yet."""
         self.delay: int | None = None
         """For how many seconds after its release no worker gets the job."""
+        self.counts = True
+        """Whether its release uses up an attempt."""
 
     async def reach_front(self, waits: bool = True) -> bool:
         """Take the oldest free job. Returns False if the lease ends first, or, without `waits`, if there is none."""
-        start, end = bounds(self._name)
+        jobs = self._jobs
         while True:
-            jobs, revision = await self._jobs.free()
-            for job in jobs:
-                if self._jobs.is_exhausted(job):
-                    await self._jobs.set_aside(job.key)
-                elif await self._take(job):
-                    return self.lease.is_alive
-                self.is_behind.set()
-            if not (jobs or waits):
+            if jobs.seems_empty and waits:
+                while not await self._wait(0):
+                    pass
+            elif jobs.seems_empty and not await self._store.has_free_job(jobs.name):
                 return False
-            if not jobs:
-                self._store.outage.end()
-                self.is_behind.set()  # from now on, the end of the timeout means that there was no job
-                with next_change(self._store, start, revision, end) as change:
-                    await change.outcome
+            self.lease = self._renewer.reuse(jobs.ttl)
+            self._is_taking = True
+            try:
+                applied = await self._attach(Code.TAKE_JOB, b"", jobs.max_attempts)
+            finally:
+                self._is_taking = False
+            job = decode_job(applied.value) if applied.value else _NO_JOB
+            if applied.is_done:
+                self.job, self.key, self.revision = job, jobs.name + TAKEN + job.id, applied.revision
+                self.has_key, jobs.seems_empty = True, not job.has_more
+                return self.lease.is_alive
+            was_lost, unused, self.lease = self.lease.lost.is_set(), self.lease, AsyncLease(self._renewer, jobs.ttl)
+            self._renewer.keep_idle(unused)
+            if applied.value:
+                jobs.log_set_aside(job)
+            elif not (was_lost or applied.revision):
+                jobs.seems_empty = True
+                self.is_behind.set()
+                if not waits:
+                    return False
 
-    async def _take(self, found: KeyValue) -> bool:
-        await self.lease.grant()
-        job, self.key = found.key, self._jobs.taken[0] + self._jobs.id_of(found)
-        count = rpc.RequestOp(request_put=rpc.PutRequest(key=job, ignore_value=True))  # in the key's version
-        request = rpc.TxnRequest(
-            compare=[Unchanged(entry_of(found)).compare(), Absent(self.key).compare()],
-            success=[Put(self.key, b"", self.lease.id).operation(), count, Get(job).operation()],
-        )
-        try:
-            async with self._sending:
-                response = await self._store.transact(request)
-        except NotApplied as refusal:
-            if refusal.code != "NOT_FOUND":
-                raise
-            self._renewer.lose(self.lease)  # it was revoked, or has expired while this process was paused
-            return False
-        if response.succeeded:
-            self.revision, [self.job] = response.header.revision, response.responses[2].response_range.kvs
-        return response.succeeded
+    def is_sent(self) -> bool:
+        """Whether an operation that takes a job may be under way. If not, the caller has to cancel the attempt now."""
+        return self._is_taking and self._call is not None and not self._call.withdraw()
 
     def _conditions(self) -> list[rpc.Compare]:
         """After a restore, another worker may have created the same key at the same revision."""
@@ -148,34 +169,48 @@ class _JobTicket(Ticket):
     async def finish(self) -> None:
         """Delete the job. Raises NotHeld if another worker may have it."""
         self.unguard()
-        await self.transact(Delete(self.job.key).operation(), Delete(self.key).operation())
-        self._is_finished = True
+        self._was_done = True
+        backoff, may_be_done = None, False
+        while not self.is_finished:
+            try:
+                await self.apply(Code.ACK_JOB, tail=self.job.id)
+                self.is_finished = True
+            except NotHeld:
+                if not may_be_done:
+                    raise
+                self.is_finished = True
+            except Error as error:
+                if self.lease.trusts_clock:
+                    raise
+                may_be_done |= isinstance(error, OutcomeUnknown)
+                await self._store.outage.pause(error, backoff := backoff or Backoff())
+
+    async def undo(self) -> None:
+        if not self._was_done:
+            await self._store.apply(Code.RETURN_JOB, self._name, b"", encode_numbers(self.lease.id, 0, 0, 0, 0))
 
     async def leave(self) -> bool:
+        if self.is_finished:
+            self._renewer.keep_idle(self.lease)
+            return True
         return await self._renewer.free(self.lease, self._give_up)
 
     async def _give_up(self) -> None:
         """If this fails, the lease is revoked, and so the job is free again at once."""
-        if self._is_finished:
-            return
-        if self._jobs.is_exhausted(self.job):
-            await self.transact(*self._jobs.setting_aside(self.job), Delete(self.key).operation())
+        sets_aside = self.counts and 0 < self._jobs.max_attempts <= self.job.attempts
+        await self.apply(Code.RETURN_JOB, self.delay or 0, self.counts, sets_aside, tail=self.job.id)
+        if sets_aside:
             self._jobs.log_set_aside(self.job)
-        elif self.delay is not None:
-            await self.transact(Put(self.key, b"").operation(), ttl=self.delay)
-        else:
-            await self.transact(Delete(self.key).operation())
 
 
 class AsyncJob(AsyncHolding, Generic[V]):
     """`Job` for the tasks of an event loop."""
 
-    def __init__(self, jobs: _Jobs[V], on_lost: OnLost | None) -> None:
-        self._sending = sending = asyncio.Lock()
-        """Locked while the request that takes a job has no response."""
-        super().__init__(jobs.renewer, jobs.name, lambda _: _JobTicket(jobs, sending), on_lost)
-        self._codec = jobs.codec
-        self._job = KeyValue()
+    def __init__(self, jobs: _Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
+        super().__init__(jobs.renewer, jobs.name, self._new_attempt, on_lost)
+        self._jobs, self._through_outages = jobs, through_outages
+        self._attempt: _JobTicket | None = None
+        self._job = _NO_JOB
         self._value: list[V] = []
         """The value, once it has been decoded."""
         self._is_settled = False
@@ -192,13 +227,18 @@ class AsyncJob(AsyncHolding, Generic[V]):
     @property
     def value(self) -> V:
         """The value that was put into the queue. It is decoded only now, so a bad job can still be acknowledged."""
-        self._value = self._value or [self._codec.decode(self._job.key, self._job.value)]
+        self._value = self._value or [self._jobs.codec.decode(self._name + JOBS + self._job.id, self._job.value)]
         return self._value[0]
 
     @property
     def attempts(self) -> int:
         """How often a worker has taken the job, including this time."""
-        return self._job.version - 1
+        return self._job.attempts
+
+    @property
+    def id(self) -> str:
+        """The id that `put` has returned."""
+        return self._job.id.decode(errors="surrogateescape")
 
     async def ack(self) -> None:
         """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
@@ -212,24 +252,36 @@ class AsyncJob(AsyncHolding, Generic[V]):
         with suppress(NotHeld):  # the job is done, even if its lease has ended since
             await self.release()
 
-    async def release(self, delay: Seconds = 0) -> None:
+    async def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:
         """Return the job to its position in the queue. No worker gets it for `delay` seconds. If this was the last of
-        the queue's `max_attempts`, the job is set aside instead."""
+        the queue's `max_attempts`, the job is set aside instead. A worker that has not tried the job, for example
+        because it shuts down, passes `count_attempt=False`."""
         seconds = _checked_delay(delay)
         self._is_settled = True
-        cast(_JobTicket, self.holder()).delay = seconds
+        ticket = cast(_JobTicket, self.holder())
+        ticket.delay, ticket.counts = seconds, count_attempt
+        self._jobs.seems_empty &= ticket.is_finished
         await super().release()
 
     def _describe(self) -> str:
-        id = self._job.key.rpartition(b"/")[2].decode(errors="replace")
-        return f"id {id}, attempt {self.attempts}, {super()._describe()}"
+        return f"id {self._job.id.decode(errors='replace')}, attempt {self.attempts}, {super()._describe()}"
+
+    def _new_attempt(self, _: bytes) -> Ticket:
+        self._attempt = _JobTicket(self._jobs)
+        return self._attempt
+
+    def is_sent(self) -> bool:
+        """As `_JobTicket.is_sent`."""
+        return self._attempt is not None and self._attempt.is_sent()
 
     async def _await_sent(self) -> None:
-        async with self._sending:  # else `attempts` would count a job that no worker has got
-            pass
+        until = time.monotonic() + _SENT_S + self._renewer.store.cluster.search.distance_s
+        while self.is_sent() and time.monotonic() < until:
+            await asyncio.sleep(_SENT_POLL_S)
 
     def _hold(self, ticket: Ticket, owner: object) -> None:
         self._job = cast(_JobTicket, ticket).job
+        ticket.lease.trusts_clock = not self._through_outages
         super()._hold(ticket, owner)
 
 
@@ -246,7 +298,7 @@ class Job(Holding[AsyncJob[V]]):
         return self
 
     # Generated from AsyncJob by scripts/generate_blocking.py, up to the end of the class:
-    # value, attempts, ack, release
+    # value, attempts, id, ack, release
 
     @property
     def value(self) -> V:
@@ -258,14 +310,20 @@ class Job(Holding[AsyncJob[V]]):
         """How often a worker has taken the job, including this time."""
         return self._twin.attempts
 
+    @property
+    def id(self) -> str:
+        """The id that `put` has returned."""
+        return self._twin.id
+
     def ack(self) -> None:
         """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
         self._portal.run(self._twin.ack())
 
-    def release(self, delay: Seconds = 0) -> None:
+    def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:
         """Return the job to its position in the queue. No worker gets it for `delay` seconds. If this was the last of
-        the queue's `max_attempts`, the job is set aside instead."""
-        self._portal.run(self._twin.release(delay))
+        the queue's `max_attempts`, the job is set aside instead. A worker that has not tried the job, for example
+        because it shuts down, passes `count_attempt=False`."""
+        self._portal.run(self._twin.release(delay, count_attempt=count_attempt))
 
 
 class AsyncQueue(Generic[V]):
@@ -278,50 +336,83 @@ class AsyncQueue(Generic[V]):
     def __repr__(self) -> str:
         return f"<AsyncQueue {self._jobs.name!r}>"
 
-    async def put(self, value: V, delay: Seconds = 0) -> None:
+    async def put(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> str:
         """As `Queue.put`."""
-        await self._put(self._jobs.codec.encode(value), delay)
+        return await self._put(self.putting(value, delay, id=id))
+
+    def putting(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> PutJob:
+        """As `Queue.putting`."""
+        return PutJob(self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), _checked_delay(delay))
 
     async def take(
-        self, timeout: Seconds | None = None, on_lost: OnLost | None = None, *, stop: Stop | None = None
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
     ) -> AsyncJob[V] | None:
         """As `Queue.take`."""
-        job = AsyncJob(self._jobs, on_lost)
+        job = AsyncJob(self._jobs, on_lost, through_outages)
         try:
-            # A request that takes a job counts as an attempt, so the worker has to get that job.
             taking = partial(job.take, caller(), True, timeout)
-            return job if await unless_stopped(taking, stop, job._sending.locked) else None
+            return job if await unless_stopped(taking, stop, job.is_sent) else None
         except asyncio.CancelledError:
             job.give_back()  # it may have been taken in the same moment
             raise
 
     async def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
-        start, end = self._jobs.jobs
+        start, end = bounds(self._jobs.name + JOBS[:-1])
         return (await self._store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))).count
+
+    async def stats(self) -> QueueStats:
+        """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
+        return next(map(stats_of, await self._store.queues(self._jobs.name)), QueueStats())
+
+    async def cancel(self, id: str) -> bool:
+        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
+        name, deadline = as_bytes("id", id), time.monotonic() + self._store.timeout
+        keys = self._jobs.name + JOBS + name, self._jobs.name + TAKEN + name
+        while True:
+            reads = [self._store.range(rpc.RangeRequest(key=key, keys_only=True), deadline) for key in keys]
+            job, taken = [response.kvs for response in await asyncio.gather(*reads)]
+            if not job or (taken and not is_delayed(job[0].version, taken[0].version)):
+                return False
+            when = [Unchanged(entry_of(job[0])), Unchanged(entry_of(taken[0])) if taken else Absent(keys[1])]
+            request, _ = transaction_request(cast(list[Condition], when), [*map(Delete, keys)], ())
+            if (await self._store.transact(request, deadline)).succeeded:
+                return True
+
+    async def clear(self) -> int:
+        """Cancel all jobs that wait or are delayed, and return their number. This is not atomic."""
+        start, end = bounds(self._jobs.name + JOBS[:-1])
+        request, count = rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_CLEARED_AT_ONCE), 0
+        while jobs := (await self._store.range(request)).kvs:
+            count += sum(await asyncio.gather(*[self.cancel(cast(str, job.key[len(start) :])) for job in jobs]))
+            request.key = jobs[-1].key + b"\0"
+        return count
 
     @property
     def failed(self) -> AsyncView[V]:
         """As `Queue.failed`."""
-        return AsyncView(self._store.client, self._jobs.failed[0], self._jobs.codec_choice)
+        return AsyncView(self._store.client, self._jobs.name + FAILED, self._jobs.tolerant_codec)
 
     async def retry(self, id: str) -> bool:
         """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
-        with this id."""
+        with this id, or if the id has been put again and that job is still in the queue."""
         name, deadline = as_bytes("id", id), time.monotonic() + self._store.timeout
-        for job in (await self._store.range(rpc.RangeRequest(key=self._jobs.failed[0] + name))).kvs:
-            move: list[Operation] = [Put(self._jobs.jobs[0] + name, job.value), Delete(job.key)]
-            request, _ = transaction_request(Unchanged(entry_of(job)), move, ())
+        key, self._jobs.seems_empty = self._jobs.name + JOBS + name, False
+        for job in (await self._store.range(rpc.RangeRequest(key=self._jobs.name + FAILED + name))).kvs:
+            move: list[Operation] = [Put(key, job.value), Delete(job.key)]
+            request, _ = transaction_request([Unchanged(entry_of(job)), Absent(key)], move, ())
             return (await self._store.transact(request, deadline)).succeeded
         return False
 
-    async def _put(self, data: bytes, delay: Seconds) -> None:
-        id, seconds = uuid4().hex.encode(), _checked_delay(delay)
-        if seconds is None:
-            await self._store.put(rpc.PutRequest(key=self._jobs.jobs[0] + id, value=data))
-        else:
-            puts = [Put(self._jobs.jobs[0] + id, data), Put(self._jobs.taken[0] + id, b"", ttl=seconds)]
-            await self._store.transact_with_ttls(*transaction_request((), puts, ()))
+    async def _put(self, job: PutJob) -> str:
+        await self._store.apply(Code.PUT_JOB, job.name, job.value, encode_numbers(job.delay or 0) + job.id.encode())
+        self._jobs.seems_empty &= job.delay is not None
+        return job.id
 
     async def _undo(self, job: AsyncJob[V] | None) -> None:
         if job is not None:
@@ -331,33 +422,63 @@ class AsyncQueue(Generic[V]):
 class Queue(Blocking[AsyncQueue[V]]):
     """Jobs for any number of workers, the oldest first. No job is lost, but one may be done more than once."""
 
-    def put(self, value: V, delay: Seconds = 0) -> None:
-        """Add a job at the end. No worker gets it for `delay` seconds."""
-        data = self._twin._jobs.codec.encode(value)  # here, since a codec must not block the event loop
-        self._portal.run(self._twin._put(data, delay))
+    def put(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> str:
+        """Add a job at the end, and return its id. No worker gets it for `delay` seconds. If the queue has a job with
+        this `id`, which waits, is delayed or runs, nothing is changed."""
+        job = self.putting(value, delay, id=id)  # here, since a codec must not block the event loop
+        return self._portal.run(self._twin._put(job))
+
+    def putting(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> PutJob:
+        """Return `put` as an operation for a transaction. Its attribute `id` is the job's.
+
+        client.transaction(when=Absent("orders/7"), then=[Put("orders/7", "new"), mails.putting({"order": 7})])
+        """
+        return self._twin.putting(value, delay, id=id)
 
     @property
     def failed(self) -> View[V]:
-        """The jobs that were set aside after `max_attempts`: id -> value. Deleting an item discards the job."""
-        return View(self._twin._store.client, self._twin._jobs.failed[0], self._twin._jobs.codec_choice)
+        """The jobs that were set aside after `max_attempts`: id -> value, or its bytes if they can't be decoded.
+        Deleting an item discards the job."""
+        return View(self._twin._store.client, self._twin._jobs.name + FAILED, self._twin._jobs.tolerant_codec)
 
     def take(
-        self, timeout: Seconds | None = None, on_lost: OnLost | None = None, *, stop: Stop | None = None
+        self,
+        timeout: Seconds | None = None,
+        on_lost: OnLost | None = None,
+        *,
+        stop: Stop | None = None,
+        through_outages: bool = False,
     ) -> Job[V] | None:
         """Wait for the oldest job that no worker holds, and hold it. Returns None if there is none within `timeout`
         seconds, or before the event `stop` is set. Without a timeout, it waits through outages too. `on_lost` is called
-        if the job's lease ends while this worker holds it."""
-        job = self._portal.run(self._twin.take(timeout, on_lost, stop=stop), undo=self._twin._undo)
+        if the job's lease ends while this worker holds it.
+
+        With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster. So it
+        outlasts an outage of any length, but a worker that is cut off does not learn that another one has the job."""
+        taking = self._twin.take(timeout, on_lost, stop=stop, through_outages=through_outages)
+        job = self._portal.run(taking, undo=self._twin._undo)
         return None if job is None else Job(self._portal, job)
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
-    # count, retry
+    # count, stats, cancel, clear, retry
 
     def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
         return self._portal.run(self._twin.count())
 
+    def stats(self) -> QueueStats:
+        """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
+        return self._portal.run(self._twin.stats())
+
+    def cancel(self, id: str) -> bool:
+        """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
+        return self._portal.run(self._twin.cancel(id))
+
+    def clear(self) -> int:
+        """Cancel all jobs that wait or are delayed, and return their number. This is not atomic."""
+        return self._portal.run(self._twin.clear())
+
     def retry(self, id: str) -> bool:
         """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
-        with this id."""
+        with this id, or if the id has been put again and that job is still in the queue."""
         return self._portal.run(self._twin.retry(id))

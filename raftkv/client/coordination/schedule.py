@@ -23,7 +23,6 @@ from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.coordination.stop import Stop, unless_stopped
 from raftkv.client.errors import Error, NotHeld, WrongType
-from raftkv.client.keys.transactions import Put
 from raftkv.client.search import Backoff
 from raftkv.client.watches.change import next_change
 from raftkv.rpc.sockets.portable import has_green_threads
@@ -83,11 +82,11 @@ class Schedule:
                 break
             ttl, sent = math.ceil(self._interval + self._claim_s), now()
             try:
-                await self._lock.holder().transact(Put(self._key, self._claim_id).operation(), ttl=ttl)
+                await self._lock.holder().mark(b"tick", self._claim_id, ttl)
             except NotHeld:
                 continue
             except Error as error:
-                if error.code != "NOT_FOUND":  # else the claim's lease has expired during a stall
+                if error.code != "NOT_FOUND":  # else, on nodes of 1.0.0, the claim's lease has expired during a stall
                     await self._store.outage.pause(error, backoff)
                 continue
             self._store.outage.end()

@@ -29,7 +29,7 @@ async def unless_stopped(
         raise WrongType(f"stop must be an event, not {type(stop).__name__}")
     waiting = asyncio.ensure_future(wait())
     try:
-        while not waiting.done() and (is_busy() or not stop.is_set()):
+        while not waiting.done() and (not stop.is_set() or is_busy()):
             await asyncio.wait({waiting}, timeout=_POLL_S)
     finally:
         if waiting.cancel():

@@ -9,7 +9,7 @@ client.transaction(
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Protocol
@@ -17,6 +17,7 @@ from typing import Any, Protocol
 from raftkv.client.arguments import NO_END, Seconds, as_bytes, range_of_prefix
 from raftkv.client.errors import NOT_DONE, NotHeld, WrongType, WrongValue
 from raftkv.client.keys.entries import Entry, entry_of
+from raftkv.protocol.queue_keys import JOBS, TAKEN
 from raftkv.wire.etcd.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -111,6 +112,22 @@ class Put:
 
 
 @dataclass(frozen=True)
+class PutJob:
+    """Add a job to a queue, unless the queue has one with this id. `Queue.putting` creates it."""
+
+    name: bytes
+    id: str
+    value: bytes
+    delay: int | None
+
+    def operation(self) -> RequestOp:
+        id = as_bytes("id", self.id)
+        puts = [Put(self.name + JOBS + id, self.value).operation()]
+        puts += [] if self.delay is None else [Put(self.name + TAKEN + id, b"").operation()]
+        return RequestOp(request_txn=TxnRequest(compare=[Absent(self.name + JOBS + id).compare()], success=puts))
+
+
+@dataclass(frozen=True)
 class Delete:
     """Delete a key, or all keys with a prefix: `Delete(prefix="jobs/")`."""
 
@@ -176,7 +193,17 @@ def transaction_request(
         failure=[part.operation() for part in failure],
     )
     parts = zip([*request.success, *request.failure], success + failure, strict=True)
-    return request, [(op.request_put, part.ttl) for op, part in parts if isinstance(part, Put) and part.ttl is not None]
+    return request, [([*puts_in([op])][-1], ttl) for op, part in parts if (ttl := _ttl_of(part)) is not None]
+
+
+def _ttl_of(part: Operation) -> Seconds | None:
+    return part.ttl if isinstance(part, Put) else part.delay if isinstance(part, PutJob) else None
+
+
+def puts_in(operations: Iterable[RequestOp]) -> Iterator[PutRequest]:
+    """The puts among operations, and within those that are jobs."""
+    for op in operations:
+        yield from [op.request_put] if op.HasField("request_put") else puts_in(op.request_txn.success)
 
 
 def _each(name: str, parts: Any, method: str) -> list[Any]:

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import received_error
 from raftkv.client.waiting import NEVER, Mailbox, call_soon
+from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
     import asyncio
@@ -27,12 +28,17 @@ _LOG: Final = logging.getLogger("concurrent.futures")
 GET: Final = -1
 KEYS: Final = -2
 CALL: Final = -3
+EXISTS: Final = -4
+TTL: Final = -5
+GET_MANY: Final = -6
 """These codes exist only in the client; those of writes are in protocol/operations.py. CALL calls a method of etcd's
 API: the call's `key` is the method's name, and its `value` is the request."""
+READS: Final = {GET: wire.VALUES, EXISTS: wire.EXISTENCE, TTL: wire.TIMES_TO_LIVE, GET_MANY: wire.VALUES_TOGETHER}
+"""The reads of keys. Calls with the same code share a request."""
 
 WRITE, READ, METHOD = range(3)
 """The kinds of calls. Each has its own queue, and a request has calls of one kind."""
-_KINDS: Final = {GET: READ, KEYS: READ, CALL: METHOD}
+_KINDS: Final = {**dict.fromkeys(READS, READ), KEYS: READ, CALL: METHOD}
 
 PENDING: Final = object()
 CANCELLED: Final = object()
@@ -52,12 +58,22 @@ class RequestOutcome(NamedTuple):
     lost."""
 
 
+class Applied(NamedTuple):
+    """The result of an operation that returns a revision or a value."""
+
+    is_done: bool
+    revision: int
+    """As etcd counts them; 0: the operation has changed nothing."""
+    value: bytes = b""
+
+
 class PendingCall:
     """It has the attributes of an `Operation` (protocol/operations.py), so that it can be encoded like one."""
 
     __slots__ = (
         *("code", "key", "value", "expected", "deadline", "kind", "size"),
-        *("outcome", "callbacks", "future", "order", "sequence", "was_sent", "in_doubt", "_unclaimed"),
+        *("outcome", "callbacks", "future", "order", "sequence", "was_sent", "in_doubt"),
+        *("_unclaimed", "is_withdrawn"),
     )
 
     def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float) -> None:
@@ -83,6 +99,7 @@ class PendingCall:
         """The number of attempts that may have had an effect. An attempt counts from when it is sent, until a response
         proves that it had none."""
         self._unclaimed = True
+        self.is_withdrawn = False
 
     def claim(self) -> bool:
         """Return whether this is the first claim."""
@@ -91,6 +108,11 @@ class PendingCall:
         except AttributeError:
             return False
         return True
+
+    def withdraw(self) -> bool:
+        """Claim the call for its caller. Returns whether it has not been sent, and never will be."""
+        self.is_withdrawn = self.is_withdrawn or self.claim()
+        return self.is_withdrawn
 
     def error(self, code: str, text: str) -> Error:
         """Create the call's error. Its class and text say whether a write may have been applied."""
@@ -129,6 +151,23 @@ class PendingCall:
                 callback(self)
             except logged:
                 _LOG.exception("exception calling callback for a future of raftkv")
+
+
+class ManyKeysCall(PendingCall):
+    """Reads keys at one moment. The result has their values, or is None if one response could not hold them."""
+
+    __slots__ = ("keys",)
+
+    def __init__(self, keys: list[bytes], deadline: float) -> None:
+        super().__init__(GET_MANY, b"", b"", b"", deadline)
+        self.keys, self.size = keys, sum(map(len, keys))
+
+
+def keys_of(calls: Sequence[PendingCall]) -> list[bytes]:
+    """The keys of a request with these reads."""
+    if calls[0].code == GET_MANY:
+        return [key for call in cast("Sequence[ManyKeysCall]", calls) for key in call.keys]
+    return [call.key for call in calls]
 
 
 def notify(calls: Iterable[PendingCall]) -> None:

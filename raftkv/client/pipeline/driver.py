@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -23,7 +23,7 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.outage import Outage
-from raftkv.client.pipeline.calls import METHOD, PENDING, PendingCall, notify
+from raftkv.client.pipeline.calls import CALL, CANCELLED, METHOD, PENDING, PendingCall, notify
 from raftkv.client.pipeline.futures import publish
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
 from raftkv.client.search import SHORTEST_ATTEMPT_S, KnownMember, gave_up
@@ -32,10 +32,10 @@ from raftkv.client.waiting import NEVER, Mailbox
 from raftkv.client.worker import CLOSED
 from raftkv.protocol.member_call import CONNECT_S, OpenedStream
 from raftkv.protocol.operations import Code
-from raftkv.protocol.versions import TOO_OLD
+from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
-from raftkv.wire.raft_pb2 import ClientReply
+from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
 
 PATH: Final = "/RaftNode/ServeClientStream"
 GRACE_S: Final = (0.1,) * 4
@@ -45,12 +45,23 @@ _SLOW_S: Final = 0.3
 """If a response takes this much longer than the last one, the client asks whether another member leads."""
 _MEMBERS_INTERVAL_S: Final = 3.0
 """How often a busy client asks for the list of members, since all of them may be replaced over time."""
+_UPGRADE_INTERVAL_S: Final = 0.5
+"""The same while the cluster lacks operations: a new one has them after a moment."""
+_PROBE_INTERVAL_S: Final = 2.0
+"""How often a client that only waits checks that its stream still leads to the leader."""
 _TICK_S: Final = 0.02
 """How often the worker checks the connection while there are calls."""
 _CLOSE_S: Final = 0.5
 """How long closing the session may take, besides the time of the network."""
 _OUTAGE_S: Final = 10.0
 """A client without a timeout assumes an outage after this time without a response."""
+
+
+class _Notice(PendingCall):
+    """A call that the driver makes itself, and for which nobody waits."""
+
+    def __init__(self, request: WaitRequest, deadline: float) -> None:
+        super().__init__(CALL, b"Wait", request.SerializeToString(), b"", deadline)
 
 
 @dataclass(eq=False)
@@ -81,6 +92,10 @@ class Driver:
         """Calls that may have been sent, and for which nobody waits any longer."""
         self._responses_due: set[int] = set()
         """The kinds of calls that need not wake the worker: the stream's thread sends them after the next response."""
+        self.waits: dict[int, Callable[[int], None]] = {}
+        """Token -> the function that gets the revision of the `Wakeup` (raft.proto), or 0 if the stream ends. It must
+        not block. Any thread may add and remove items."""
+        self._responded_at = 0.0
         self._closes_when_idle = False
         self._closing: PendingCall | None = None
         """The last call. The client closes when it has ended."""
@@ -130,16 +145,24 @@ class Driver:
         except BaseException:  # the task was cancelled
             self.abandon(call)
             raise
+        if call.outcome is CANCELLED:  # it was withdrawn, and the task is about to be cancelled
+            raise asyncio.CancelledError
         return call.result()
 
     def abandon(self, call: PendingCall) -> bool:
         """Let the session give the call up. Returns True if it has not been sent, and never will be."""
-        is_unsent = call.claim()
+        is_unsent = call.withdraw()
         if self.worker.refusal() is None:
             self._abandoned.append(call)
             with suppress(RuntimeError):  # the system cannot start a thread
                 self.worker.wake()
         return is_unsent
+
+    def end_wait(self, token: int) -> None:
+        """Give up a wait. Unless it was woken, tell the leader, which would offer it a job."""
+        if self.waits.pop(token, None) is not None:
+            with suppress(NotApplied):  # the client is closed
+                self.submit(_Notice(WaitRequest(ended=[token]), time.monotonic() + self._timeout))
 
     def unfinished_calls(self) -> list[PendingCall]:
         """Empty if no thread is left to end them, or in a thread of the client: it would wait for itself."""
@@ -147,7 +170,7 @@ class Driver:
 
         def list_calls() -> None:
             with worker.lock:
-                found.put([*self._session.calls(), *self._inbox.copy()])
+                found.put([call for call in (*self._session.calls(), *self._inbox.copy()) if type(call) is not _Notice])
 
         if worker.refusal() is None and worker.is_used and not worker.is_own_thread():
             with suppress(RuntimeError):  # the system cannot start a thread
@@ -192,6 +215,9 @@ class Driver:
         with self._locked():
             now = time.monotonic()
             self._read_inbox()
+            probe_at = self._responded_at + _PROBE_INTERVAL_S if self.waits and self._connection else NEVER
+            if now >= probe_at and session.is_idle():
+                session.submit(_Notice(WaitRequest(), now + self._timeout))
             is_refused = self._connection is None and self._search.is_refused()
             for call in [*session.calls()] if is_refused else session.late_calls(now):
                 session.fail(call, *self._why_late(call))
@@ -204,7 +230,7 @@ class Driver:
                 self._fail_all(*CLOSED)
             elif self._closes_when_idle and self._closing is None and next(session.calls(), None) is None:
                 self.worker.post(self._begin_closing)
-            return NEVER if session.is_idle() else min(wake_at, session.next_deadline, now + _TICK_S)
+            return probe_at if session.is_idle() else min(wake_at, session.next_deadline, now + _TICK_S)
 
     def _check_outage(self, now: float) -> None:
         """Without a timeout no call fails, so no waiting call can notice an outage or a restore by itself."""
@@ -267,7 +293,8 @@ class Driver:
         has stalled. Returns when to call this again."""
         session, search, leader = self._session, self._search, connection.leader
         if leader.status is not None and leader.status.serves_requests:
-            session.etcd_api_enabled = True
+            session.etcd_api_enabled, session.state_version = True, leader.status.state_version
+        interval = _MEMBERS_INTERVAL_S if session.state_version >= STATE_VERSION else _UPGRADE_INTERVAL_S
         waited = session.waited(now)
         is_late = waited > _SLOW_S + min(max(leader.response_s, session.response_s), self._timeout / 4)
         if is_late and search.leader not in (None, leader):
@@ -277,7 +304,7 @@ class Driver:
             session.failure = "DEADLINE_EXCEEDED", f"{leader.address}: no response in time"
             self._stall_s *= 2
             self._disconnect()
-        elif is_late or session.awaits_etcd_api() or now - search.asked_at > _MEMBERS_INTERVAL_S:
+        elif is_late or session.awaits_etcd_api() or now - search.asked_at > interval:
             return search.poll()
         return NEVER
 
@@ -307,7 +334,8 @@ class Driver:
                 deadline = time.monotonic() + min(_CLOSE_S + self._search.distance_s, self._timeout)
                 self._closing = PendingCall(Code.CLOSE_SESSION, b"", b"", b"", deadline)
                 self._closing.callbacks.append(lambda _: self.worker.wake())
-                if self._session.id and self._connection and next(self._session.calls(), None) is None:
+                is_busy = any(type(call) is not _Notice for call in self._session.calls())
+                if self._session.id and self._connection and not is_busy:
                     self._session.submit(self._closing)
                 else:
                     self._closing.outcome = None
@@ -343,7 +371,9 @@ class Driver:
         if reply.members:
             self._search.learn(reply.members)
         if connection is self._connection:
-            self._stall_s = self._timeout
+            for wakeup in reply.wakeups:
+                self._wake(wakeup.token, wakeup.revision)
+            self._stall_s, self._responded_at = self._timeout, time.monotonic()
             if self._timeout >= NO_TIMEOUT_S and not reply.code:
                 self._waiting_since = NEVER
                 self.outage.end()
@@ -389,7 +419,13 @@ class Driver:
         self._stand_by(None)
         if connection is not None:
             connection.stream.cancel()
+            for token in [*self.waits]:
+                self._wake(token, 0)
             self.worker.wake()
+
+    def _wake(self, token: int, revision: int) -> None:
+        if (wake := self.waits.pop(token, None)) is not None:
+            wake(revision)
 
     def _fail_all(self, code: str, text: str) -> None:
         self._read_inbox()

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from raftkv.client.errors import OutcomeUnknown
 from raftkv.client.failures import FailureKind, kind_of, plain
-from raftkv.client.pipeline.calls import GET, WRITE, PendingCall, RequestOutcome
+from raftkv.client.pipeline.calls import READS, WRITE, Applied, PendingCall, RequestOutcome, keys_of
 from raftkv.protocol.errors import ERRORS
 from raftkv.protocol.operations import (
     ASK_AGAIN,
@@ -14,6 +15,7 @@ from raftkv.protocol.operations import (
     FOUND,
     MISSING,
     OPERATIONS,
+    OUTDATED,
     REFUSED,
     Returns,
     Status,
@@ -37,9 +39,9 @@ def matches(reply: ClientReply, calls: Sequence[PendingCall]) -> bool:
         statuses = reply.statuses
         is_complete = len(statuses) == len(calls) and len(reply.results) in (0, len(calls))
         return is_complete and _STATUSES.issuperset(statuses) and statuses.count(REFUSED) == len(reply.refused)
-    if calls[0].code == GET:
+    if calls[0].code in READS:
         found = reply.found
-        is_complete = len(found) == len(calls) and _FOUND.issuperset(found)
+        is_complete = len(found) == len(keys_of(calls)) and _FOUND.issuperset(found)
         return is_complete and (found.count(FOUND), found.count(REFUSED)) == (len(reply.values), len(reply.refused))
     return True
 
@@ -53,7 +55,11 @@ def write_result(call: PendingCall, is_done: bool, result: OperationResult) -> A
         return result.value - (1 << 64) if result.value >> 63 else result.value
     if returns is Returns.RESPONSE:
         return RequestOutcome(is_done, (result.value & ~CHANGED) + 1, result.value >= CHANGED, result.response)
-    return is_done
+    if returns is Returns.CONDITION:
+        return is_done
+    if returns is Returns.VALUE and is_done and not result.response:
+        return OutcomeUnknown("the write was applied, but its result is lost", "DATA_LOSS")
+    return Applied(is_done, result.value, result.response)
 
 
 def write_error(number: int) -> tuple[str, str]:
@@ -67,5 +73,5 @@ def rejection(leader: str, reason: str) -> tuple[str, str]:
     """The status and text for a single operation or key that the leader has REFUSED."""
     kind = kind_of(reason)
     if kind is FailureKind.OUTDATED_MEMBER:
-        return "FAILED_PRECONDITION", f"a member {TOO_OLD}"
+        return "FAILED_PRECONDITION", reason if reason == OUTDATED else f"a member {TOO_OLD}"
     return "PERMISSION_DENIED" if kind is FailureKind.DENIED else "INVALID_ARGUMENT", f"{leader}: {reason}"

@@ -33,22 +33,37 @@ from typing import Final
 
 from raftkv.client.failures import NO_EFFECT, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
-from raftkv.client.pipeline.calls import CANCELLED, GET, KEYS, METHOD, PENDING, READ, WRITE, PendingCall
+from raftkv.client.pipeline.calls import (
+    CANCELLED,
+    GET_MANY,
+    KEYS,
+    METHOD,
+    PENDING,
+    READ,
+    READS,
+    TTL,
+    WRITE,
+    ManyKeysCall,
+    PendingCall,
+    keys_of,
+)
 from raftkv.client.pipeline.responses import CODE_NAMES
 from raftkv.client.search import Backoff
 from raftkv.protocol import errors
 from raftkv.protocol.operations import (
     ASK_AGAIN,
-    ETCD_WRITES,
     FOUND,
+    NEED_HISTORY,
     NO_SPACE_TEXT,
+    OPERATIONS,
+    OUTDATED,
     REFUSED,
     Code,
     Operation,
     Status,
     encode_operations,
 )
-from raftkv.protocol.versions import TOO_OLD
+from raftkv.protocol.versions import OLDEST_VERSION, QUEUES_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, OperationResult
 
@@ -87,6 +102,9 @@ lost a right, or the lease to revoke got other keys, which the user may have no 
 _OVERTAKEN: Final = "users or roles had just changed, and the client did not retry: a retry could undo its later writes"
 _EXPIRED: Final = "ABORTED", "the session has expired"
 _DONE, _NOT_DONE = int(Status.DONE), int(Status.NOT_DONE)  # ints compare three times as fast as members of an Enum
+_VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row.version > OLDEST_VERSION}
+_VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
+"""The calls that not every cluster serves -> the version of the state machine that they need."""
 _NO_RESULT: Final = OperationResult()
 
 
@@ -145,6 +163,8 @@ class ClientSession:
         self.etcd_api_enabled = False
         """The leader's status has said that all members can apply requests of etcd's API. In a new cluster that takes a
         moment. Until then such calls wait, and so do the writes behind them."""
+        self.state_version = 0
+        """By the leader's status. A call that needs a later version fails without being sent."""
         self.failure: tuple[str, str] | None = None
         """If the last attempt has failed: the name of a gRPC status, and the reason."""
         self.retry_at = 0.0
@@ -211,7 +231,7 @@ class ClientSession:
         if self.etcd_api_enabled:
             return False
         write = self._first(WRITE)
-        return self._first(METHOD) is not None or (write is not None and write.code in ETCD_WRITES)
+        return self._first(METHOD) is not None or (write is not None and write.code in NEED_HISTORY)
 
     def _finish(self, call: PendingCall, outcome: object) -> None:
         self.finished.append(call)
@@ -334,7 +354,7 @@ class ClientSession:
         calls = self._take(stream, _Request(READ, [], now))
         if calls and calls[0].code == KEYS:
             return ClientRequest(keys=calls[0].key)
-        return ClientRequest(get=[call.key for call in calls]) if calls else None
+        return ClientRequest(get=keys_of(calls), read=READS[calls[0].code]) if calls else None
 
     def _next_writes(self, stream: _Stream, now: float) -> ClientRequest | None:
         first, in_flight = self._first(WRITE), stream.requests(WRITE)
@@ -361,18 +381,24 @@ class ClientSession:
         max_bytes = min(self._max_bytes, stream.link_bytes)
         stream.last_id += 1
         stream.in_flight[stream.last_id] = request  # first: if memory runs out, `fail_all` has to find its calls
-        while queue and len(calls) < self._max_calls:
+        count = 0
+        while queue and count < self._max_calls:
             call = queue[0]
             if call.outcome is PENDING:
                 if calls and request.size + call.size > max_bytes:
                     break
                 if is_write:
-                    is_unsupported = not self.etcd_api_enabled and call.code in ETCD_WRITES
+                    is_unsupported = not self.etcd_api_enabled and call.code in NEED_HISTORY
                     if is_unsupported or (call.sequence or self._next_sequence) >= end:
                         break
-                elif calls and not call.code == calls[0].code == GET:
+                elif calls and not (call.code == calls[0].code and call.code in READS):
                     break
-                if self._claim(call):
+                count += len(call.keys) if type(call) is ManyKeysCall else 1
+                if calls and count > self._max_calls:
+                    break
+                if call.code in _VERSIONS and self.state_version < _VERSIONS[call.code] and not call.in_doubt:
+                    self.fail(call, "FAILED_PRECONDITION", OUTDATED)
+                elif self._claim(call):
                     call.was_sent = True
                     call.in_doubt += 1
                     if is_write and not call.sequence:
@@ -484,7 +510,9 @@ class ClientSession:
         if stream.reads_paused_until:
             stream.reads_backoff, stream.reads_paused_until = Backoff(), 0.0
         call = request.calls[0]
-        if call.code == GET:
+        if call.code == GET_MANY:
+            self._on_many_values(stream, request.calls, reply)
+        elif call.code in READS:
             self._on_values(stream, request.calls, reply)
         elif call.outcome is not PENDING:
             pass
@@ -510,6 +538,19 @@ class ClientSession:
                 self._finish(call, value)
         self._retry(again)
 
+    def _on_many_values(self, stream: _Stream, calls: list[PendingCall], reply: ClientReply) -> None:
+        values, reasons, again, end = iter(reply.values[:]), iter(reply.refused), [], 0
+        for call in calls:
+            found = reply.found[end : (end := end + len(keys_of([call])))]
+            result = [next(values) if each == FOUND else None for each in found]
+            if refused := [next(reasons) for _ in range(found.count(REFUSED))]:
+                self.fail(call, *responses.rejection(stream.address, refused[0]))
+            elif ASK_AGAIN in found and call is not calls[0]:
+                again.append(call)
+            elif call.outcome is PENDING:
+                self._finish(call, None if ASK_AGAIN in found else result)
+        self._retry(again)
+
     def _on_error(self, stream: _Stream, request: _Request, reply: ClientReply, now: float) -> bool:
         """The leader has refused the whole request, or does not know whether it was applied."""
         calls, still_leads = request.calls, True
@@ -529,7 +570,7 @@ class ClientSession:
             if kind_of(reply.details) is FailureKind.TOO_MANY_BYTES:
                 self._max_bytes = request.size // 2
             else:
-                self._max_calls = len(calls) // 2
+                self._max_calls = len(keys_of(calls)) // 2
             stream.is_draining = True
         elif not stream.is_draining:  # only the first failure on a stream counts
             self.back_off(code, text, now)

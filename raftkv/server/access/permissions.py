@@ -14,9 +14,10 @@ from google.protobuf.message import Message
 
 from raftkv.protocol.key_ranges import describe_keys
 from raftkv.protocol.lock_keys import bounds, key_of
-from raftkv.protocol.operations import OPERATIONS, Encoding, Malformed, Needs, Operation
+from raftkv.protocol.operations import OPERATIONS, Code, Encoding, Malformed, Needs, Operation
 from raftkv.protocol.requests import decode_request, lease_of_put
 from raftkv.state.auth.rights import Rights
+from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -155,6 +156,9 @@ def permissions_of(request: Message) -> Iterator[Permission]:
             yield ReadKeys(*bounds(request.name))
         case elections.ProclaimRequest() | elections.ResignRequest():
             yield from _of_winner(request)
+        case wire.WaitRequest() | wire.QueuesRequest():
+            if request.name:
+                yield from _of_name(request)
         case rpc.AlarmRequest(action=rpc.AlarmRequest.GET):
             pass
         case rpc.AuthUserGetRequest():
@@ -177,6 +181,14 @@ def _of_waiter(request: locks.LockRequest | elections.CampaignRequest) -> Iterat
         yield WriteKeys(*bounds(request.name))
 
 
+def _of_name(request: wire.WaitRequest | wire.QueuesRequest) -> list[Permission]:
+    """Whoever waits for a lock or a job, or counts jobs, learns which keys there are."""
+    prefixes = "/.jobs/ /.taken/"
+    if isinstance(request, wire.WaitRequest) and request.lease:
+        prefixes = OPERATIONS[Code.LOCK_SHARED if request.is_shared else Code.LOCK].prefixes
+    return [ReadKeys(*keys) for keys in _ranges_of(request.name, prefixes, {})]
+
+
 def _of_winner(request: elections.ProclaimRequest | elections.ResignRequest) -> Iterator[Permission]:
     if request.HasField("leader"):  # else the request is invalid, and is refused later
         yield ReadKeys(request.leader.key)
@@ -192,9 +204,23 @@ def permissions_of_operation(operation: Operation) -> Iterator[Permission]:
             yield from permissions_of(decode_request(operation))
         if row.encoding is Encoding.LEASED and (lease := lease_of_put(operation)):
             yield WriteLease(lease)
-        if row.needs is Needs.READ_WRITE:
-            yield ReadKeys(operation.key)
-        if row.needs is not Needs.NOTHING:
-            yield WriteKeys(operation.key)
+        numbers = row.decode_numbers(operation.expected)[0]
+        if lease := numbers.get("lease", 0):
+            yield WriteLease(lease)
+        for key, end in _ranges_of(operation.key, row.prefixes, numbers):
+            if row.needs is Needs.READ_WRITE:
+                yield ReadKeys(key, end)
+            if row.needs is not Needs.NOTHING:
+                yield WriteKeys(key, end)
     except Malformed:
         yield Administer()
+
+
+def _ranges_of(key: bytes, prefixes: str, numbers: dict[str, int]) -> Iterator[tuple[bytes, bytes]]:
+    """The keys that an operation may touch (`Row.prefixes`)."""
+    if not prefixes:
+        yield key, b""
+    for word in prefixes.split():
+        prefix, _, condition = word.partition("?")
+        if not condition or numbers[condition]:
+            yield bounds(key + prefix.removesuffix("/").encode())

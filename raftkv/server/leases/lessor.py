@@ -14,7 +14,8 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
 from raftkv.state.etcd.leases import LeaseRecord
@@ -24,6 +25,8 @@ CHECK_INTERVAL_S: Final = 0.5
 _MAX_GRACE_S: Final = 1.0
 _STALL_S: Final = 2 * CHECK_INTERVAL_S
 """If checks are further apart, the leader has stalled, for example in a long deletion. Renewals have waited as well."""
+_SLACK: Final = 1000
+"""The deadlines of leases that have ended are dropped when they outnumber the others by so many."""
 
 
 class LeaseTable(NamedTuple):
@@ -31,13 +34,15 @@ class LeaseTable(NamedTuple):
 
     term: int
     """0: this member does not lead."""
-    leases: Mapping[int, LeaseRecord]
-    """All leases by id. Empty if this member does not lead."""
+    leases: dict[int, LeaseRecord]
+    """All leases by id. This is no copy, so each use must be one atomic call. Empty if this member does not lead."""
     is_corrupt: bool = False
     """The alarm CORRUPT is raised. Then no lease is revoked: the revocations would fail, and each check would add them
     to the log again."""
     time_ms: int | None = None
     """The log time; None if the log may lack renewals."""
+    granted: Sequence[int] | None = None
+    """The ids of the leases that were granted since the last table; None: not known."""
 
 
 class Lessor:
@@ -67,6 +72,9 @@ class Lessor:
         self._deadlines: dict[object, float] = {}
         """`LeaseRecord.grant` -> deadline. The lease's id can't be the key, since a client may grant a new lease
         under the id of one that has just ended."""
+        self._due: list[tuple[float, int]] = []
+        """A heap with the id of each lease and a time not after its deadline. So a check looks only at the leases that
+        are new or may have expired. Only the thread of the checks uses it."""
 
     def keep_alive(self, lease: LeaseRecord, term: int) -> bool:
         """Renew a lease. The caller has confirmed that this member leads `term`. Returns False if the lease has
@@ -103,20 +111,44 @@ class Lessor:
     def _find_overdue(self, table: LeaseTable) -> dict[int, LeaseRecord]:
         self._enter(table.term)
         if table.term != self._term:  # this member does not lead, or the table is out of date
+            self._due = []
             return {}
-        now, known, leases = time.monotonic(), self._deadlines, table.leases
-        if table.term != self._checked_term:
+        is_new_term, is_wasteful = (
+            table.term != self._checked_term,
+            len(self._deadlines) > 2 * len(table.leases) + _SLACK,
+        )
+        if is_new_term or is_wasteful or table.granted is None or not self._due:
+            new = table.leases.copy()
+            known, self._deadlines, self._due = self._deadlines, {}, []
+        else:
+            new = {id: lease for id in table.granted if (lease := table.leases.get(id))}
+            known = self._deadlines
+        now = time.monotonic()  # only now: no lease may be timed from before its grant
+        if is_new_term:
             self._checked_term, self._checked_at, self._grace_until = table.term, now, now
-            for lease in leases.values():
+            for lease in new.values():
                 known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
-        self._deadlines = {each.grant: known.get(each.grant, now + each.ttl) for each in leases.values()}
+        for id, lease in new.items():
+            deadline = self._deadlines[lease.grant] = known.get(lease.grant, now + lease.ttl)
+            heappush(self._due, (deadline, id))
         if now - self._checked_at > _STALL_S:
             # Up to the check before, so that leases also end if one stall follows the other.
             self._expired_until, self._grace_until = self._checked_at, now + self._grace
         elif now >= self._grace_until:
             self._expired_until = now
         self._checked_at = now
-        return {id: lease for id, lease in leases.items() if self._deadlines[lease.grant] <= self._expired_until}
+        return self._pop_due(table.leases)
+
+    def _pop_due(self, leases: Mapping[int, LeaseRecord]) -> dict[int, LeaseRecord]:
+        """Return the leases that have expired. They stay in the heap until they are revoked, since that may fail."""
+        due: dict[int, LeaseRecord] = {}
+        while self._due and self._due[0][0] <= self._expired_until:
+            id = heappop(self._due)[1]
+            if (lease := leases.get(id)) and lease.grant in self._deadlines:  # else the next table has it as new
+                due[id] = lease
+        for id, lease in due.items():
+            heappush(self._due, (self._deadlines[lease.grant], id))
+        return {id: lease for id, lease in due.items() if self._deadlines[lease.grant] <= self._expired_until}
 
 
 def _rest_of(lease: LeaseRecord, time_ms: int | None) -> float:

@@ -23,7 +23,7 @@ class RenewalLog:
         The caller holds the replica's lock. The renewals of one round of the replica share an entry."""
         self._waiting.append((lease, done))
         if len(self._waiting) == 1:
-            self._backend.read_after(0, lambda _: self._propose_waiting(term), lambda _: None)
+            self._backend.run_locked(lambda _: self._propose_waiting(term))
 
     def record_time(self, term: int) -> None:
         """Propose an entry without renewals. Safe from any thread."""

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.protocol import errors
-from raftkv.protocol.operations import encode_operations
-from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_PROCESS_BYTES, MAX_TTL_S, RequestKind, request_operation
+from raftkv.protocol.operations import MAX_PROCESS_BYTES, MAX_TTL_S, encode_operations
+from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
 from raftkv.replica.replica import Status
 from raftkv.rpc.errors import RpcError
 from raftkv.server import failures
@@ -62,7 +62,7 @@ class LeaseService:
         self._read_locally = read_locally
         self._renewals = RenewalLog(backend)
         self.lessor = Lessor(self._read_table, self.end_expired, self._renewals.record_time, election_timeout)
-        self._min_ttl = math.ceil(1.5 * election_timeout)
+        self.min_ttl = math.ceil(1.5 * election_timeout)
         self._most_in_entry = min(_MAX_REVOKED, backend.entry_bytes // _REVOCATION_BYTES) or 1
         self._expired: deque[tuple[int, LeaseRecord]] = deque()
         """The leases that the latest check has found, and that are still to be revoked."""
@@ -77,7 +77,7 @@ class LeaseService:
         # time; here they are random. An id has at least 17 decimal digits, so that the interactive client can tell its
         # decimal form from a hexadecimal id, which has at most 16 (cli/commands/options.py).
         id = request.ID or self._random.randrange(10**16, 1 << 63)
-        granted = rpc.LeaseGrantRequest(ID=id, TTL=max(request.TTL, self._min_ttl))
+        granted = rpc.LeaseGrantRequest(ID=id, TTL=max(request.TTL, self.min_ttl))
         granted.process = request.process[:MAX_PROCESS_BYTES]
         self._kv.write(request_operation(RequestKind.LEASE_GRANT, granted), caller.revision, respond)
 
@@ -166,6 +166,13 @@ class LeaseService:
             return int((yield partial(self._leader.time_to_live, id)))
         return _EXPIRED if lease is None else self.lessor.remaining(lease, host.term, self._log_time(host.status()))
 
+    def time_left(self, machine: StateMachine) -> Callable[[int], int]:
+        """Return a function from the id of a lease to its remaining seconds. Only for a leader under the replica's
+        lock."""
+        host = self._backend.host
+        term, time_ms = host.term, self._log_time(host.status())
+        return lambda id: self.lessor.remaining(machine.leases[id], term, time_ms)
+
     def _find_as_leader(self, id: int) -> Steps[LeaseRecord | None]:
         """Raises LEADER_CHANGED unless this member leads. With a lease, the steps go on under the replica's lock."""
         if not id:
@@ -190,9 +197,13 @@ class LeaseService:
             # A leader serves before it has applied the entries of earlier terms, which may have renewals.
             if not status.serving or machine.applied_term != status.term:
                 return None
-            return LeaseTable(status.term, machine.leases.copy(), is_corrupt(machine), self._log_time(status))
+            granted, machine.leases.granted = machine.leases.granted, []
+            return LeaseTable(status.term, machine.leases, is_corrupt(machine), self._log_time(status), granted)
 
-        return (self._read_locally(read) if host.is_leader else None) or LeaseTable(0, {})
+        table: LeaseTable | None = self._read_locally(read) if host.is_leader else None
+        if table is None:
+            host.state.leases.granted = None
+        return table or LeaseTable(0, {})
 
     def _log_time(self, status: Status) -> int | None:
         """The leader's log time; None if the log may lack renewals."""

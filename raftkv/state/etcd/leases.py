@@ -43,9 +43,13 @@ class Leases(dict[int, LeaseRecord]):
         self._owner = object()
         self.emptied: list[int] = []
         """Leases for `drop_emptied`. A write may detach a key and attach it again, so they can't end at once."""
+        self.granted: list[int] | None = None
+        """The ids of new leases, if the lessor has put a list here. Not part of the replicated state."""
 
-    def grant(self, id: int, ttl: int, time_ms: int, process: bytes) -> None:
-        self[id] = LeaseRecord(ttl, renewed_ms=time_ms, owner=self._owner, process=process)
+    def grant(self, id: int, ttl: int, time_ms: int, process: bytes, ends_with_keys: bool = False) -> None:
+        self[id] = LeaseRecord(ttl, set(), time_ms, ends_with_keys, object(), self._owner, process)
+        if (granted := self.granted) is not None:  # the lessor's thread may take the list away
+            granted.append(id)
 
     def attach(self, lease: int, key: bytes) -> None:
         self._own(lease).keys.add(key)

@@ -13,16 +13,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from raftkv.protocol import errors
-from raftkv.protocol.operations import CHANGED, Code, Fields, Operation, Result, Status
-from raftkv.protocol.requests import (
-    AUTH_CHANGES,
-    ENDS_WITH_KEYS,
-    LEASE_ID,
-    MAX_PROCESS_BYTES,
-    MESSAGES,
-    RequestKind,
-    request_operation,
-)
+from raftkv.protocol.operations import CHANGED, MAX_PROCESS_BYTES, Code, Fields, Operation, Result, Status
+from raftkv.protocol.requests import AUTH_CHANGES, ENDS_WITH_KEYS, LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.rpc.errors import RpcError
 from raftkv.state.etcd.auth_changes import change
 from raftkv.state.etcd.leases import LeaseRecord
@@ -177,9 +169,7 @@ def compact(store: Store, request: rpc.CompactionRequest) -> rpc.CompactionRespo
 def lease_grant(store: Store, request: rpc.LeaseGrantRequest) -> rpc.LeaseGrantResponse:
     if request.ID in store.leases:
         raise errors.LEASE_EXISTS.new()
-    renewed_ms = store.time_ms if store.has_renewals else 0
-    store.leases.grant(request.ID, request.TTL, renewed_ms, request.process[:MAX_PROCESS_BYTES])
-    store.activity.granted_ttls.add(request.TTL)
+    store.grant(request.ID, request.TTL, request.process[:MAX_PROCESS_BYTES])
     return rpc.LeaseGrantResponse(ID=request.ID, TTL=request.TTL)
 
 

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from raftkv.protocol import errors
 from raftkv.state.etcd.ranges import key_value, keys_in
 from raftkv.state.etcd.responses import RangeReader
 from raftkv.state.pauses import in_pieces
 from raftkv.state.record import lease_of, value_of
-from raftkv.state.store import Store
+from raftkv.state.store import LEASE_BYTES, Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
-
-_LEASE_BYTES: Final = 8
 
 
 def check_puts(store: Store, requests: list[rpc.PutRequest]) -> None:
@@ -28,7 +25,7 @@ def check_puts(store: Store, requests: list[rpc.PutRequest]) -> None:
 def _written_size(store: Store, request: rpc.PutRequest) -> int:
     """The size of the value, and of the lease's id if there is one."""
     value, lease = _to_write(request, store.find(request.key) if request.ignore_value or request.ignore_lease else None)
-    return len(value) + (_LEASE_BYTES if lease else 0)
+    return len(value) + (LEASE_BYTES if lease else 0)
 
 
 def _to_write(request: rpc.PutRequest, old: bytes | None) -> tuple[bytes, int]:

@@ -255,7 +255,7 @@ async def test_lease_that_was_lost_while_its_key_was_deleted_is_not_kept_for_the
     deleted.set()
     await freeing
     await asyncio.gather(*renewer._jobs)
-    assert renewer._idle == []
+    assert not renewer._idle
 
 
 async def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, store):

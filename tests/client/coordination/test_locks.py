@@ -10,6 +10,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, Delete, Error, NotApplied, NotHeld, Put
 from raftkv.client.coordination import leases
+from raftkv.protocol.operations import Code
 from tests.client.real_nodes import call_lease
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.processes import wait_until
@@ -354,29 +355,28 @@ def test_closed_client_releases_its_locks(addresses, other):
     assert other.lock("closed").acquire(timeout=5)
 
 
-async def test_release_wakes_one_of_many_waiters(addresses):
-    """It costs the same number of requests, however many wait."""
+@pytest.mark.parametrize("kind", ["lock", "write_lock"])
+async def test_release_is_one_write_and_wakes_one_of_many_waiters(addresses, kind):
     async with AsyncClient(addresses) as client:
-        held, locks = client.lock("herd", ttl=60), [client.lock("herd", ttl=60) for _ in range(300)]
+        held, *locks = [getattr(client, kind)(f"herd-{kind}", ttl=600) for _ in range(301)]
         await held.acquire()
+        calls, responses, finish = [], [], client._store.finish
+
+        async def count(call):
+            calls.append(call.code)
+            result = await finish(call)
+            responses.append(call.key)
+            return result
+
+        client._store.finish = count
         tasks = [asyncio.create_task(lock.acquire()) for lock in locks]
-        requests = []
-        read = client._store.range
-
-        async def count(request):
-            if request.key == b"herd/":
-                requests.append(request)
-            return await read(request)
-
-        client._store.range = count
-        while len(requests) < len(locks):  # each looks who is before it
+        while responses.count(b"Wait") < len(locks):
             await asyncio.sleep(0.01)
         for _ in range(3):
-            requests.clear()
+            calls.clear()
             await held.release()
             done, tasks = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            assert len(done) == 1
-            assert len(requests) == 1
+            assert (len(done), calls) == (1, [Code.UNLOCK if kind == "lock" else Code.UNLOCK_SHARED])
             (held,) = (lock for lock in locks if lock.locked())
         for task in tasks:
             task.cancel()

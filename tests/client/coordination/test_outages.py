@@ -134,21 +134,27 @@ def test_waiters_go_on_after_force_new_cluster_once_it_has_most_of_the_addresses
 
 
 @slow_test
-def test_workers_finish_their_jobs_in_a_full_store_and_go_on_when_it_has_space(tmp_path, caplog):
+def test_workers_take_jobs_and_locks_and_run_schedules_in_a_full_store(tmp_path):
     with Cluster(tmp_path, 1, is_forked=True, settings={"MAX_STATE_BYTES": 1 << 20}) as cluster:
         cluster.start()
-        with ThreadPoolExecutor() as threads, cluster.client(timeout=30) as client:
-            queue = client.queue("queue")
+        with cluster.client(timeout=30) as client:
+            queue = client.queue("queue", max_attempts=2)
             queue.put("first"), queue.put("second")
-            job = queue.take()
             [status] = client.status()
             client.set("filler", "")
             overhead = client.status()[0].state_bytes - status.state_bytes
             client.set("filler", bytes(status.quota_bytes - status.state_bytes - overhead))
-            taking = threads.submit(queue.take)
-            wait_until(lambda: "space exceeded" in caplog.text, "the worker says why it waits", 60)
-            job.ack()
-            assert taking.result(60).value == "second"
+            with pytest.raises(NotApplied, match="MAX_STATE_BYTES"):
+                queue.put("third")
+            with client.lock("lock"), client.semaphore("semaphore", 1):
+                assert client.run_once("once", print)
+                stop = threading.Event()
+                client.every("schedule", 60, stop.set, stop=stop)
+                queue.take().release()
+                queue.take().release()
+                queue.take().release(delay=1)
+                queue.take().ack()
+            assert (queue.count(), [*queue.failed.values()]) == (0, ["first"])
 
 
 @slow_test
@@ -244,7 +250,7 @@ def test_waiter_outlasts_the_start_of_a_cluster_whose_last_member_is_late(tmp_pa
 def test_idle_worker_logs_the_outage_and_its_end(lone, caplog):
     with ThreadPoolExecutor() as threads, lone.client(timeout=1) as client:
         taking = threads.submit(client.queue("queue").take)
-        wait_until(lambda: client._store.hubs, "the worker is idle")
+        wait_until(lambda: client._driver.waits, "the worker is idle")
         lone.nodes[0].kill()
         wait_until(lambda: "waits for the cluster" in caplog.text, "the outage is logged")
         lone.nodes[0].start()

@@ -16,6 +16,7 @@ from raftkv import AsyncClient, Client, NotApplied, NotHeld, OutcomeUnknown, Wro
 from raftkv.client.coordination import holding
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.stop import _POLL_S
+from raftkv.protocol.operations import Code
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT
 
@@ -145,11 +146,11 @@ def test_function_runs_elsewhere_after_a_death_or_an_exception(addresses, client
 @pytest.mark.parametrize("code", ["UNAVAILABLE", "ABORTED", "RESOURCE_EXHAUSTED", "NOT_FOUND"])
 @pytest.mark.parametrize("kind", [NotApplied, OutcomeUnknown])
 def test_completion_is_recorded_once_the_cluster_is_back(client, name, monkeypatch, kind, code):
-    async def fail_once(_):
+    async def fail_once(*_):
         monkeypatch.undo()
         raise kind("no member responds", code)
 
-    assert client.run_once(name, lambda: monkeypatch.setattr(client._store, "transact", fail_once), ttl=600)
+    assert client.run_once(name, lambda: monkeypatch.setattr(client._store, "apply", fail_once), ttl=600)
     assert not client.run_once(name, print)
 
 
@@ -190,16 +191,19 @@ def test_short_timeout_waits_for_the_first_response(addresses, name, monkeypatch
 
 
 def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch):
-    async def respond_late(request):
-        is_sent.set()
-        return await transact(request)
+    async def respond_late(call):
+        result = await finish(call)
+        if call.code == Code.TAKE_JOB:
+            is_sent.set()
+            await asyncio.sleep(_POLL_S)  # a slow response
+        return result
 
     async def give_up_once_sent(*_):
         await is_sent.wait()
 
     client.queue(name).put("job")
-    is_sent, transact = asyncio.Event(), client._store.transact
-    monkeypatch.setattr(client._store, "transact", respond_late)
+    is_sent, finish = asyncio.Event(), client._store.finish
+    monkeypatch.setattr(client._store, "finish", respond_late)
     monkeypatch.setattr(holding.AsyncHolding, "_await_response", give_up_once_sent)
     assert client.queue(name).take(1e-6).attempts == 1
 
@@ -281,17 +285,18 @@ def test_job_is_lost_if_another_worker_holds_it_since_the_same_revision(client, 
 
 async def test_stop_does_not_use_up_an_attempt(addresses, name, monkeypatch):
     async with AsyncClient(addresses) as client:
-        queue, transact = client.queue(name, max_attempts=1), client._store.transact
+        queue, finish = client.queue(name, max_attempts=1), client._store.finish
         stop = asyncio.Event()
 
-        async def stop_before_the_response(request):
-            response = await transact(request)
-            stop.set()
-            await asyncio.sleep(3 * _POLL_S)  # a slow response
+        async def stop_before_the_response(call):
+            response = await finish(call)
+            if call.code == Code.TAKE_JOB:
+                stop.set()
+                await asyncio.sleep(3 * _POLL_S)  # a slow response
             return response
 
         await queue.put("job")
-        monkeypatch.setattr(client._store, "transact", stop_before_the_response)
+        monkeypatch.setattr(client._store, "finish", stop_before_the_response)
         job = await queue.take(stop=stop)
         assert (job.value, job.attempts) == ("job", 1)
 

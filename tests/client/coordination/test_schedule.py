@@ -59,13 +59,13 @@ def test_successor_waits_for_the_interval_and_nothing_stays(addresses, client, n
 
 
 def test_stall_during_a_claim_does_not_keep_a_successor_waiting(client, name, monkeypatch):
-    transact, now, stalls = Ticket.transact, schedule.now, []
+    transact, now, stalls = Ticket.mark, schedule.now, []
 
     async def stall_once(self, *operations, **options):
         stalls[:] = [3600]
         return await transact(self, *operations, **options)
 
-    monkeypatch.setattr(Ticket, "transact", stall_once)
+    monkeypatch.setattr(Ticket, "mark", stall_once)
     monkeypatch.setattr(schedule, "now", lambda: now() + sum(stalls))
     run_until(client, name, 60, 1, [])
     assert client.ttl(f"{name}/tick") < 120
@@ -140,15 +140,15 @@ def test_long_run_gets_a_warning_before_it_ends(client, name, caplog):
 
 
 def test_claim_with_an_unknown_outcome_costs_no_tick(client, name, monkeypatch):
-    transact = Ticket.transact
+    transact = Ticket.mark
 
-    async def lose_response_and_lock(self, *operations, ttl=None):
-        monkeypatch.setattr(Ticket, "transact", transact)
-        await transact(self, *operations, ttl=ttl)
+    async def lose_response_and_lock(self, *arguments):
+        monkeypatch.setattr(Ticket, "mark", transact)
+        await transact(self, *arguments)
         self._renewer.lose(self.lease)
         raise OutcomeUnknown("no response", "DEADLINE_EXCEEDED")
 
-    monkeypatch.setattr(Ticket, "transact", lose_response_and_lock)
+    monkeypatch.setattr(Ticket, "mark", lose_response_and_lock)
     runs = []
     run_until(client, name, timedelta(days=1), 1, runs)
     assert len(runs) == 1

@@ -1,6 +1,7 @@
 """Semaphores, with real nodes."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -19,22 +20,22 @@ def test_semaphore_admits_as_many_as_it_has_permits(client):
     assert client.keys("two/") == []
 
 
-@pytest.mark.parametrize("moves_on", [True, False])
-def test_free_permit_is_given_to_a_client_that_does_not_wait(client, monkeypatch, moves_on):
-    """Even if another client is still in the line, since it becomes a holder in a moment, unless it has died there."""
-    monkeypatch.setattr("raftkv.client.coordination.semaphores._PASSING_S", 10.0 if moves_on else 0.05)
-    with client.lease(5) as lease:
+def test_free_permit_is_given_to_a_client_that_does_not_wait(client):
+    """Even if a client of 1.0.0 is still in the line. That one is about to become a holder, so its permit is kept."""
+    with client.lease(60) as lease:
         client.put(f"free/queue/{lease.id:x}", "", lease)
-
-        def move_on():
-            wait_until(lambda: len(client.keys("free/queue/")) == 2, "the next client is in the line")
-            client.delete(f"free/queue/{lease.id:x}")
-
-        thread = threading.Thread(target=move_on if moves_on else bool)
-        thread.start()
-        assert client.semaphore("free", 2).acquire(blocking=False) == moves_on
-        thread.join()
         assert not client.semaphore("free", 1).acquire(blocking=False)
+        assert client.semaphore("free", 2).acquire(blocking=False)
+        assert not client.semaphore("free", 2).acquire(blocking=False)
+
+
+def test_permit_of_a_holder_whose_lease_ends_goes_to_the_next_waiter(client):
+    with client.lease(60) as lease, ThreadPoolExecutor() as threads:
+        client.put(f"ended/holders/{lease.id:x}", "", lease)
+        waiting = threads.submit(client.semaphore("ended", 1).acquire, timeout=60)
+        wait_until(lambda: client.keys("ended/queue/"), "the other one waits")
+        lease.revoke()
+        assert waiting.result()
 
 
 def test_threads_that_share_a_semaphore_have_a_permit_each(client):

@@ -38,43 +38,6 @@ def test_counter_with_ttl_counts_each_call_once_and_keeps_its_first_ttl(client, 
     assert len(leases(client) - before) == 1
 
 
-def test_counter_that_expires_after_the_read_is_never_without_ttl(client, key, monkeypatch):
-    read = RemoteStore.range
-
-    async def read_and_expire(self, *arguments):
-        response = await read(self, *arguments)
-        await self.revoke(lease)
-        return response
-
-    client.incr(key, ttl=600)
-    lease = client.entry(key).lease
-    with client.watch(key) as watch:
-        monkeypatch.setattr(RemoteStore, "range", read_and_expire)
-        assert client.incr(key, ttl=600) == 1
-        deleted, created = watch.next(30), watch.next(30)
-    assert (deleted.kind, created.revision, bool(client.ttl(key))) == ("delete", client.entry(key).revision, True)
-
-
-def test_contended_counter_that_expires_during_the_call_gets_a_new_ttl(client, key, monkeypatch):
-    increment, transact = RemoteStore.increment, RemoteStore.transact
-
-    async def conflict(self, *arguments):
-        await increment(self, key.encode(), b"1", arguments[1])
-        monkeypatch.setattr(RemoteStore, "transact", transact)
-        return await transact(self, *arguments)
-
-    async def expire_first(self, *arguments):
-        await self.revoke(lease)
-        return await increment(self, *arguments)
-
-    client.incr(key, ttl=600)
-    lease = client.entry(key).lease
-    monkeypatch.setattr(RemoteStore, "transact", conflict)
-    monkeypatch.setattr(RemoteStore, "increment", expire_first)
-    assert client.incr(key, ttl=600) == 1
-    assert client.ttl(key)
-
-
 def test_counter_without_ttl_gets_one_but_other_values_stay(client, key):
     client.set(key, "7")
     assert (client.incr(key, ttl=600), bool(client.ttl(key))) == (8, True)
@@ -84,9 +47,25 @@ def test_counter_without_ttl_gets_one_but_other_values_stay(client, key):
     assert (client.get(key), client.ttl(key)) == (b"seven", None)
 
 
-async def test_get_many_reads_at_one_revision(addresses, key, monkeypatch):
-    read, keys = RemoteStore.range, [f"{key}/{number}" for number in range(3)]
+async def test_get_many_never_sees_a_part_of_a_transaction(addresses, key):
+    keys = [f"{key}/{number}" for number in range(100)]
     async with AsyncClient(addresses) as client:
+
+        async def write():
+            for number in range(30):
+                await client.transaction(then=[Put(each, str(number)) for each in keys])
+
+        writing = asyncio.create_task(write())
+        while not writing.done():
+            found = await asyncio.gather(*(client.get_many(keys) for _ in range(8)))
+            assert [len({*values}) for values in found] == [1] * 8
+        await writing
+
+
+async def test_get_many_of_more_than_one_response_holds_reads_at_one_revision(addresses, key, monkeypatch):
+    read, keys = RemoteStore.range, [f"{key}/{number}" for number in range(3)]
+    async with AsyncClient(addresses, timeout=60) as client:
+        await client.set(f"{key}/large", bytes(1 << 20))
         turn = asyncio.Lock()
 
         async def write_before_each_read(self, *arguments):
@@ -96,7 +75,9 @@ async def test_get_many_reads_at_one_revision(addresses, key, monkeypatch):
                 return await read(self, *arguments)
 
         monkeypatch.setattr(RemoteStore, "range", write_before_each_read)
-        missing, *values = await client.get_many([key, *keys, keys[0]])
+        missing, *values = await client.get_many([key, *keys, keys[0], *[f"{key}/large"] * 9])
+        assert [*map(len, values[4:])] == [1 << 20] * 9
+        del values[4:]
         assert (missing, len(values), len({*values}), None in values) == (None, 4, 1, False)
 
 

@@ -142,7 +142,7 @@ def test_cluster_with_members_of_an_earlier_version_refuses_transactions():
             client.set("a", "2")
 
 
-def test_put_with_a_time_to_live_takes_no_longer_than_its_timeout(cluster, monkeypatch):
+def test_transaction_with_a_time_to_live_takes_no_longer_than_its_timeout(cluster, monkeypatch):
     """It revokes the lease of a key that it could not write, though not for a second timeout."""
 
     async def grant(ttl, deadline):
@@ -160,7 +160,7 @@ def test_put_with_a_time_to_live_takes_no_longer_than_its_timeout(cluster, monke
         monkeypatch.setattr(client._portal.store, "_grant_for_keys", grant)
         monkeypatch.setattr(client._portal.store, "revoke", revoke)
         with pytest.raises(NotApplied):
-            client.put("key", "2", ttl=5)
+            client.transaction(then=Put("key", "2", ttl=5))
     assert max(time_left) <= 0
 
 

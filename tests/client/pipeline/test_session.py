@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv import NotApplied, OutcomeUnknown
-from raftkv.api.native.stream_requests import reply_with_results
+from raftkv.api.native.replies import reply_with_results
 from raftkv.client.pipeline.calls import CALL, CANCELLED, GET, KEYS, PENDING, PendingCall
 from raftkv.client.pipeline.session import MAX_BYTES, MAX_METHODS, MIN_BYTES, ClientSession
 from raftkv.protocol import errors

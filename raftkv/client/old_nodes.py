@@ -1,0 +1,319 @@
+"""Serves the client's calls on a cluster that has a member of raftkv 1.0.0, which lacks their operations.
+
+Each function builds one operation (protocol/operations.py) or one wait (server/waits.py) from requests of etcd's API,
+with the same keys and the same result. They are slower, and the workers of a queue race for its jobs. The first release
+that no longer works with such members deletes this module, and its calls in store.py and in both `_send`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from raftkv.client.coordination.tickets import read_tickets
+from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
+from raftkv.client.failures import FailureKind
+from raftkv.client.keys.entries import entry_of
+from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put, PutJob, Unchanged, transaction_request
+from raftkv.client.pipeline.calls import CALL, GET_MANY, TTL, Applied, PendingCall
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, bounds, decode_claim, key_of
+from raftkv.protocol.operations import OPERATIONS, OUTDATED, TRY_NOW, Code
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+
+if TYPE_CHECKING:
+    from raftkv.client.store import RemoteStore, Wakeup
+
+_SMALL_NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,17}")
+"""The sum of two fits into 64 bits. The cluster judges all other values."""
+_CANDIDATES: Final = 8
+"""How many free jobs a worker reads at once. Other workers may take the first ones before it."""
+
+
+def is_missing(error: Error) -> bool:
+    """Whether a call has failed because the cluster lacks its operation or its method."""
+    return error._kind is FailureKind.OUTDATED_MEMBER or error.code == "UNIMPLEMENTED"
+
+
+def replaces(call: PendingCall, error: NotApplied) -> bool:
+    """Whether `carry_out` serves a call that has failed."""
+    if call.code == CALL:
+        is_served = call.key == b"Queues" or (call.key == b"Wait" and not wire.WaitRequest.FromString(call.value).token)
+        return is_served and is_missing(error)
+    return call.code in _OPERATIONS and is_missing(error)
+
+
+async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
+    old = _OldCall(store, call)
+    if call.code == CALL:
+        return (await (old.count_jobs() if call.key == b"Queues" else old.ask())).SerializeToString()
+    numbers, old.tail = OPERATIONS[call.code].decode_numbers(call.expected) if call.code > 0 else ({}, b"")
+    return await _OPERATIONS[call.code](old, **numbers)
+
+
+async def wait(store: RemoteStore, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
+    """As `RemoteStore.wait`, with a watch."""
+    from raftkv.client.watches.change import next_change  # it imports the store
+
+    name, old = request.name, _OldCall(store, store.new_call(CALL, request.name))
+    start, end = bounds(name)
+    if not request.lease:
+        jobs, revision = await old.free_jobs()
+        if jobs:
+            return TRY_NOW
+    elif request.is_shared:
+        holders, ahead, revision = await old.tickets_before(request.lease)
+        own = await old.get(key_of(name + QUEUE, request.lease))
+        if own is None or _has_capacity(decode_claim(own.value), holders + ahead):
+            return TRY_NOW
+    else:
+        if (own := await old.get(key_of(name, request.lease))) is None:
+            return TRY_NOW
+        tickets, revision = await read_tickets(store, name, 2, last=own.create_revision)
+        if len(tickets) < 2 or tickets[0].key != own.key:
+            return own.create_revision if tickets and tickets[0].key == own.key else TRY_NOW
+        start, end = tickets[1].key, b""
+    is_behind.set()
+    store.outage.end()
+    with next_change(store, start, revision, end, only_deletions=bool(request.lease)) as change:
+        either: list[asyncio.Future[Any]] = [change.outcome, wakeup.outcome]
+        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+        if change.outcome.done():
+            change.outcome.result()
+    return 0
+
+
+def _has_capacity(claim: Claim | None, others: Sequence[KeyValue]) -> bool:
+    return claim is not None and claim.has_capacity(len(others), (each.value for each in others))
+
+
+def _none_created(prefix: bytes, revision: int) -> rpc.Compare:
+    """No key under this name has been created after this revision."""
+    (key, end), compare = bounds(prefix), rpc.Compare
+    return compare(key=key, range_end=end, target=compare.CREATE, result=compare.LESS, create_revision=revision + 1)
+
+
+def _held(key: bytes, lease: int, revision: int) -> list[rpc.Compare]:
+    """The key has this lease and this create revision."""
+    created = rpc.Compare(key=key, target=rpc.Compare.CREATE, create_revision=revision)
+    return [created, rpc.Compare(key=key, target=rpc.Compare.LEASE, lease=lease)]
+
+
+class _OldCall:
+    """The methods for operations take their numbers."""
+
+    def __init__(self, store: RemoteStore, call: PendingCall) -> None:
+        self.store, self.key, self.value, self.deadline = store, call.key, call.value, call.deadline
+        self.tail = b""
+
+    async def get(self, key: bytes) -> KeyValue | None:
+        return next(iter((await self.store.range(rpc.RangeRequest(key=key), self.deadline)).kvs), None)
+
+    async def _under(self, prefix: bytes, **options: Any) -> rpc.RangeResponse:
+        start, end = bounds(prefix.removesuffix(b"/"))
+        return await self.store.range(rpc.RangeRequest(key=start, range_end=end, **options), self.deadline)
+
+    async def _write(self, when: Sequence[Any], *then: Any, keeps_value: bytes = b"") -> rpc.TxnResponse:
+        """A transaction. `when` may have comparisons of etcd's API. The put of the key `keeps_value` does so."""
+        request, timed = transaction_request([each for each in when if not isinstance(each, rpc.Compare)], then, ())
+        request.compare.extend(each for each in when if isinstance(each, rpc.Compare))
+        for op in request.success:
+            if keeps_value and op.request_put.key == keeps_value:
+                op.request_put.ignore_value = True
+        return await self.store.transact_with_ttls(request, timed, self.deadline)
+
+    async def _use(self, lease: int, ttl: int) -> None:
+        if ttl:
+            await self.store.grant_as(lease, ttl)
+
+    # ---- times to live -----------------------------------------------------------------------------------------------
+
+    async def put(self, ttl: int) -> int:
+        return (await self._write([], Put(self.key, self.value, ttl=ttl))).header.revision
+
+    async def set_if_absent(self, ttl: int) -> bool:
+        return (await self._write([Absent(self.key)], Put(self.key, self.value, ttl=ttl))).succeeded
+
+    async def expire(self, ttl: int, when: Sequence[rpc.Compare] = ()) -> bool:
+        put = Put(self.key, b"", ttl=ttl or None)
+        return (await self._write([Exists(self.key), *when], put, keeps_value=self.key)).succeeded
+
+    async def increment(self, ttl: int) -> int:
+        """A new counter is created together with its lease, and one that exists is changed only if it still has that.
+
+        If calls conflict, they fall back on a plain increment, which never does. But if the counter has expired just
+        before, that creates it without a lease. Then this call adds one, or, if it fails first, the next call does."""
+        key, amount, found = self.key, self.value, await self.get(self.key)
+        if found and found.lease and _SMALL_NUMBER.fullmatch(found.value) and _SMALL_NUMBER.fullmatch(amount):
+            result = int(found.value) + int(amount)
+            if (await self._write([Unchanged(entry_of(found))], Put(key, b"%d" % result, found.lease))).succeeded:
+                return result
+            found = await self.get(key)
+        if found is None and await self.set_if_absent(ttl):
+            return int(amount)
+        call = self.store.new_call(Code.INCREMENT, key, amount)
+        call.deadline = self.deadline
+        result = await self.store.finish(call)
+        if result == int(amount) or not (found and found.lease):
+            try:
+                await self.expire(ttl, [rpc.Compare(key=key, target=rpc.Compare.LEASE, lease=0)])
+            except Error as error:
+                consequence = "the increment was applied, but the key may lack its ttl"
+                raise OutcomeUnknown._because(error._reason, consequence, error.code) from None
+        return int(result)
+
+    async def ttl(self) -> int | None:
+        found = await self.get(self.key)
+        return await self.store.time_to_live(found.lease, self.deadline) if found and found.lease else None
+
+    async def get_many(self) -> None:
+        """The client reads the keys one by one then."""
+
+    # ---- locks -------------------------------------------------------------------------------------------------------
+
+    async def lock(self, lease: int, ttl: int, waits: int) -> Applied:
+        key = key_of(self.key, lease)
+        while not waits:
+            tickets, revision = await read_tickets(self.store, self.key, 1)
+            if tickets:
+                return Applied(False, 0)
+            await self._use(lease, ttl)
+            ttl, written = 0, await self._write([_none_created(self.key, revision)], Put(key, self.value, lease))
+            if written.succeeded:
+                return Applied(True, written.header.revision)
+        await self._use(lease, ttl)
+        return Applied(False, (await self._write([], Put(key, self.value, lease))).header.revision)
+
+    async def unlock(self, lease: int, revision: int, part: bytes = b"") -> bool:
+        key = key_of(self.key + part, lease)
+        return (await self._write(_held(key, lease, revision), Delete(key))).succeeded
+
+    async def mark(self, lease: int, revision: int, ttl: int) -> bool:
+        put = Put(self.key + b"/" + self.tail, self.value, ttl=ttl or None)
+        return (await self._write(_held(key_of(self.key, lease), lease, revision), put)).succeeded
+
+    async def tickets_before(self, lease: int) -> tuple[list[KeyValue], list[KeyValue], int]:
+        """Return the holders of a shared lock, the clients that wait before this one, and the revision."""
+        queue = await self._under(self.key + QUEUE, sort_target=rpc.RangeRequest.CREATE)
+        holders = await self._under(self.key + HOLDERS)  # afterwards, so that a client that moves is not missed
+        waiting = [each for each in queue.kvs if each.key == key_of(self.key + QUEUE, each.lease)]
+        position = next((at for at, each in enumerate(waiting) if each.lease == lease), len(waiting))
+        return [*holders.kvs], waiting[:position], queue.header.revision
+
+    async def lock_shared(self, lease: int, ttl: int, waits: int) -> Applied:
+        claim, waiting, holding = (
+            decode_claim(self.value),
+            key_of(self.key + QUEUE, lease),
+            key_of(self.key + HOLDERS, lease),
+        )
+        while True:
+            holders, ahead, revision = await self.tickets_before(lease)
+            for own in (each for each in holders if each.key == holding):
+                return Applied(True, own.create_revision)
+            is_free = _has_capacity(claim, holders + ahead)
+            if not (is_free or waits):
+                return Applied(False, 0)
+            await self._use(lease, ttl)
+            if claim is None or not is_free:
+                return Applied(False, (await self._write([], Put(waiting, self.value, lease))).header.revision)
+            parts = (HOLDERS,) if await self.get(waiting) else (HOLDERS, QUEUE)
+            when = [_none_created(self.key + part, revision) for part in parts]
+            ttl, written = 0, await self._write(when, Put(holding, claim.kind, lease), Delete(waiting))
+            if written.succeeded:
+                return Applied(True, written.header.revision)
+
+    # ---- queues ------------------------------------------------------------------------------------------------------
+
+    async def free_jobs(self) -> tuple[list[KeyValue], int]:
+        """Return the oldest jobs that no worker holds, without values, and a revision not later than the reads."""
+        taken = await self._under(self.key + TAKEN, keys_only=True)
+        held = {self.key + JOBS + each.key.removeprefix(self.key + TAKEN) for each in taken.kvs}
+        order = {"sort_target": rpc.RangeRequest.CREATE, "sort_order": rpc.RangeRequest.ASCEND}
+        jobs = await self._under(self.key + JOBS, keys_only=True, limit=len(held) + _CANDIDATES, **order)
+        return [job for job in jobs.kvs if job.key not in held], taken.header.revision
+
+    async def ask(self) -> wire.WaitResponse:
+        """The cluster makes a lease longer by itself, and only `take_job` can tell whether there is a job."""
+        return wire.WaitResponse(revision=TRY_NOW)
+
+    async def count_jobs(self) -> wire.QueuesResponse:
+        """These nodes don't know the ages of jobs, and can't list the queues."""
+        if not (name := wire.QueuesRequest.FromString(self.value).name):
+            raise NotApplied(f"{OUTDATED}; {NOT_READ}", "FAILED_PRECONDITION")
+        jobs, taken = [(await self._under(name + part, keys_only=True)).kvs for part in (JOBS, TAKEN)]
+        versions = {job.key.removeprefix(name + JOBS): job.version for job in jobs}
+        ids = [(each.key.removeprefix(name + TAKEN), each.version) for each in taken]
+        held = [is_delayed(versions[id], version) for id, version in ids if id in versions]
+        queue = wire.QueuesResponse.Queue(name=name, waiting=len(jobs) - len(held), delayed=sum(held))
+        queue.running, queue.failed = held.count(False), (await self._under(name + FAILED, count_only=True)).count
+        return wire.QueuesResponse(queues=[queue])
+
+    async def put_job(self, delay: int) -> None:
+        try:
+            await self._write([], PutJob(self.key, self.tail.decode(), self.value, delay or None))
+        except NotApplied as error:
+            if error._kind is not FailureKind.DENIED or not re.fullmatch(rb"[0-9a-f]{32}", self.tail):
+                raise
+            # A producer needs no right to read, and an id that the client has drawn needs no check.
+            timer = [Put(self.key + TAKEN + self.tail, b"", ttl=delay)] if delay else []
+            await self._write([], Put(self.key + JOBS + self.tail, self.value), *timer)
+
+    async def take_job(self, lease: int, ttl: int, max_attempts: int) -> Applied:
+        while jobs := (await self.free_jobs())[0]:
+            for job in jobs:
+                id = job.key.removeprefix(self.key + JOBS)
+                when = [Unchanged(entry_of(job)), Absent(self.key + TAKEN + id)]
+                if 0 < max_attempts < job.version:
+                    written = await self._write(when, *await self._setting_aside(id))
+                    if written.succeeded:
+                        return Applied(
+                            False, written.header.revision, TakenJob(id, b"", job.version - 1, True).encode()
+                        )
+                    continue
+                await self._use(lease, ttl)
+                then = Put(self.key + TAKEN + id, b"", lease), Put(job.key, b""), Get(job.key)
+                ttl, written = 0, await self._write(when, *then, keeps_value=job.key)
+                if written.succeeded:
+                    value = written.responses[2].response_range.kvs[0].value
+                    return Applied(True, written.header.revision, TakenJob(id, value, job.version, True).encode())
+        return Applied(False, 0)
+
+    async def ack_job(self, lease: int, revision: int) -> bool:
+        job, taken = self.key + JOBS + self.tail, self.key + TAKEN + self.tail
+        return (await self._write(_held(taken, lease, revision), Delete(job), Delete(taken))).succeeded
+
+    async def return_job(self, lease: int, revision: int, delay: int, counts: int, sets_aside: int) -> bool:
+        """The attempt counts in any case: no request of etcd's API lowers the version of a key."""
+        taken = self.key + TAKEN + self.tail
+        then = await self._setting_aside(self.tail) if sets_aside else []
+        then.append(Put(taken, b"", ttl=delay) if delay and not sets_aside else Delete(taken))
+        return (await self._write(_held(taken, lease, revision), *then)).succeeded
+
+    async def _setting_aside(self, id: bytes) -> list[Any]:
+        job = await self.get(self.key + JOBS + id)
+        return [] if job is None else [Put(self.key + FAILED + id, job.value), Delete(job.key)]
+
+
+_OPERATIONS: Final[dict[int, Callable[..., Awaitable[Any]]]] = {
+    TTL: _OldCall.ttl,
+    GET_MANY: _OldCall.get_many,
+    Code.SET_WITH_TTL: _OldCall.put,
+    Code.PUT_WITH_TTL: _OldCall.put,
+    Code.SET_IF_ABSENT_WITH_TTL: _OldCall.set_if_absent,
+    Code.INCREMENT_WITH_TTL: _OldCall.increment,
+    Code.EXPIRE: _OldCall.expire,
+    Code.LOCK: _OldCall.lock,
+    Code.UNLOCK: _OldCall.unlock,
+    Code.LOCK_SHARED: _OldCall.lock_shared,
+    Code.UNLOCK_SHARED: partial(_OldCall.unlock, part=HOLDERS),
+    Code.MARK: _OldCall.mark,
+    Code.PUT_JOB: _OldCall.put_job,
+    Code.TAKE_JOB: _OldCall.take_job,
+    Code.ACK_JOB: _OldCall.ack_job,
+    Code.RETURN_JOB: _OldCall.return_job,
+}

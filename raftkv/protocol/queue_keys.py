@@ -1,0 +1,50 @@
+"""Names the keys of work queues, and encodes the job that a worker has taken.
+
+Each job is a key `<name>/.jobs/<id>`. Its version is one more than the number of its attempts. A worker holds it by a
+key `<name>/.taken/<id>` with its lease. The acknowledgement deletes both keys. If the worker dies, only the second one
+goes, and the job is free again. The dots keep these keys apart from those of a queue or lock named like `<name>/jobs`.
+
+A delayed job has a key in `.taken` whose lease nobody renews, so the cluster times the delay, and no clocks are
+compared. A job that is set aside moves to `<name>/.failed/<id>`.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final, NamedTuple
+
+JOBS, TAKEN, FAILED = b"/.jobs/", b"/.taken/", b"/.failed/"
+IN_QUEUES: Final = b"/."
+"""All keys of queues contain this."""
+_HEAD: Final = struct.Struct("<Q?I")
+
+
+def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return the queue's name, one of JOBS, TAKEN and FAILED, and the job's id. For other keys the second is empty."""
+    of_job, of_holder = key.partition(JOBS), key.partition(TAKEN)
+    if of_job[1] or of_holder[1]:  # no name contains these two, but an id may
+        return of_job if len(of_job[0]) < len(of_holder[0]) else of_holder
+    return key.rpartition(FAILED)
+
+
+def is_delayed(job_version: int, taken_version: int) -> bool:
+    """Whether a job's key in `.taken` is a delay. A worker raises the version of the job, and overwrites its own key
+    only to return the job with a delay."""
+    return job_version == 1 or taken_version > 1
+
+
+class TakenJob(NamedTuple):
+    id: bytes
+    value: bytes
+    attempts: int
+    has_more: bool
+    """Whether other jobs of the queue were free."""
+
+    def encode(self) -> bytes:
+        return _HEAD.pack(self.attempts, self.has_more, len(self.id)) + self.id + self.value
+
+
+def decode_job(data: bytes) -> TakenJob:
+    attempts, has_more, length = _HEAD.unpack_from(data)
+    end = _HEAD.size + length
+    return TakenJob(data[_HEAD.size : end], data[end:], attempts, has_more)

@@ -1,0 +1,29 @@
+"""What the operations of locks and of queues share: the lease of a holder, and the proof that it still holds."""
+
+from __future__ import annotations
+
+from raftkv.protocol import errors
+from raftkv.protocol.operations import MAX_PROCESS_BYTES
+from raftkv.state.record import create_revision_of, lease_of
+from raftkv.state.store import Store
+
+
+def check_lease(store: Store, lease: int, ttl: int) -> None:
+    """Raise RpcError unless `use_lease` would succeed. With a `ttl` the lease has to be new, and otherwise to exist."""
+    if ttl and (not lease or lease in store.leases):
+        raise errors.LEASE_EXISTS.new()
+    if not ttl and (not lease or lease not in store.leases):
+        raise errors.LEASE_NOT_FOUND.new()
+
+
+def use_lease(store: Store, lease: int, ttl: int, process: bytes) -> None:
+    """Grant the lease if it is new. Call this only if it gets a key: an operation without effect leaves no lease."""
+    if ttl:
+        store.grant(lease, ttl, process[:MAX_PROCESS_BYTES])
+
+
+def if_held(store: Store, key: bytes, lease: int, revision: int) -> bytes | None:
+    """Return the key's record if it has this lease, and was created at this revision, as etcd counts them. The revision
+    alone proves nothing: after a restore, another client may have created the same key at the same revision."""
+    record = store.find(key)
+    return record if record and lease_of(record) == lease and create_revision_of(record) + 1 == revision else None

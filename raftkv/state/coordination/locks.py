@@ -1,0 +1,135 @@
+"""The operations of locks, elections and semaphores. protocol/lock_keys.py describes their keys.
+
+An operation that takes a lock returns DONE if the client holds it, and NOT_DONE otherwise, with the revision at which
+its ticket was created. Without `waits` it leaves no ticket unless the client holds the lock, and returns the revision
+0. A client that has a ticket may send the operation again, and keeps its position.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftkv.protocol import errors
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, decode_claim, key_of
+from raftkv.protocol.operations import DONE, Result, Status
+from raftkv.state.coordination.holders import check_lease, if_held, use_lease
+from raftkv.state.record import create_revision_of, lease_of, value_of
+from raftkv.state.store import LEASE_BYTES, MALFORMED, NOT_DONE, Store, count_state_bytes
+
+RESERVE_BYTES: Final = 1 << 20
+"""By so much the keys of locks may exceed the limit on the state's size. All members must use the same number."""
+
+
+def lock(store: Store, name: bytes, value: bytes, process: bytes, lease: int, ttl: int, waits: int) -> Result:
+    check_lease(store, lease, ttl)
+    key = key_of(name, lease)
+    if _ticket(store, key, lease) is None:
+        if not waits and store.tickets.of(name):
+            return NOT_DONE
+        _require_reserve(store, key, value)
+        use_lease(store, lease, ttl, process)
+        store.revision += 1
+        store.put(key, value, lease, store.revision)
+    return _position(store, key, store.tickets.of(name)[0][1] == key)
+
+
+def unlock(store: Store, name: bytes, _value: bytes, _tail: bytes, lease: int, revision: int) -> Result:
+    key = key_of(name, lease)
+    if (record := if_held(store, key, lease, revision)) is None:
+        return NOT_DONE
+    store.revision += 1
+    store.delete(key, record, store.revision)
+    return DONE
+
+
+def mark(store: Store, name: bytes, value: bytes, suffix: bytes, lease: int, revision: int, ttl: int) -> Result:
+    """Write the key `<name>/<suffix>` while the client holds the lock. Schedules record their runs so."""
+    if if_held(store, key_of(name, lease), lease, revision) is None:
+        return NOT_DONE
+    key = name + b"/" + suffix
+    _require_reserve(store, key, value)
+    store.put(key, value, store.lease_for_key(ttl), store.revision + 1)
+    store.revision += 1
+    return DONE
+
+
+def lock_shared(store: Store, name: bytes, value: bytes, process: bytes, lease: int, ttl: int, waits: int) -> Result:
+    if (claim := decode_claim(value)) is None:
+        return MALFORMED
+    check_lease(store, lease, ttl)
+    waiting, holding = key_of(name + QUEUE, lease), key_of(name + HOLDERS, lease)
+    if _ticket(store, holding, lease) is not None:
+        return _position(store, holding, True)
+    if _ticket(store, waiting, lease) is None:
+        # A waiting client of 1.0.0 may just be moving, so all that wait count as holders.
+        is_free = _has_capacity(store, claim, name + HOLDERS, name + QUEUE)
+        if not (is_free or waits):
+            return NOT_DONE
+        key, value = (holding, claim.kind) if is_free else (waiting, value)
+        _require_reserve(store, key, value)
+        use_lease(store, lease, ttl, process)
+        store.revision += 1
+        store.put(key, value, lease, store.revision)
+        return _position(store, key, is_free)
+    if next_holder(store, name) is not None:
+        store.revision += 1
+        _admit_waiters(store, name)
+    is_held = _ticket(store, holding, lease) is not None
+    return _position(store, holding if is_held else waiting, is_held)
+
+
+def unlock_shared(store: Store, name: bytes, value: bytes, tail: bytes, lease: int, revision: int) -> Result:
+    result = unlock(store, name + HOLDERS, value, tail, lease, revision)
+    if result is DONE:
+        _admit_waiters(store, name)
+    return result
+
+
+def next_holder(store: Store, name: bytes) -> tuple[bytes, bytes, Claim] | None:
+    """Return the key, the record and the claim of the first waiter for a shared lock, if there is capacity for it."""
+    for _, key in store.tickets.of(name + QUEUE)[:1]:
+        record = store.find(key) or b""
+        claim = decode_claim(value_of(record))
+        if claim is not None and _has_capacity(store, claim, name + HOLDERS):
+            return key, record, claim
+    return None
+
+
+def _admit_waiters(store: Store, name: bytes) -> None:
+    """Make holders of the first waiters, in the current revision."""
+    count = 0
+    while (found := next_holder(store, name)) is not None:
+        key, record, claim = found
+        store.put(key_of(name + HOLDERS, lease_of(record)), claim.kind, lease_of(record), store.revision)
+        store.delete(key, record, store.revision)
+        count += 1
+        if not count % 100:
+            store.pause()
+
+
+def _has_capacity(store: Store, claim: Claim, holders: bytes, queue: bytes = b"") -> bool:
+    holding, waiting = store.tickets.of(holders), store.tickets.of(queue) if queue else ()
+
+    def values() -> Iterator[bytes]:
+        for tickets in (holding[:1], waiting):  # a writer is admitted only if nobody holds, so it is the oldest holder
+            for _, key in tickets:
+                yield store.get(key) or b""
+
+    return claim.has_capacity(len(holding) + len(waiting), values())
+
+
+def _ticket(store: Store, key: bytes, lease: int) -> bytes | None:
+    record = store.find(key)
+    return record if record is not None and lease_of(record) == lease else None
+
+
+def _position(store: Store, key: bytes, is_held: bool) -> Result:
+    return Result(Status.DONE if is_held else Status.NOT_DONE, create_revision_of(store.find(key) or b"") + 1)
+
+
+def _require_reserve(store: Store, key: bytes, value: bytes) -> None:
+    """The keys by which workers hold jobs have no limit, so they must not use up the reserve."""
+    of_jobs = count_state_bytes(store.jobs.taken_keys, store.jobs.taken_bytes)
+    if not store.fits(key, len(value) + LEASE_BYTES, RESERVE_BYTES + of_jobs):
+        raise errors.NO_SPACE.new()

@@ -1,0 +1,98 @@
+"""The client serves its calls on nodes of 1.0.0, which lack their operations. Tests of other files run on them here."""
+
+from uuid import uuid4
+
+import pytest
+
+from raftkv import NotApplied, QueueStats
+from raftkv.client.store import RemoteStore
+from raftkv.protocol.operations import Code
+from tests.client.coordination import test_elections, test_queues, test_semaphores
+from tests.client.keys import test_everyday
+from tests.client.real_nodes import addresses, client  # noqa: F401
+from tests.support.long_tests import slow_test
+from tests.support.processes import Cluster
+from tests.support.releases import LAST_RELEASE, program_of
+
+pytestmark = [slow_test, pytest.mark.builtin_transport]
+
+_NEED_NEW_NODES = (
+    "stop_does_not_use_up",
+    "timeout_does_not_cancel",
+    "completion_is_recorded",
+    "more_than_one_response",
+)
+"""These replace parts of the client that old nodes use in another way."""
+for _module in (test_elections, test_queues, test_semaphores, test_everyday):
+    for _name, _test in vars(_module).items():
+        if _name.startswith("test_") and not any(part in _name for part in _NEED_NEW_NODES):
+            globals()[_name] = _test
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster"), 3, is_forked=True) as nodes:
+        nodes.program = [str(program_of(LAST_RELEASE, tmp_path_factory.mktemp("released")))]
+        nodes.start()
+        yield nodes
+
+
+@pytest.fixture
+def name():
+    return uuid4().hex
+
+
+@pytest.fixture
+def key(name):
+    return name
+
+
+def test_jobs_are_counted_and_put_once(client, name):  # noqa: F811
+    queue = client.queue(name)
+    assert [queue.put(value, id="once") for value in (1, 2)] == ["once", "once"]
+    queue.put(3), queue.put(4, delay=600)
+    assert (queue.take(0).value, queue.stats()) == (1, QueueStats(waiting=1, running=1, delayed=1))
+
+
+def test_calls_that_these_nodes_cannot_serve_say_so(client, key):  # noqa: F811
+    for call in (client.queues, client.set_async(key, "", ttl=60).result):
+        with pytest.raises(NotApplied, match="upgrade it"):
+            call()
+
+
+def test_counter_that_expires_after_the_read_is_never_without_ttl(client, key, monkeypatch):  # noqa: F811
+    read = RemoteStore.range
+
+    async def read_and_expire(self, *arguments):
+        response = await read(self, *arguments)
+        await self.revoke(lease)
+        return response
+
+    client.incr(key, ttl=600)
+    lease = client.entry(key).lease
+    with client.watch(key) as watch:
+        monkeypatch.setattr(RemoteStore, "range", read_and_expire)
+        assert client.incr(key, ttl=600) == 1
+        deleted, created = watch.next(30), watch.next(30)
+    assert (deleted.kind, created.revision, bool(client.ttl(key))) == ("delete", client.entry(key).revision, True)
+
+
+def test_contended_counter_that_expires_during_the_call_gets_a_new_ttl(client, key, monkeypatch):  # noqa: F811
+    finish, transact = RemoteStore.finish, RemoteStore.transact
+
+    async def conflict(self, *arguments):
+        await finish(self, self.new_call(Code.INCREMENT, key.encode(), b"1"))
+        monkeypatch.setattr(RemoteStore, "transact", transact)
+        return await transact(self, *arguments)
+
+    async def expire_first(self, call):
+        if call.code == Code.INCREMENT:
+            await self.revoke(lease)
+        return await finish(self, call)
+
+    client.incr(key, ttl=600)
+    lease = client.entry(key).lease
+    monkeypatch.setattr(RemoteStore, "transact", conflict)
+    monkeypatch.setattr(RemoteStore, "finish", expire_first)
+    assert client.incr(key, ttl=600) == 1
+    assert client.ttl(key)
