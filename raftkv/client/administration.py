@@ -129,14 +129,14 @@ class Administration:
         members = sorted(reply.members, key=lambda m: m.id)
         return [ClusterMember(m.id, m.address, m.is_learner, m.id == reply.id, m.is_wiped) for m in members]
 
-    def add_member(self, member: int, address: str) -> None:
+    def add_member(self, member: int, address: str, is_new: bool = False) -> None:
         _check_id(member)
         check_type("address", address, str)
         try:
             parse_members([f"{member}={address}"])
         except AddressError as error:
             raise WrongValue(f"{error}; {NOT_DONE}") from None
-        self._change(wire.ChangeMembershipRequest(add=wire.Member(id=member, address=address)))
+        self._change(wire.ChangeMembershipRequest(add=wire.Member(id=member, address=address), is_new=is_new))
 
     def remove_member(self, member: int) -> None:
         _check_id(member)

@@ -98,6 +98,8 @@ class Add:
     address: str
     is_held: bool = False
     """Whether a new member stays a learner until its promotion is requested."""
+    is_new: bool = False
+    """Whether to refuse the change if it would move an existing member."""
 
     def __str__(self) -> str:
         return f"member {self.member} is at {self.address}"
@@ -171,7 +173,9 @@ def changed(configuration: Configuration, change: Change, index: int) -> Configu
             return replace(configuration, addresses={**configuration.addresses, **moved})
         case Bind(incarnations):
             return replace(configuration, incarnations={**configuration.incarnations, **incarnations})
-        case Add(member, address, is_held):
+        case Add(member, address, is_held, is_new):
+            if is_new and (present := configuration.addresses.get(member, address)) != address:
+                raise ChangeRefused(f"node {member} is at {present} already")
             return _added(configuration, member, address, is_held, index)
         case Promote(member, incarnation):
             if member not in configuration.learners:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from raftkv.raft.configuration import Bind, Change, ChangeRefused, Promote, changed, encode_configuration
 from raftkv.raft.member import Leader, Member
 from raftkv.raft.replication import begin_round, use_configuration
+from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.transfer import transfer_before_leaving
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 
@@ -31,8 +32,7 @@ def change_configuration(member: Member, leader: Leader, change: Change) -> LogP
     # Call `changed` only after the checks above. Clients do not try again after its refusal, so the refusal must not
     # rest on a configuration that may still be replaced.
     new = changed(member.configuration, change, index)
-    responded_at = leader.rounds.quorum_responded_at(new.voters, member.now)
-    if new.voters != member.configuration.voters and member.now - responded_at >= member.election_timeout:
+    if new.voters != member.configuration.voters and not is_quorum(new.voters, _reachable(member, leader)):
         raise ChangeRefused("too few voters of the new configuration can be reached", try_again=True)
     time_ms = leader.log_time(member.now)
     entry = Entry(index, member.current_term, EntryKind.CONFIGURATION, encode_configuration(new), time_ms)
@@ -43,6 +43,17 @@ def change_configuration(member: Member, leader: Leader, change: Change) -> LogP
             leader.progress[voter].is_trusted |= not new.is_vacant(voter)
     use_configuration(member, leader)
     return entry.position
+
+
+def _reachable(member: Member, leader: Leader) -> list[int]:
+    """The leader, and the members that have responded lately and since their last failed call. Unlike CheckQuorum, this
+    gives a member no credit at the start of a term."""
+    since = member.now - member.election_timeout
+    return [member.id] + [
+        peer
+        for peer, progress in leader.progress.items()
+        if leader.rounds.has_responded_since(peer, max(since, progress.failed_at)) and not progress.is_replaced
+    ]
 
 
 def _requested_promotion(member: Member, leader: Leader, learner: int) -> Promote:

@@ -239,7 +239,7 @@ MEMBERSHIP = [
     ),
     Mutant(
         "a leader accepts a membership change although no majority responds",
-        (Patch(_MEMBERSHIP, "change_configuration", ">= member.election_timeout", ">= 1e9"),),
+        (Patch(_MEMBERSHIP, "_reachable", "member.now - member.election_timeout", "-1e9"),),
         _RULES,
     ),
 ]

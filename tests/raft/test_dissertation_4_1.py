@@ -271,6 +271,33 @@ def test_change_without_a_reachable_majority_is_refused() -> None:
     assert voters(lone) == {1, 2, 3, 4}
 
 
+def test_new_leader_counts_only_voters_that_have_responded() -> None:
+    lone = LoneMember()
+    lone.serve(by=(2,))
+
+    with pytest.raises(ChangeRefused, match="too few voters of the new configuration"):
+        lone.change(Remove(2))
+
+
+def test_voter_whose_last_call_has_failed_does_not_count_as_reachable() -> None:
+    lone = LoneMember()
+    lone.serve()
+    lone.step(lone.ack(2), lone.ack(3))
+    lone.raft.unreachable(3, lone.now + 0.001)
+
+    with pytest.raises(ChangeRefused, match="too few voters of the new configuration"):
+        lone.change(Remove(2))
+
+
+def test_addition_of_a_new_member_moves_no_member() -> None:
+    lone = serving()
+    lone.change(Add(4, "first:1", is_new=True))
+    lone.step(lone.ack(2), lone.ack(3))
+
+    with pytest.raises(ChangeRefused, match="node 4 is at first:1 already"):
+        lone.change(Add(4, "second:1", is_new=True))
+
+
 def test_address_can_be_changed_without_a_change_of_the_voters() -> None:
     lone = serving()
 

@@ -23,6 +23,7 @@ def test_removed_leader_does_not_count_itself() -> None:
     not include itself; it replicates log entries but does not count itself in majorities.'"""
     lone = LoneMember()
     lone.serve()
+    lone.step(lone.ack(2), lone.ack(3))
 
     lone.change(Remove(1))
     lone.step(lone.ack(2))
@@ -37,6 +38,7 @@ def test_removed_leader_steps_down_once_its_removal_is_committed() -> None:
     """'[...] a leader that is removed from the configuration steps down once the Cnew entry is committed.'"""
     lone = LoneMember()
     lone.serve()
+    lone.step(lone.ack(2), lone.ack(3))
     lone.change(Remove(1))
 
     sent = lone.step(lone.ack(2), lone.ack(3))
@@ -50,6 +52,7 @@ def test_removed_leader_first_returns_all_entries_to_apply() -> None:
     """Otherwise its callers would learn that the outcome of their writes is unknown."""
     lone = LoneMember(config=Config(max_apply_bytes=1))
     lone.serve()
+    lone.step(lone.ack(2), lone.ack(3))
     lone.propose(*(f"SET k{i} {i}" for i in range(3)))
     lone.change(Remove(1))
     removed_at = lone.raft.log.last_index
@@ -85,6 +88,7 @@ def test_removed_leader_does_not_transfer_to_an_incomplete_log() -> None:
     """3.10: 'The prior leader fully updates the target server's log.'"""
     lone = LoneMember()
     lone.serve()
+    lone.step(lone.ack(2), lone.ack(3))
     lone.change(Remove(1))
     lone.propose("SET k v")
 

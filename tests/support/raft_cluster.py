@@ -38,6 +38,7 @@ from raftkv.replica.inputs import (
     Input,
     Outcome,
     Query,
+    Refused,
     Served,
     SnapshotReceived,
     Unreachable,
@@ -263,8 +264,13 @@ class Cluster:
         return member
 
     def remove(self, id: int) -> None:
-        """Remove a member, and run until that is committed."""
-        response = self.change(self.run_until_serving().id, Remove(id))
+        """Remove a member, and run until that is committed. Like a client, try again while a new leader has yet to
+        hear the others."""
+        for _ in range(10):
+            response = self.change(self.run_until_serving().id, Remove(id))
+            if not (isinstance(response.outcome, Refused) and response.outcome.try_again):
+                break
+            self.run(0.01)
         assert self.run_until(lambda: response.outcome is not None)
         assert isinstance(response.outcome, Applied), response.outcome
 
