@@ -138,7 +138,9 @@ class PeerCalls:
         try:
             self._host.membership.admit(request)
         except (MalformedMessage, MisdirectedRequest) as error:  # not logged: the sender's next request will be
+            self._host.note_ping(request, is_admitted=False)
             raise RpcError(StatusCode.FAILED_PRECONDITION, str(error)) from None
+        self._host.note_ping(request, is_admitted=True)
         self._host.note_reachable(request.candidate_id)
         if request.address:
             with suppress(RpcError):

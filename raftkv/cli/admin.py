@@ -48,6 +48,7 @@ from raftkv.cli.restore import (
     read_backup,
     read_survivor,
 )
+from raftkv.peers.belonging import former_peers
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.raft.log import configurations_of
 from raftkv.raft.types import Configuration
@@ -211,11 +212,11 @@ def _make_member(
         found = read_backup(str(arguments.backup), progress)
         # All members need the same bump. It is part of the checksum in the cluster's id, so another one is refused.
         fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
-        state = bumped(found.state, bump)
+        state, former = bumped(found.state, bump), former_peers(found.configuration, members)
 
         def write(cluster_id: bytes) -> None:
             check_cluster_id(cluster_id, fingerprint, members)
-            make_directory(directory, state, state.applied_term, member, members, cluster_id, progress)
+            make_directory(directory, state, state.applied_term, member, members, cluster_id, former, progress)
 
         if arguments.together and member != first:
             say(f"waits for the same command of member {first} at {members[first]}")
@@ -267,14 +268,14 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
     old, new = str(arguments.directory), str(arguments.data_dir)
     check_directory(new)
     survivor = read_survivor(old)
-    member = survivor.member_id
+    member = survivor.identity.member_id
     address = arguments.address or survivor.address
     members = parse_members([f"{member}={address}"])
     if not arguments.is_confirmed:
         raise Failed(f"{_what_may_be_lost(old, survivor)}; if that is so, add {CONFIRMATION}")
     cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id)
     state = bumped(survivor.state, arguments.bump_revision)
-    make_directory(new, state, survivor.term, member, members, cluster_id)
+    make_directory(new, state, survivor.term, member, members, cluster_id, survivor.former_peers(members))
     keys = shown_keys(len(survivor.state.records))
     return [
         f"made a new cluster {cluster_id.hex()} of member {member} alone, with {keys}, in {new}",

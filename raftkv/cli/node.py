@@ -35,10 +35,10 @@ from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, missing_package
 from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_id
-from raftkv.node.joining import CannotJoin
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
+from raftkv.peers.belonging import CannotJoin, Misplaced, State
 from raftkv.protocol.addresses import (
     AddressError,
     are_same,
@@ -58,6 +58,8 @@ log = logging.getLogger("raftkv")
 REDIRECT_S: Final = 0.5
 """After it has transferred its leadership, a node redirects its clients to the new leader for this many seconds. Then
 it stops."""
+_RESTART_PAUSE_S: Final = 0.5
+"""The peer that has named another place for an empty node may be out of date, and do so again."""
 _M_ARENA_MAX: Final = -8
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
@@ -77,9 +79,11 @@ class NodeProgram:
     started: Callable[[NodeRuntime], None] = lambda _: None
     json_log: Callable[[int], TextLog] = JsonLog
     token: bytes = b""
-    may_found: bool = True
+    state: State = State.NEW
     node_type: type[NodeRuntime] = NodeRuntime
     """As in `Start`."""
+    owns_process: bool = False
+    """Whether the process's own command line starts this node, so that the node can start itself again."""
 
 
 def main(argv: Sequence[str] | None = None, node_type: type[NodeRuntime] = NodeRuntime) -> int:
@@ -94,7 +98,8 @@ def main(argv: Sequence[str] | None = None, node_type: type[NodeRuntime] = NodeR
         return 2
     ignored = ", ".join(etcd_variables(os.environ))
     warnings = [f"ignores {ignored}: only raftkv-etcd takes etcd's variables, also those for TLS"] if ignored else []
-    return run(NodeProgram(_program(), warnings, [sys.stderr], node_type=node_type), arguments, config)
+    program = NodeProgram(_program(), warnings, [sys.stderr], node_type=node_type, owns_process=argv is None)
+    return run(program, arguments, config)
 
 
 def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig) -> int:
@@ -120,7 +125,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         return 2
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     signals = _StopSignals()
-    fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log)
+    fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log, program.owns_process)
     threading.excepthook = lambda args: fail(args.exc_value or SystemExit(f"{args.thread} died"))
     try:
         _raise_file_limit()
@@ -128,7 +133,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         members = members and _as_known(members, known, directory)
         start = Start(arguments.id, directory, found, members, given.values(), config, tls)
-        start = replace(start, token=program.token, may_found=program.may_found, node_type=program.node_type)
+        start = replace(start, token=program.token, state=program.state, node_type=program.node_type)
         place = locate(start)
         node, server, notes = build_node(start, place, fail, _ReplayProgress(node_log))
     except CannotListen as error:
@@ -314,11 +319,24 @@ class _ReplayProgress:
             self._log.note(f"replays {total:,} entries: {100 * done // total}%")
 
 
-def _fail(node_log: TextLog, error: BaseException) -> NoReturn:
+def _own_command_line() -> list[str]:
+    """The interpreter's arguments. In a node that a launcher has forked, `sys.orig_argv` has those of the launcher."""
+    words, given = sys.argv[1:], sys.orig_argv[1:]
+    return given if given[len(given) - len(words) :] == words else sys.argv
+
+
+def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoReturn:
     """End the process after an exception in any thread: say why on stderr, and exit with status 1."""
     _FAILING.acquire()  # and never released: only the first error is printed
     try:
-        if isinstance(error, StorageError) or missing_package(error):
+        if isinstance(error, Misplaced):
+            if may_restart:
+                log.warning("%s; it starts again", error)
+                time.sleep(_RESTART_PAUSE_S)
+                with suppress(OSError):
+                    os.execv(sys.executable, [sys.executable, *_own_command_line()])
+            node_log.fail(f"stopped: {error}; start it again", None)
+        elif isinstance(error, StorageError) or missing_package(error):
             node_log.fail(f"stopped: {missing_package(error) or error}", None)
         elif isinstance(error, InvariantBroken):
             advice = "keep the data directory and report this"

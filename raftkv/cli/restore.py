@@ -8,18 +8,18 @@ The files are written to a subdirectory of the named directory, and then moved u
 (The named directory can't be replaced, since it may be a mount point.) No node starts in a directory that has this
 subdirectory but no file `identity`, so a crash does no harm.
 
-All members of a restored cluster must be created from the same backup and the same list of members. To check this, half
-of the cluster's id is a checksum that includes both; the other half is random, apart from the origin
-(protocol/cluster_ids.py). The first restore makes the id. The others get it from the user (--cluster-id) or over the
-network (id_exchange.py), and refuse a backup or list that does not match the checksum. The id can't be a hash alone: a
-second restore of the same file would have the same one, and a member left over from the first would be taken for one of
-the second.
+All members of a restored cluster must be created from the same backup and the same list of members. To check this, the
+cluster's id has a checksum that includes both (protocol/cluster_ids.py). The first restore makes the id. The others get
+it from the user (--cluster-id) or over the network (id_exchange.py), and refuse a backup or list that does not match
+the checksum. The id can't be a hash alone: a second restore of the same file would have the same one, and a member left
+over from the first would be taken for one of the second.
 """
 
 from __future__ import annotations
 
 import fcntl
 import os
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
@@ -33,10 +33,12 @@ from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.node.config import NodeConfig
 from raftkv.node.settings import full_settings
+from raftkv.peers.belonging import former_peers
 from raftkv.protocol.addresses import canonical
-from raftkv.protocol.cluster_ids import with_origin
-from raftkv.raft.configuration import encode_configuration
-from raftkv.raft.types import Configuration, HardState, LogPosition
+from raftkv.protocol.cluster_ids import is_made_for, successor_id
+from raftkv.raft.configuration import Configurations, encode_configuration
+from raftkv.raft.log import configuration_of
+from raftkv.raft.types import NO_MEMBERS, Configuration, HardState, LogPosition
 from raftkv.state.history import History
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode, meta_of
@@ -44,12 +46,10 @@ from raftkv.state.sorting import replay
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import IDENTITY, METADATA, NoStoppedNode, stopped_node, without_system_files
 from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors
-from raftkv.storage.interface import OtherVersion, StorageError
+from raftkv.storage.interface import Identity, OtherVersion, StorageError
 from raftkv.storage.snapshot_file import SnapshotFile
 
 UNFINISHED: Final = "unfinished-restore"
-_HALF: Final = 8
-"""Half the length of a cluster's id, in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +61,8 @@ class Backup:
     """A hash of the file."""
     is_from_etcd: bool = False
     warnings: Sequence[str] = ()
+    configuration: Configuration = NO_MEMBERS
+    """That of the cluster whose backup it is, if it is known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,13 +71,19 @@ class Survivor:
 
     state: FrozenState
     """The state after all entries of its log, including those that may not be committed."""
-    member_id: int
+    identity: Identity
+    configuration: Configuration
+    """The latest one in its log."""
     address: str
     """The member's last known address."""
     term: int
     last: LogPosition
     commit_index: int
     """The last entry that this member knew to be committed. Later ones may be committed too."""
+
+    def former_peers(self, members: Mapping[int, str]) -> tuple[str, ...]:
+        """For a new cluster of `members`."""
+        return former_peers(self.configuration, members, self.identity.former_peers)
 
 
 # ---- reading ---------------------------------------------------------------------------------------------------------
@@ -94,7 +102,8 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
         fingerprint = fingerprint or _hash(file, progress)
         if not is_database(file.read(0, PAGE_BYTES)):
             progress("reading", 0, 0)
-            return Backup(decode(file)[1], fingerprint)
+            meta, state = decode(file)
+            return Backup(state, fingerprint, configuration=configuration_of(meta, NO_MEMBERS))
         # All members need the same key for tokens, and only those who have the file may know it.
         token_key = blake2b(fingerprint, digest_size=32, person=b"token key").digest()
         state, warnings = read_database(file, full_settings(NodeConfig(), b""), token_key, progress)
@@ -156,13 +165,17 @@ def read_survivor(directory: str) -> Survivor:
     """Read a member's directory without changing it. Raises Failed."""
     with _advising("try the directory of another member"), stopped_node(directory) as node:
         identity, metadata = node.read_identity(), node.read_metadata()
-        machine = StateMachine()
+        machine, base = StateMachine(), Configuration(frozenset(identity.members), addresses=identity.members)
         if metadata.snapshot is not None:
+            base = configuration_of(metadata.snapshot, base)
             with closing(node.open_snapshot(metadata.snapshot)) as file:
                 machine.restore(decode(file)[1])
         with closing(node.open_log(identity)) as log:
             log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
             last, committed = log.index.last_index, log.commit_index
+            configurations = Configurations(base, machine.applied_index)
+            for index in log.index.configurations:
+                configurations.append(log.read(index, index) if index > machine.applied_index else ())
             if last > machine.applied_index:
                 for _ in replay(machine, log.read(machine.applied_index + 1, last)):
                     pass
@@ -173,7 +186,7 @@ def read_survivor(directory: str) -> Survivor:
     position = LogPosition(machine.applied_term, machine.applied_index)
     term = max(metadata.hard_state.term, position.term)
     address = identity.address or identity.members.get(identity.member_id, "")
-    return Survivor(machine.freeze(), identity.member_id, address, term, position, commit_index)
+    return Survivor(machine.freeze(), identity, configurations.latest, address, term, position, commit_index)
 
 
 @contextmanager
@@ -213,13 +226,14 @@ def new_cluster_id(fingerprint: bytes, members: Mapping[int, str], former_id: by
     """Return a new id for a cluster of these members. `fingerprint` identifies the state that they begin with: it
     consists of the backup's fingerprint and the number given with --bump-revision. b"": there is no backup.
     `former_id` is that of the cluster whose data they get, if it is known."""
-    half = with_origin(os.urandom(_HALF), former_id)
-    return half + _checksum_of(half, fingerprint, members)
+    return successor_id(former_id, os.urandom(16), int(time.time()), _contents(fingerprint, members))
 
 
 def check_cluster_id(cluster_id: bytes, fingerprint: bytes, members: Mapping[int, str]) -> None:
     """Raise Failed unless `new_cluster_id` returned this id for the same fingerprint and members."""
-    if cluster_id[_HALF:] != _checksum_of(cluster_id[:_HALF], fingerprint, members):
+    contents = _contents(fingerprint, members)
+    is_earlier_form = cluster_id[8:] == blake2b(cluster_id[:8] + contents, digest_size=8).digest()  # up to 1.0.0
+    if not (is_made_for(cluster_id, contents) or is_earlier_form):
         raise Failed(
             f"the cluster id {cluster_id.hex()} was made for another backup or for another list of members; "
             "all members of a cluster are restored from copies of the same file, with the same addresses and the same "
@@ -227,9 +241,9 @@ def check_cluster_id(cluster_id: bytes, fingerprint: bytes, members: Mapping[int
         )
 
 
-def _checksum_of(half: bytes, fingerprint: bytes, members: Mapping[int, str]) -> bytes:
+def _contents(fingerprint: bytes, members: Mapping[int, str]) -> bytes:
     text = "\n".join(f"{member}={canonical(address)}" for member, address in sorted(members.items()))
-    return blake2b(half + fingerprint + text.encode(), digest_size=_HALF).digest()
+    return fingerprint + text.encode()
 
 
 # ---- writing ---------------------------------------------------------------------------------------------------------
@@ -261,9 +275,11 @@ def make_directory(
     member_id: int,
     members: Mapping[int, str],
     cluster_id: bytes,
+    former: tuple[str, ...] = (),
     progress: Progress = lambda step, done, total: None,
 ) -> None:
-    """Create the data directory of a member of a new cluster that begins with `state`. Raises Failed."""
+    """Create the data directory of a member of a new cluster that begins with `state`. `former` is for
+    `Identity.former_peers`. Raises Failed."""
     directory = os.path.abspath(directory)
     check_directory(directory)
     settings = replace(state.settings, cluster_id=cluster_id)
@@ -282,7 +298,8 @@ def make_directory(
                 writer.write(piece)
             writer.finish()
             storage.install_snapshot(meta, writer)
-            storage.change_identity(replace(storage.identity, cluster_id=cluster_id))
+            identity = replace(storage.identity, cluster_id=cluster_id, former_peers=former)
+            storage.change_identity(replace(identity, is_restored=len(members) > 1))
         with disk_errors(directory):
             for name in sorted(OS_DISK.names(unfinished), key=lambda name: name == IDENTITY):
                 if name == IDENTITY:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
@@ -19,10 +20,10 @@ from raftkv.client.errors import Error
 from raftkv.node import node
 from raftkv.node.config import unusual
 from raftkv.node.config.sources import parse_config
-from raftkv.node.joining import CannotJoin
 from raftkv.node.log_queue import QueuedLogger
-from raftkv.node.opening import Start, build_node, locate
+from raftkv.node.opening import Start, build_node, locate, reserved
 from raftkv.node.tls import check_members_can_connect, server_tls
+from raftkv.peers.belonging import CannotJoin, Misplaced
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.storage.data_directory import read_identity
@@ -38,6 +39,7 @@ _RELOADERS: Final = {
     "WERKZEUG_RUN_MAIN": ("Flask", "use_reloader=False, --no-reload"),
     "RUN_MAIN": ("Django", "--noreload"),
 }
+_RESTART_PAUSE_S: Final = 0.5
 
 
 class RaftNode:
@@ -96,6 +98,7 @@ class RaftNode:
         self._stopped = threading.Event()
         self._process = os.getpid()
         self._reporter: threading.Thread | None = None
+        self._restarting = threading.Lock()
         start = Start(id, Path(directory), read_identity(Path(directory)), members, [*members.values()], config, tls)
         if join is None:
             self._start(start)
@@ -168,33 +171,65 @@ class RaftNode:
     def _start(self, start: Start) -> None:
         with self._lock, ExitStack() as undo:
             self._log = undo.enter_context(closing(QueuedLogger(log)))
-            try:
-                place = locate(start)
-                if start.founders is None and canonical(place.address) != canonical(self.address):
-                    fix = f"choose another id, or move the member first with client.add_member({self.id}, address)"
-                    raise CannotJoin(f"cannot join the cluster: its node {self.id} is at {place.address}; {fix}")
-                self._node, _, notes = build_node(start, place, self._fail, lambda done, total: None)
-            except (CannotJoin, CannotListen, StorageError) as error:
-                raise OSError(f"{error}{_about_reloader(error)}") from error
-            for note in (*unusual(start.config), *notes):
-                log.warning(note)
-            self._node.start()
-            self._is_running = True
+            self._run(start)
             undo.pop_all()
+
+    def _run(self, start: Start) -> None:
+        """The caller holds the lock."""
+        try:
+            place = locate(start)
+            if start.founders is None and canonical(place.address) != canonical(self.address):
+                fix = f"choose another id, or move the member first with client.add_member({self.id}, address)"
+                raise CannotJoin(f"cannot join the cluster: its node {self.id} is at {place.address}; {fix}")
+            self._node, _, notes = build_node(start, place, self._fail, lambda done, total: None)
+        except (CannotJoin, CannotListen, StorageError) as error:
+            raise OSError(f"{error}{_about_reloader(error)}") from error
+        for note in (*unusual(start.config), *notes):
+            log.warning(note)
+        self._arguments = start
+        self._node.start()
+        self._is_running = True
+
+    def _restart(self) -> None:
+        time.sleep(_RESTART_PAUSE_S)  # the peer that has named another place may be out of date
+        with self._lock:
+            if not self._is_running:
+                return
+            self._node.stop(0)
+            self._restarting.release()
+            try:
+                self._run(replace(self._arguments, known=read_identity(self._arguments.directory)))
+            except OSError as error:
+                self._is_running = False
+                self._stopped.set()
+                self._fail(error.__cause__ or error)
+                self._log.close()
 
     def _join(self, start: Start, client: Client) -> None:
         """Add the member if its directory is new, and start it. A node that has joined before asks for no change: it
-        has to start while the cluster is down, and must not undo its removal."""
+        has to start while the cluster is down, and must not undo its removal.
+
+        Another process may join with the same id. So this one adds and removes the member only while it holds the
+        member's address, and never moves a member."""
         with ExitStack() as undo:
             try:
-                # For an id that exists, `add_member` would move that member.
                 if start.known is None and all(member.id != self.id for member in client.members()):
-                    client.add_member(self.id, self.address)
-                    undo.callback(_remove_quietly, client, self.id)
+                    with reserved(start.config, self.address, self._fail):
+                        client._administration.add_member(self.id, self.address, is_new=True)
+                    undo.callback(self._undo_addition, start, client)
+            except CannotListen as error:
+                raise OSError(f"{error}{_about_reloader(error)}") from error
             except Error as error:
                 raise OSError(f"cannot join the cluster: {error}") from error
             self._start(start)
             undo.pop_all()
+
+    def _undo_addition(self, start: Start, client: Client) -> None:
+        """If this fails, the member stays a learner, and the next start finds it."""
+        with suppress(Error, CannotListen), reserved(start.config, self.address, self._fail):
+            own = self.id, canonical(self.address), True
+            if own in ((member.id, canonical(member.address), member.is_learner) for member in client.members()):
+                client.remove_member(self.id)
 
     def _report(self, on_leadership: Callable[[bool], object]) -> None:
         """Call `on_leadership` after each change. Its own thread polls, so that a slow callback can't stall Raft."""
@@ -229,9 +264,13 @@ class RaftNode:
 
     def _fail(self, error: BaseException) -> None:
         """Stop in another thread: the caller may hold the replica's lock, or be a thread that `stop` waits for."""
-        if self.error is None:
+        if isinstance(error, Misplaced):
+            if self._restarting.acquire(blocking=False):
+                log.warning("node %d %s; it starts again", self.id, error)
+                threading.Thread(target=self._restart, name="restart", daemon=True).start()
+        elif self.error is None:
             self.error = error
-            bug = None if isinstance(error, StorageError) else error
+            bug = None if isinstance(error, StorageError | CannotJoin | CannotListen) else error
             log.critical("node %d stops: %s", self.id, error, exc_info=bug)
             threading.Thread(target=self._stop, name="stop", daemon=True).start()
 
@@ -246,8 +285,3 @@ def _about_reloader(error: Exception) -> str:
                 f"reloader off ({switch}), or start the node only if the variable {variable} is set"
             )
     return ""
-
-
-def _remove_quietly(client: Client, member: int) -> None:
-    with suppress(Error):  # it stays a learner, and the next start finds it
-        client.remove_member(member)

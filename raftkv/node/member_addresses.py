@@ -9,11 +9,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final
 
 from raftkv.client.errors import NotApplied
-from raftkv.node.joining import AGAIN_S, JoinOptions, statuses_of
+from raftkv.node.joining import RemotePeers
 from raftkv.peers.membership import Membership
 from raftkv.peers.status_poll import describe_members
 from raftkv.replica.replica import Status
@@ -56,9 +56,8 @@ class MemberAddresses:
     def _ask(self) -> None:
         membership = self._membership()
         addresses = dict.fromkeys([*membership.addresses.values(), *self._introduced])
-        options = JoinOptions(membership.tls, membership.transport)
-        with closing(options.connect(addresses, AGAIN_S)) as cluster, suppress(NotApplied):
-            replies = statuses_of(cluster)
+        with suppress(NotApplied):
+            replies = RemotePeers(membership.tls, membership.transport).statuses(addresses).values()
             if ours := [reply for reply in replies if membership.cluster_id in (b"", reply.cluster_id)]:
                 newest = max(ours, key=lambda reply: (reply.commit_index, reply.last_log_index))
                 self._heard = [member.address for member in newest.members], time.monotonic() + _VALID_S

@@ -36,7 +36,7 @@ from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.settings import core_config, full_settings, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
-from raftkv.peers import status_poll
+from raftkv.peers import belonging, status_poll
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.control_stream import PING_INTERVAL_S
 from raftkv.peers.conversion import WireRequest
@@ -93,6 +93,8 @@ _TRANSFER_PAUSE: Final = 0.05
 """Seconds between two attempts to transfer the leadership."""
 _REPAIR_WAIT: Final = 1.5
 """For how many seconds a new member's start waits for its vote, after the leader must have tried to reach it."""
+_LISTEN_MARGIN: Final = 0.5
+"""For so many seconds more than a leader pauses between two attempts, an empty founder listens for one."""
 _LONG_ROUND: Final = 0.02
 _BETWEEN_PAUSES: Final = 0.005
 """Seconds after which a round of the replica pauses for heartbeats, and between two such pauses."""
@@ -123,14 +125,16 @@ class NodeRuntime:
         is_placed: bool = False,
         is_new: bool = False,
         others: Sequence[str] = (),
-        may_found: bool = True,
+        state: belonging.State = belonging.State.NEW,
+        listens: bool = False,
     ) -> None:
         """Recover the state machine from `storage`; for `progress` see `recover`. `listener` listens already
         (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return.
         `is_placed`: this node has just asked the cluster for its own address, which may be newer than the one in its
         log. `is_new`: this founding member starts for the first time. Most likely there is no leader to wait for, so it
-        asks for votes at once. `others` has addresses of members that the log may not have yet. `may_found`: false if
-        the operator has said that the cluster exists."""
+        asks for votes at once. `others` has addresses of members that the log may not have yet. `state`: what the
+        command line says of the cluster. `listens`: if it is empty and misses a founder, it first listens for a
+        cluster."""
         self.now: Callable[[], float] = clock.now
         self._has_started = False
         self._round_began_at = self._grace_period_end = 0.0
@@ -208,7 +212,8 @@ class NodeRuntime:
         )
         self.member_addresses = MemberAddresses(lambda: self.membership, self.status, others)
         self._learn_cluster()
-        self._cluster = ClusterIdentity(storage, self._replica.raft, self._peers, may_found)
+        listen_s = max(config.peer_backoff, PING_INTERVAL_S) + _LISTEN_MARGIN if listens else 0.0
+        self._cluster = ClusterIdentity(storage, self._replica.raft, self._peers, state, listen_s)
         self._poll = status_poll.StatusPoll(2 * config.peer_timeout, self._on_peer_status)
         self._poll_at = 0.0
 
@@ -224,6 +229,8 @@ class NodeRuntime:
         self._replica_lock.start()
         self.server.start()
         self.server.directory.introduce([*self.membership.addresses.values(), *self._others])
+        if self._cluster.action is belonging.Action.LISTEN:
+            self._ask_peers()  # the first election waits for the responses
         threading.Thread(target=self._run_ticks, name="ticks", daemon=True).start()
         self._checks.start()
 
@@ -240,7 +247,7 @@ class NodeRuntime:
             if is_first or not is_needed or is_ready:
                 return
             time.sleep(0.01)
-        if self._was_empty and raft.knows_cluster:
+        if self._was_empty and raft.knows_cluster and not self._cluster.warnings:
             others = ", ".join(str(member) for member in sorted(self.membership.addresses) if member != raft.id)
             advice = "; the other members elect one without it, so start those that are down"
             advice += f" (of nodes {others})" if others else ""
@@ -310,12 +317,16 @@ class NodeRuntime:
     def _tick(self) -> None:
         self.propose_settings()
         self.apis.tick()
-        if self.now() >= self._poll_at:
-            self._poll_at = self.now() + status_poll.INTERVAL_S
-            refusing = [peer for peer, sender in self._peers.senders_in_use.items() if sender.is_refused]
-            self._poll.ask(self.membership, self._cluster.peers_to_ask(refusing))
+        if self.now() >= self._poll_at or self._cluster.action is belonging.Action.LISTEN:
+            self._ask_peers()
         if self.now() >= self._grace_period_end:
             self.server.tick()
+
+    def _ask_peers(self) -> None:
+        self._poll_at = self.now() + status_poll.INTERVAL_S
+        senders, cluster = self._peers.senders_in_use, self._cluster
+        refusing = [peer for peer, sender in senders.items() if sender.is_refused or not sender.is_connected]
+        self._poll.ask(self.membership, {peer: cluster.address_of(peer) for peer in cluster.peers_to_ask(refusing)})
 
     # ---- the interface for the server and the APIs (server.host.Host) ------------------------------------------------
 
@@ -428,6 +439,9 @@ class NodeRuntime:
             if self.is_leader and not sender.is_reachable:
                 self.delegate(Reachable(peer))
 
+    def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
+        self._cluster.pinged(request, is_admitted)
+
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
         """Log the refusal of a peer's request, but not each time."""
         self._cluster.refused(claimed_id)
@@ -446,7 +460,11 @@ class NodeRuntime:
         self._round_began_at = now
         self._pause_at = first_pause = now + _LONG_ROUND
         peers = self._peers
-        self._cluster.update()
+        try:
+            self._cluster.update(now)
+        except belonging.Superseded as error:
+            self.server.admission.end_in(State.STOPPING)
+            raise self._storage.mark_superseded(str(error)) from None
         if peers.new_addresses:
             peers.record_new_addresses(now)
         role = self._replica.raft.role

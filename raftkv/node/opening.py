@@ -7,23 +7,34 @@ incarnation. That is done only if a leader knows this member, so a directory tha
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv.api.listener import Listener
 from raftkv.node.config import NodeConfig
-from raftkv.node.joining import CannotJoin, JoinOptions, Place, find_place, find_repair, place_of_founder
+from raftkv.node.joining import RemotePeers
 from raftkv.node.node import Fail, NodeRuntime
 from raftkv.node.ports import plan_ports
 from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
+from raftkv.peers.belonging import (
+    Action,
+    CannotJoin,
+    CommandLine,
+    Place,
+    State,
+    decide_repair,
+    decide_start,
+    identity_at,
+)
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory, check_owner
 from raftkv.storage.diverged import refuse_diverged
 from raftkv.storage.interface import Damaged, Identity
+from raftkv.storage.superseded import refuse_superseded
 
 _ALONE: Final = "start the node with --join and the addresses of other members, or restore a backup"
 _BY_HAND: Final = "switch it on, or REMOVE and ADD the member, and start it with --join and a new directory"
@@ -45,14 +56,17 @@ class Start:
     tls: ServerTls | None
     token: bytes = b""
     """`Identity.token` for a new cluster."""
-    may_found: bool = True
-    """False if the operator has said that the cluster exists, even if `founders` are given."""
+    state: State = State.NEW
+    """It counts only if `founders` are given."""
     node_type: type[NodeRuntime] = NodeRuntime
 
     @property
-    def options(self) -> JoinOptions:
-        tls = None if self.tls is None else self.tls.members
-        return JoinOptions(tls, self.config.transport, self.config.repair, self.token)
+    def command(self) -> CommandLine:
+        return CommandLine(self.id, self.founders, self.addresses, self.token, self.config.repair)
+
+    @property
+    def peers(self) -> RemotePeers:
+        return RemotePeers(None if self.tls is None else self.tls.members, self.config.transport)
 
 
 def locate(start: Start) -> Place:
@@ -60,13 +74,11 @@ def locate(start: Start) -> Place:
     StorageError."""
     path = os.path.abspath(start.directory)
     refuse_diverged(path)
-    check_owner(path, start.known, start.id)  # first, since the members' advice would be for the wrong id
-    known, founders = start.known, start.founders
-    if founders is not None and known is None:
-        return place_of_founder(start.id, founders, start.options)
-    if founders is not None and known is not None and known.members:
-        return Place(known.address or founders[start.id], founders=founders)
-    return find_place(start.id, known, start.addresses, start.options)
+    refuse_superseded(path)
+    is_empty = start.known is None or DataDirectory(path).is_empty()
+    if not is_empty or start.founders is not None:
+        check_owner(path, start.known, start.id)  # first, since the members' advice would be for the wrong id
+    return decide_start(start.known, is_empty, start.command, start.peers)
 
 
 def build_node(
@@ -88,20 +100,40 @@ def build_node(
             is_placed=place.is_current,
             is_new=start.known is None and place.founders is not None,
             others=place.others,
-            may_found=start.may_found and start.founders is not None,
+            state=State.JOIN if start.founders is None else start.state,
+            listens=True,
         )
 
     with ExitStack() as undo:
         listener = listener_for(lambda: node, config, len(place.founders or ()) - 1, fail, tls)
         undo.callback(listener.stop)
         undo.callback(listener.drain, 0)
-        for endpoint, port in plan_ports(config, place.address):
-            (listener.listen_unix if endpoint.is_unix else listener.listen)(endpoint.address, port)
+        _listen(listener, config, place.address)
         storage, node = _open_or_clear(start, place, create)
         undo.pop_all()
     if start.known is None and place.joined and place.founders is not None:
         storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
     return node, listener, storage.notes
+
+
+@contextmanager
+def reserved(config: NodeConfig, address: str, fail: Fail) -> Iterator[None]:
+    """Hold the ports of a node, so that no other process runs as that node meanwhile. Raises CannotListen."""
+    with ExitStack() as held:
+        listener = listener_for(_no_node, config, 0, fail)
+        held.callback(listener.stop)
+        held.callback(listener.drain, 0)
+        _listen(listener, config, address)
+        yield
+
+
+def _no_node() -> NodeRuntime:
+    raise AssertionError("a listener that is not started serves nothing")
+
+
+def _listen(listener: Listener, config: NodeConfig, address: str) -> None:
+    for endpoint, port in plan_ports(config, address):
+        (listener.listen_unix if endpoint.is_unix else listener.listen)(endpoint.address, port)
 
 
 def listener_for(
@@ -130,17 +162,22 @@ def _open_or_clear(start: Start, place: Place, create: Callable[[Storage], NodeR
         if not start.config.repair:
             raise CannotJoin(f"{damage.problem}; REPAIR is off: {_BY_HAND}") from None
         directory = DataDirectory(os.path.abspath(start.directory))
+        command = replace(start.command, addresses=others)
         try:
-            found = find_repair(start.id, start.known, directory.incarnations(), place.address, others, start.options)
+            found = decide_repair(start.known, directory.incarnations(), place.address, command, start.peers)
         except CannotJoin as error:
             raise CannotJoin(f"{damage.problem}; {error}") from None
         folder = directory.clear()
-        storage, node = _open(start, replace(found, founders=place.founders), create)
+        storage, node = _open(replace(start, known=None), replace(found, founders=place.founders), create)
         storage.notes.append(f"{damage.problem}; its files are in {folder} now, and the leader repairs this member")
         return storage, node
 
 
 def _open(start: Start, place: Place, create: Callable[[Storage], NodeRuntime]) -> tuple[Storage, NodeRuntime]:
+    if start.known is not None and place.action is Action.JOIN:
+        with closing(Storage(start.directory, member_id=start.known.member_id, members=None)) as storage:
+            if not storage.last_index():
+                storage.change_identity(identity_at(place, start.command, storage.identity))
     with ExitStack() as opened:
         storage = Storage(
             start.directory,
@@ -152,10 +189,8 @@ def _open(start: Start, place: Place, create: Callable[[Storage], NodeRuntime]) 
             joined=place.joined,
         )
         opened.callback(storage.close)
-        if not storage.last_index():  # as in etcd, a directory with data opens with any token
-            stored = storage.identity.token if storage.identity.cluster_id else b""
-            token = place.token if place.is_current else start.token or stored
-            storage.change_identity(replace(storage.identity, token=token))
+        if not storage.last_index():
+            storage.change_identity(identity_at(place, start.command, storage.identity))
         node = create(storage)
         opened.pop_all()
     return storage, node

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv.peers.conversion import MalformedMessage, WireRequest
 from raftkv.protocol.addresses import canonical
-from raftkv.raft.types import Configuration
+from raftkv.raft.types import Configuration, is_another_incarnation
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN
 from raftkv.version import __version__
@@ -79,6 +79,9 @@ class Membership:
     """`Identity.token`. Like `digest`, it distinguishes clusters while a member does not know its cluster's id."""
     incarnations: Mapping[int, bytes] = field(default_factory=dict)
     """The incarnations that the latest configuration names."""
+    is_restored: bool = False
+    former_peers: tuple[str, ...] = ()
+    """Both as in the stored `Identity`."""
     digest: bytes = field(init=False)
     """A hash of `founders`, which distinguishes clusters that have no id yet. Empty if there are no founders."""
 
@@ -100,6 +103,7 @@ class Membership:
 
     def identity_for(self, recipient: int) -> wire.Identity:
         """Return the identity for a request from this member to `recipient`."""
+        named = self.incarnations.get(recipient, b"")
         return wire.Identity(
             cluster_id=self.cluster_id,
             sender=self.me,
@@ -110,6 +114,8 @@ class Membership:
             recipient_joined=self.joined.get(recipient, 0) if recipient in self.learners else 0,
             joined=self.directory_joined,
             token=self.token,
+            recipient_incarnation=named if is_another_incarnation(named, b"") else b"",
+            is_restored=self.is_restored,
         )
 
     def admit(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
@@ -142,6 +148,7 @@ class Membership:
                     "after a restore, check that all members were restored with --together or the same --cluster-id "
                     "(with etcdutl: from the same file, with the same cluster and token)"
                 )
+            self._require_same_restore(claimed, header)
         elif header.members_digest and self.digest and header.members_digest != self.digest:
             raise MisdirectedRequest(f"{self._here} {self._list_of_founders()}")
         elif tokens_differ(header.token, self.token):
@@ -164,6 +171,21 @@ class Membership:
         return (
             f"{text}, but that node's cluster ({header.cluster_id.hex()[:8]}) has it as a member; if it has founded a "
             'new one after it lost its directory, see "Two clusters" in the manual'
+        )
+
+    def _require_same_restore(self, sender: int, header: wire.Identity) -> None:
+        """Two restores of one file may have the same cluster id. A restored directory is the first one of its member,
+        so a log that names another one is not its cluster's. A repair would silently undo the later restore."""
+        if self.is_restored and is_another_incarnation(header.recipient_incarnation, self.incarnation):
+            restored = self.me
+        elif header.is_restored and is_another_incarnation(self.incarnations.get(sender, b""), header.incarnation):
+            restored = sender
+        else:
+            return
+        raise MisdirectedRequest(
+            f"node {restored} comes from another restore than node {self.me + sender - restored}, with the same "
+            f"cluster id: restore the other members too; or, to keep their data, start node {restored} with an empty "
+            "directory"
         )
 
     def _require_known_leader(self, leader: int, incarnation: bytes) -> None:

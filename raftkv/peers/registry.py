@@ -74,6 +74,8 @@ class PeerRegistry:
             tls=tls,
             transport=transport,
             token=identity.token,
+            is_restored=identity.is_restored,
+            former_peers=identity.former_peers,
         )
         self.senders: dict[int, PeerSender] = {}
         self._old_senders: dict[int, PeerSender] = {}
@@ -118,20 +120,21 @@ class PeerRegistry:
         if self.senders[peer].is_connected:
             self._old_senders.pop(peer).close()
 
-    def learn_cluster(self, cluster_id: bytes, token: bytes = b"") -> None:
-        """Store the cluster's id, from the log or from a peer. From now on other clusters are refused."""
-        identity = self._storage.identity
-        self._change_identity(replace(identity, cluster_id=cluster_id, token=identity.token or token))
-        log.info("belongs to cluster %s", cluster_id.hex())
+    def learn_cluster(self, cluster_id: bytes) -> None:
+        """Store the cluster's id, from the log. From now on other clusters are refused."""
+        self.change_identity(replace(self._storage.identity, cluster_id=cluster_id, founders_with_data=frozenset()))
 
-    def forget_cluster(self) -> None:
-        """Make this member, whose log is empty, a founding member of a new cluster."""
-        self._change_identity(replace(self._storage.identity, cluster_id=b"", joined=0, removed_by=0))
-
-    def _change_identity(self, identity: Identity) -> None:
+    def change_identity(self, identity: Identity) -> None:
+        """Store it, and use it in requests from now on."""
+        if identity.cluster_id not in (b"", self.membership.cluster_id):
+            log.info("belongs to cluster %s", identity.cluster_id.hex())
         self._storage.change_identity(identity)
         self.membership = replace(
-            self.membership, cluster_id=identity.cluster_id, directory_joined=identity.joined, token=identity.token
+            self.membership,
+            cluster_id=identity.cluster_id,
+            directory_joined=identity.joined,
+            token=identity.token,
+            former_peers=identity.former_peers,
         )
         for sender in self._all_senders():
             sender.update_identity(self.membership)

@@ -6,7 +6,7 @@ The algorithm's messages do not suffice: learners and members without a vote sen
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -50,10 +50,10 @@ class StatusPoll:
         self._streams: dict[int, OpenedStream] = {}
         self._waiting: set[int] = set()
 
-    def ask(self, membership: Membership, peers: Iterable[int]) -> None:
+    def ask(self, membership: Membership, addresses: Mapping[int, str]) -> None:
         """Call those of the peers whose last call has ended. Never blocks."""
-        for peer in {*peers} - self._waiting:
-            if address := membership.address_of(peer):
+        for peer, address in addresses.items():
+            if address and peer not in self._waiting:
                 self._call(membership, peer, address)
 
     def close(self) -> None:

@@ -1,15 +1,23 @@
-"""Lets a client tell a restored copy of its cluster from a foreign cluster.
+"""Shows from their ids whether two clusters have the same origin, and which succeeds the other.
 
-A cluster's id has 16 bytes. A cluster that is made from the data of another one gets a new id, but keeps four of these
-bytes: its *origin*. They lie in the first half, since the second is a checksum of the first (cli/restore.py), and after
-the bytes that messages show.
+A cluster's id has 16 bytes; those of a founded cluster are random. One that is made from the data of another one keeps
+four of them, its *origin*, and has a *generation*, which is higher than that of the former cluster:
+
+    checksum (3) | random (1) | origin (4) | generation (4) | random (1) | mark (3)
+
+The generation is the time of the restore in seconds, so that of two restores of one backup the later one counts. The
+mark is a hash of the bytes before it, and tells a generation from random bytes. The checksum is for cli/restore.py. So
+whatever carries the id carries the succession: snapshots, refusals, and members of earlier versions.
 """
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Final
 
 _ORIGIN: Final = slice(4, 8)
+_GENERATION: Final = slice(8, 12)
+_HASH_BYTES: Final = 3
 TWO_CLUSTERS_ADVICE: Final = (
     "both keep their data, and they can't be merged: stop the clients, save a backup of each cluster, then keep one of "
     'them as "Two clusters" in the manual says'
@@ -30,3 +38,38 @@ def with_origin(random_bytes: bytes, former_id: bytes) -> bytes:
     """Put the origin of `former_id`, if it has one, into the beginning of a new id."""
     origin = origin_of(former_id) or origin_of(random_bytes)
     return random_bytes[: _ORIGIN.start] + origin + random_bytes[_ORIGIN.stop :]
+
+
+def successor_id(former_id: bytes, random_bytes: bytes, seconds: int, contents: bytes) -> bytes:
+    """The id of a cluster that is made of the data of `former_id`, which may be unknown. It takes 16 random bytes, and
+    the time since 1970. `contents` says what the cluster begins with."""
+    generation = min(max(seconds, _generation_of(former_id) + 1), 0xFFFFFFFF)
+    drawn = with_origin(random_bytes, former_id)
+    return _sealed(drawn[: _GENERATION.start] + generation.to_bytes(4, "big") + drawn[_GENERATION.stop :], contents)
+
+
+def is_made_for(cluster_id: bytes, contents: bytes) -> bool:
+    """Whether `successor_id` has returned this id for these contents."""
+    return cluster_id == _sealed(cluster_id, contents)
+
+
+def succeeds(one: bytes, other: bytes) -> bool:
+    """Whether the cluster `one` was made later than `other`, of data with the same origin."""
+    is_kin = bool(_generation_of(one)) and origin_of(one) == origin_of(other)
+    return is_kin and (_generation_of(one), one) > (_generation_of(other), other)
+
+
+def _generation_of(cluster_id: bytes) -> int:
+    """0 for a cluster that was founded, or made by version 1.0.0 or earlier."""
+    is_marked = cluster_id[-_HASH_BYTES:] == _hash(cluster_id[:-_HASH_BYTES])
+    return int.from_bytes(cluster_id[_GENERATION], "big") if is_marked else 0
+
+
+def _sealed(cluster_id: bytes, contents: bytes) -> bytes:
+    middle = cluster_id[_HASH_BYTES:-_HASH_BYTES]
+    beginning = _hash(middle + contents) + middle
+    return beginning + _hash(beginning)
+
+
+def _hash(data: bytes) -> bytes:
+    return blake2b(data, digest_size=_HASH_BYTES, person=b"cluster id").digest()

@@ -74,6 +74,8 @@ def _may_start_election(member: Member) -> bool:
     4.2.2)."""
     if member.is_removal_committed:
         return False
+    if member.is_listening and not member.log.last_index:
+        return False
     if member.id in member.configuration.voters:
         return member.has_vote
     previous = member.log.configurations.previous

@@ -236,6 +236,8 @@ class Member:
         known. In earlier entries, its id means another member that had the same id."""
         self.incarnation = incarnation
         self.knows_cluster = knows_cluster
+        self.is_listening = False
+        """Whether it does not stand for election yet, because it is empty and may yet hear of a cluster."""
         self.removed_by = 0
         """A committed entry at which, according to a peer, this member was removed; 0: none."""
         self.caught_up_at = NOT_CAUGHT_UP

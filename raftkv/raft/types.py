@@ -126,6 +126,11 @@ LOST_INCARNATION: Final = b"\xff" * 16
 that no member has, which has the right effect."""
 
 
+def is_another_incarnation(named: bytes, incarnation: bytes) -> bool:
+    """Whether a configuration that has `named` for a member shows that the member has had another directory."""
+    return named not in (b"", NO_INCARNATION, incarnation)
+
+
 @dataclass(frozen=True, slots=True)
 class Configuration:
     """The members of the cluster. Learners receive the log, but have no vote and belong to no quorum."""

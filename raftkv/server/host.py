@@ -112,6 +112,9 @@ class Host(Protocol):
     def note_reachable(self, peer: int) -> None:
         """The peer runs. If it has just started, it need not wait for a back-off, or for the next heartbeat."""
 
+    def note_ping(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
+        """To an empty member, even a ping that it refuses is a sign of a cluster."""
+
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
         """Log the refusal of a peer's request. `claimed_id` is the sender's id according to the request, `where` its
         address."""

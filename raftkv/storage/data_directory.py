@@ -97,6 +97,15 @@ class DataDirectory:
         with disk_errors(self.path):
             return self._disk.names(self.path)
 
+    def is_empty(self) -> bool:
+        """Whether it is intact, and has never had an entry or a snapshot. It need not be locked."""
+        with suppress(StorageError), disk_errors(self.path):
+            metadata, names = self.read_metadata(), self.names()
+            if metadata.snapshot is None and segment_numbers(names) == [1]:
+                is_blank = not read_file(self._disk, self.path_of(segment_name(1)))[HEADER_BYTES:].strip(b"\0")
+                return is_blank and not self.read_commit_mark(self.read_identity()).index
+        return False
+
     # Opening, by a node that starts
 
     def lock(self) -> Lock:

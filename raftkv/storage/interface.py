@@ -54,7 +54,7 @@ class Identity:
     """The member and cluster that a directory belongs to, and the member's knowledge of its peers."""
 
     member_id: int
-    """Never changes after the first start."""
+    """Never changes once the directory has entries."""
     members: Mapping[int, str]
     """The addresses of the founding members, by id. Empty if this member joined a running cluster."""
     incarnation: bytes
@@ -81,12 +81,23 @@ class Identity:
     """A committed entry at which, according to a peer, this member was removed; 0: none."""
     caught_up_at: int = 0
     """The entry from which on the state may be shown (raft/catch_up.py); 0: the log tells."""
+    founders_with_data: frozenset[int] = frozenset()
+    """The founding members at whose addresses this empty member has found data, while it knows no cluster's id."""
+    former_peers: tuple[str, ...] = ()
+    """If this member alone was made of a cluster's data: the addresses of that cluster's other members, until there is
+    a second voter."""
+    is_restored: bool = False
+    """Whether a restore of several members has made this directory."""
+
+    @property
+    def own_address(self) -> str:
+        return self.address or self.members[self.member_id]
 
     def at_new_addresses(self, addresses: Mapping[int, str]) -> Identity:
         """Return the identity after all members have moved to these addresses."""
         members = {member: addresses.get(member, address) for member, address in self.members.items()}
         address = addresses.get(self.member_id, self.address)
-        return replace(self, members=members, address=address, new_addresses=addresses)
+        return replace(self, members=members, address=address, new_addresses=addresses, former_peers=())
 
 
 class SnapshotContent(Protocol):
@@ -180,6 +191,9 @@ class LogStorage(LogStore, Protocol):
 
     def mark_diverged(self, reason: str) -> StorageError:
         """Keep all nodes from starting with these data. Returns the error with which the member has to stop."""
+
+    def mark_superseded(self, reason: str) -> StorageError:
+        """The same, for a member whose cluster has given way to another one."""
 
     @property
     def snapshot_bytes(self) -> int:

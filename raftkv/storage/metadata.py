@@ -117,6 +117,9 @@ def encode_identity(identity: Identity) -> bytes:
         "later_members": sorted(identity.later_members),
         "removed_by": identity.removed_by,
         "caught_up_at": identity.caught_up_at,
+        "founders_with_data": sorted(identity.founders_with_data),
+        "former_peers": identity.former_peers,
+        "is_restored": identity.is_restored,
     }
     return _encode("identity", fields | {name: value for name, value in later.items() if value})
 
@@ -143,6 +146,9 @@ def _identity(fields: dict[str, Any]) -> Identity:
         later_members=frozenset(map(number, fields.get("later_members", ()))),
         removed_by=number(fields.get("removed_by", 0)),
         caught_up_at=number(fields.get("caught_up_at", 0)),
+        founders_with_data=frozenset(map(number, fields.get("founders_with_data", ()))),
+        former_peers=tuple(map(text, fields.get("former_peers", ()))),
+        is_restored=bool(fields.get("is_restored")),
     )
 
 

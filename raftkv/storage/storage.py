@@ -44,6 +44,7 @@ from raftkv.storage.interface import (
 from raftkv.storage.metadata import Metadata
 from raftkv.storage.segmented_log import FILLS_PER_PADDING, segment_name, segment_numbers
 from raftkv.storage.snapshot_file import SnapshotFile, check_snapshot, is_snapshot, new_snapshot_name, snapshot_name
+from raftkv.storage.superseded import mark_superseded
 
 SEGMENT_BYTES: Final = 12 * 2**20
 FILL_BYTES: Final = 2**18
@@ -343,6 +344,9 @@ class Storage:
 
     def mark_diverged(self, reason: str) -> StorageError:
         return mark_diverged(self._directory.path, reason, self._disk)
+
+    def mark_superseded(self, reason: str) -> StorageError:
+        return mark_superseded(self._directory.path, reason, self._disk)
 
     # The end
 

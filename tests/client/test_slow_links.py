@@ -13,6 +13,7 @@ from raftkv import Client
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.local.certificates import make_certificate, tls_settings
 from raftkv.node import joining
+from raftkv.peers.belonging import CannotJoin, CommandLine, decide_repair
 from raftkv.rpc import stream
 from raftkv.rpc.sockets.connecting import connect
 from raftkv.rpc.tls.client import ClientTls
@@ -88,9 +89,9 @@ def test_a_distant_client_opens_its_stream_while_it_confirms_the_leader(
 @long_test
 @pytest.mark.parametrize("link", [{"round_trip": 0.6}], indirect=True)
 def test_a_distant_node_learns_that_its_cluster_runs_already(cluster: Cluster, link: None) -> None:
-    options = joining.JoinOptions(ClientTls(cluster.ca, cluster.ca, cluster.ca.with_suffix(".key")))
-    with pytest.raises(joining.CannotJoin, match="the cluster has no node 2"):
-        joining.find_repair(2, None, (), "127.0.0.1:1", cluster.addresses, options)
+    peers = joining.RemotePeers(ClientTls(cluster.ca, cluster.ca, cluster.ca.with_suffix(".key")))
+    with pytest.raises(CannotJoin, match="the cluster has no node 2"):
+        decide_repair(None, (), "127.0.0.1:1", CommandLine(2, None, cluster.addresses), peers)
 
 
 @long_test

@@ -1,8 +1,9 @@
-"""Mutants of the rules for empty members, two clusters and removal (raftkv/peers/cluster_identity.py)."""
+"""Mutants of the rules for empty members, two clusters and removal (raftkv/peers/belonging.py and its driver)."""
 
 from tests.mutants.mutant import Mutant, one_change
 
 _IDENTITY = "peers/cluster_identity.py"
+_BELONGING = "peers/belonging.py"
 _MEMBERSHIP = "peers/membership.py"
 _CORE = "raft/core.py"
 
@@ -15,31 +16,43 @@ def _of_identity(name: str, method: str, old: str, new: str) -> Mutant:
     return _mutant(name, _IDENTITY, f"ClusterIdentity.{method}", old, new)
 
 
+def _of_empty(name: str, method: str, old: str, new: str) -> Mutant:
+    return _mutant(name, _BELONGING, f"EmptyMember.{method}", old, new)
+
+
 FOUNDING = [
-    _of_identity("a request is no sign of a cluster", "_take_request", "self._adopt(cluster_id, token)", "pass"),
-    _of_identity(
-        "a status is no sign of a cluster", "_take_sign", "self._adopt(status.cluster_id, status.token)", "pass"
+    _of_empty(
+        "a request is no sign of a cluster",
+        "take_request",
+        "self._adopt(stored, header.cluster_id, header.token)",
+        "stored",
     ),
-    _of_identity(
+    _of_empty(
+        "a status is no sign of a cluster",
+        "take_status",
+        "self._adopt(stored, status.cluster_id, status.token)",
+        "stored",
+    ),
+    _of_empty(
         "an empty member's word is no sign of a cluster",
-        *("_take_sign", "has_data or status.cluster_id != self._dropped_id", "has_data"),
+        *("take_status", "has_data or status.cluster_id != self._dropped_id", "has_data"),
     ),
     _of_identity(
         "a candidate that names a lost directory is no sign of a cluster",
         *("admitted", "cluster_id or names_another_incarnation", "cluster_id"),
     ),
-    _of_identity(
-        "a log that names a lost directory is no sign of a cluster", "_take_sign", " or names_another_incarnation", ""
+    _of_empty(
+        "a log that names a lost directory is no sign of a cluster", "take_status", " or names_another_incarnation", ""
     ),
-    _of_identity(
+    _of_empty(
         "the entries of a first leader that has failed hold up the next attempt",
-        *("_take_sign", " or names_another_incarnation", " or True"),
+        *("take_status", " or names_another_incarnation", " or True"),
     ),
     _mutant(
         "a sign of a cluster does not end an election",
         *(_CORE, "Raft.expect_cluster", "self.become_follower(self.current_term)", "pass"),
     ),
-    _of_identity("a node that joins may found a cluster", "_tell_algorithm", " or not self._may_found", ""),
+    _of_empty("a node that joins may found a cluster", "action", " or self._state is State.JOIN", ""),
     _mutant(
         "a member follows a leader that does not know its cluster",
         *(_MEMBERSHIP, "Membership.admit", "self._require_known_leader(claimed, header.incarnation)", "pass"),
@@ -50,30 +63,33 @@ FOUNDING = [
     ),
     _of_identity(
         "entries that were admitted before a sign of another cluster are appended",
-        *("_adopt", "self._has_adopted_id = True", "pass"),
+        *("_store", "self._has_adopted_id = bool(identity.cluster_id)", "pass"),
     ),
-    _of_identity(
-        "empty members keep the old cluster's id for ever", "_take_sign", "self._drop_id_if_all_are_empty()", "pass"
+    _of_empty(
+        "empty members keep the old cluster's id for ever",
+        "take_status",
+        "self._drop_id_if_all_are_empty(stored)",
+        "stored",
     ),
-    _of_identity(
+    _of_empty(
         "an empty member drops the cluster's id while a founding member is silent",
-        *("_drop_id_if_all_are_empty", "identity.members.keys() - {identity.member_id} <= ", ""),
+        *("_drop_id_if_all_are_empty", "stored.members.keys() - {stored.member_id} <= ", ""),
     ),
-    _of_identity(
+    _of_empty(
         "empty founders do not wait for a later member that has data",
-        *("_drop_id_if_all_are_empty", "if identity.later_members:", "if False:"),
+        *("_drop_id_if_all_are_empty", "if stored.later_members:", "if False:"),
     ),
-    _of_identity(
+    _of_empty(
         "an empty member waits for the old cluster although only the new one has data",
-        *("_take_sign", ' and status.cluster_id in (b"", ours)', ""),
+        *("take_status", ' and status.cluster_id in (b"", stored.cluster_id)', ""),
     ),
     _mutant(
         "a request with another token is admitted",
         *(_MEMBERSHIP, "Membership.admit", "tokens_differ(header.token, self.token)", "False"),
     ),
-    _of_identity(
+    _of_empty(
         "a status with another token is a sign of the cluster",
-        *("_take_sign", "tokens_differ(membership.token, status.token)", "False"),
+        *("take_status", "tokens_differ(stored.token, status.token)", "False"),
     ),
     _of_identity("two clusters are not reported", "_take_status", "self._check_rival(peer, status)", "pass"),
     _of_identity(

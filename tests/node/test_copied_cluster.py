@@ -16,7 +16,6 @@ import pytest
 
 from raftkv import Client
 from raftkv.cli.admin import main as admin
-from raftkv.node.joining import JoinOptions, find_place
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import listener_for
 from raftkv.raft.messages import AppendEntries
@@ -27,6 +26,7 @@ from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.support.etcd_calls import Calls
 from tests.support.nodes import STEADY, Members
+from tests.support.places import find_place
 from tests.support.processes import free_addresses, wait_until
 
 
@@ -80,7 +80,7 @@ def join_a_copy(original: Members, copy: Members, directory: Path, last_index: i
     copy.start(1)
     with Client([copy.addresses[1]]) as client:
         client.add_member(2, copy.addresses[2])
-    place, fail = find_place(2, None, [copy.addresses[1]], JoinOptions()), copy.failures[2].append
+    place, fail = find_place(2, None, [copy.addresses[1]]), copy.failures[2].append
     server = listener_for(lambda: node, STEADY, 1, fail)
     server.listen(place.address)
     storage = Storage(

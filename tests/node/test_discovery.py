@@ -8,9 +8,10 @@ import pytest
 
 from raftkv import Client
 from raftkv.node.discovery import find_id
-from raftkv.node.joining import CannotJoin, JoinOptions, place_of_founder
+from raftkv.peers.belonging import CannotJoin
 from raftkv.protocol.addresses import AddressError, parse_members
 from tests.support.nodes import QUICK, STEADY, Members
+from tests.support.places import place_of_founder
 from tests.support.processes import wait_until
 
 STATEFUL_SET = ["kv-{0..2}.kv.default.svc:50051"]
@@ -54,7 +55,7 @@ def test_uncertain_id_is_refused(host_name, words, says):
 
 
 def place_of(id, members):
-    return place_of_founder(id, members.addresses, JoinOptions())
+    return place_of_founder(id, members.addresses)
 
 
 def test_member_that_was_added_later_joins(tmp_path):

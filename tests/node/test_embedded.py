@@ -178,6 +178,40 @@ def test_node_joins_leads_restarts_and_leaves(tmp_path):
         assert client.compare_and_set("k", "v", "w")
 
 
+def test_process_that_joins_with_a_taken_id_neither_moves_nor_removes_the_winner(tmp_path, monkeypatch):
+    first, second, third = free_addresses(3)
+    with RaftNode(1, first, tmp_path / "1") as founder, RaftNode(2, second, tmp_path / "2", join=first):
+        loser = founder.client()
+        earlier = [member for member in loser.members() if member.id == 1]
+        monkeypatch.setattr(type(loser), "members", lambda self: earlier)  # it has looked before the winner was added
+        for address, says in (second, "listen"), (third, f"node 2 is at {second} already"):
+            with pytest.raises(OSError, match=says):
+                RaftNode(2, address, tmp_path / "loser", join=loser)
+        monkeypatch.undo()
+        assert [(member.id, member.address) for member in loser.members()] == [(1, first), (2, second)]
+
+
+def test_join_that_fails_in_its_directory_removes_the_member_that_it_has_added(tmp_path):
+    first, second = free_addresses(2)
+    (tmp_path / "2").mkdir()
+    (tmp_path / "2" / "notes").touch()
+    with RaftNode(1, first, tmp_path / "1") as founder:
+        with pytest.raises(OSError, match="notes"):
+            RaftNode(2, second, tmp_path / "2", join=first)
+        assert [member.id for member in founder.client().members()] == [1]
+
+
+def test_empty_founder_waits_beside_a_cluster_that_lacks_it_and_joins_once_it_is_added(tmp_path):
+    addresses = free_addresses(3)
+    with RaftNode(1, addresses[0], tmp_path / "1") as alone:
+        (client := alone.client(60)).set("k", "v")
+        with RaftNode(2, addresses, tmp_path / "2") as empty:
+            client.add_member(2, addresses[1])
+            wait_until(lambda: not any(member.is_learner for member in client.members()), "node 2 has a vote")
+            assert empty.client(60).get("k") == b"v"
+            client.remove_member(2)
+
+
 def test_join_that_fails_leaves_the_members_as_they_were(tmp_path):
     first, second = free_addresses(2)
     with RaftNode(1, first, tmp_path / "1") as founder:

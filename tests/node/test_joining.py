@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from raftkv.node import joining
-from raftkv.node.joining import CannotJoin, JoinOptions, Place, find_place
+from raftkv.peers.belonging import CannotJoin, Place
 from raftkv.storage.interface import Identity
 from tests.support.fake_cluster import FakeCluster
+from tests.support.places import find_place
 from tests.support.processes import free_addresses
 
-USUAL, WITHOUT_REPAIR = JoinOptions(), JoinOptions(repairs=False)
 CLUSTER = b"the tests' own !"
 
 
@@ -31,15 +31,15 @@ def test_leader_tells_a_joining_node_its_address():
         cluster.learners = {3}
         (asked,) = (member.address for member in cluster.members.values() if member.id == 2)
         place = Place(cluster.members[3].address, CLUSTER, is_current=True, others=tuple(cluster.addresses))
-        assert find_place(3, None, [asked], USUAL) == place
-        assert find_place(3, known(3, "old:1"), [asked], USUAL) == place
+        assert find_place(3, None, [asked]) == place
+        assert find_place(3, known(3, "old:1"), [asked]) == place
 
 
 def test_new_node_learns_which_entry_added_it():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.learners, cluster.joined = {3}, {3: cluster.machine.applied_index}
-        assert find_place(3, None, cluster.addresses, USUAL).joined == cluster.machine.applied_index > 0
+        assert find_place(3, None, cluster.addresses).joined == cluster.machine.applied_index > 0
 
 
 def test_response_of_a_leader_that_can_not_serve_reads_is_ignored():
@@ -48,7 +48,7 @@ def test_response_of_a_leader_that_can_not_serve_reads_is_ignored():
         cluster.elect(0)
         cluster.deluded = 2
         with pytest.raises(CannotJoin, match=r"none leads \(gave up after 2 s\); name members that are"):
-            find_place(3, None, cluster.addresses, USUAL)
+            find_place(3, None, cluster.addresses)
 
 
 def test_uncommitted_addition_does_not_count():
@@ -56,7 +56,7 @@ def test_uncommitted_addition_does_not_count():
     with FakeCluster() as cluster:
         cluster.learners, cluster.joined = {3}, {3: cluster.machine.applied_index + 1}
         with pytest.raises(CannotJoin, match=r"node 3 has not been committed yet; start a majority of the members$"):
-            find_place(3, None, cluster.addresses, USUAL)
+            find_place(3, None, cluster.addresses)
 
 
 def test_empty_directory_is_refused_for_a_member_with_a_vote_without_repair():
@@ -64,17 +64,17 @@ def test_empty_directory_is_refused_for_a_member_with_a_vote_without_repair():
         cluster.driver.text("SET k v")
         cluster.joined = {3: 1}
         with pytest.raises(CannotJoin, match=r"node 3 has a vote.*\(REMOVE 3, ADD 3=<address>\)$"):
-            find_place(3, None, cluster.addresses, WITHOUT_REPAIR)
-        assert find_place(3, None, cluster.addresses, USUAL)
-        assert find_place(3, known(3), cluster.addresses, USUAL)
+            find_place(3, None, cluster.addresses, repairs=False)
+        assert find_place(3, None, cluster.addresses)
+        assert find_place(3, known(3), cluster.addresses)
 
 
 def test_empty_directory_is_refused_for_a_founding_member_without_repair():
     with FakeCluster() as cluster:
         says = r"node 3 has a vote.*\(REMOVE 3, ADD 3=<address>\)$"
         with pytest.raises(CannotJoin, match=says):
-            find_place(3, None, cluster.addresses, WITHOUT_REPAIR)
-        assert find_place(3, None, cluster.addresses, USUAL)
+            find_place(3, None, cluster.addresses, repairs=False)
+        assert find_place(3, None, cluster.addresses)
 
 
 def test_empty_directory_is_refused_for_a_learner_that_has_lost_one_without_repair():
@@ -82,31 +82,31 @@ def test_empty_directory_is_refused_for_a_learner_that_has_lost_one_without_repa
         cluster.driver.text("SET k v")
         cluster.learners, cluster.joined, cluster.wiped = {3}, {3: 1}, {3}
         with pytest.raises(CannotJoin, match=r"node 3 has lost its directory already.*\(REMOVE 3, ADD 3=<address>\)$"):
-            find_place(3, None, cluster.addresses, WITHOUT_REPAIR)
-        assert find_place(3, None, cluster.addresses, USUAL)
+            find_place(3, None, cluster.addresses, repairs=False)
+        assert find_place(3, None, cluster.addresses)
 
 
 def test_unused_directory_of_a_founding_member_can_not_join():
     with FakeCluster() as cluster:
         founder = Identity(3, {3: "c:1"}, b"i" * 16)
-        assert find_place(3, founder, cluster.addresses, USUAL)
+        assert find_place(3, founder, cluster.addresses)
         cluster.driver.text("SET k v")
         cluster.learners, cluster.joined = {3}, {3: 1}
         with pytest.raises(CannotJoin, match="made for a founding member, but node 3 was added later; give"):
-            find_place(3, founder, cluster.addresses, USUAL)
+            find_place(3, founder, cluster.addresses)
 
 
 def test_earlier_directory_of_a_member_can_not_join_without_repair():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.joined, cluster.incarnations = {3: 1}, {3: b"i" * 16}
-        assert find_place(3, known(3), cluster.addresses, USUAL)
+        assert find_place(3, known(3), cluster.addresses)
         cluster.incarnations = {3: b"another one's..."}
         with pytest.raises(
             CannotJoin, match=r"vote of node 3 belongs to another data directory.*\(REMOVE 3, ADD 3=<address>"
         ):
-            find_place(3, known(3), cluster.addresses, WITHOUT_REPAIR)
-        assert find_place(3, known(3), cluster.addresses, USUAL)
+            find_place(3, known(3), cluster.addresses, repairs=False)
+        assert find_place(3, known(3), cluster.addresses)
 
 
 def test_outdated_leader_can_not_refuse_a_directory():
@@ -114,19 +114,19 @@ def test_outdated_leader_can_not_refuse_a_directory():
     with FakeCluster() as cluster:
         cluster.driver.text("SET k v")
         cluster.joined, cluster.incarnations = {3: 1}, {3: b"another one's..."}
-        assert find_place(3, replace(known(3), joined=2), cluster.addresses, WITHOUT_REPAIR)
+        assert find_place(3, replace(known(3), joined=2), cluster.addresses, repairs=False)
 
 
 def test_new_node_needs_a_leader():
     with pytest.raises(CannotJoin, match=r"cannot join the cluster: no member responds at .*; name members that are"):
-        find_place(3, None, free_addresses(1), USUAL)
+        find_place(3, None, free_addresses(1))
 
 
 def test_node_that_has_joined_before_starts_without_a_leader():
     nobody = tuple(free_addresses(1))
-    assert find_place(3, known(3, "here:1"), nobody, USUAL) == Place("here:1", CLUSTER, others=nobody)
+    assert find_place(3, known(3, "here:1"), nobody) == Place("here:1", CLUSTER, others=nobody)
     founder = Identity(3, {1: "a:1", 3: "c:1"}, b"i" * 16, CLUSTER)
-    assert find_place(3, founder, nobody, USUAL) == Place("c:1", CLUSTER, others=nobody)
+    assert find_place(3, founder, nobody) == Place("c:1", CLUSTER, others=nobody)
 
 
 def test_node_that_was_not_added_can_not_join():
@@ -134,9 +134,9 @@ def test_node_that_was_not_added_can_not_join():
         FakeCluster() as cluster,
         pytest.raises(CannotJoin, match=r"node 9 is not one of its members .*ADD 9=<address>"),
     ):
-        find_place(9, None, cluster.addresses, USUAL)
+        find_place(9, None, cluster.addresses)
 
 
 def test_directory_of_another_cluster_can_not_join():
     with FakeCluster() as cluster, pytest.raises(CannotJoin, match="this node's directory belongs to another cluster"):
-        find_place(3, known(3, "c:1", b"another cluster!"), cluster.addresses, USUAL)
+        find_place(3, known(3, "c:1", b"another cluster!"), cluster.addresses)

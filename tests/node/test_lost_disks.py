@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from raftkv.client.client import Client
-from raftkv.node.joining import JoinOptions, find_place
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import listener_for
 from raftkv.raft.member import Follower
@@ -19,6 +18,7 @@ from raftkv.replica.inputs import Unreachable
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from tests.support.nodes import Members
+from tests.support.places import find_place
 from tests.support.processes import wait_until
 
 OLD, NEW = b"o" * 16, b"n" * 16
@@ -70,7 +70,7 @@ def test_removed_member_that_returns_has_no_vote(steady: Members, tmp_path: Path
 def join(members: Members, id: int, directory: Path) -> None:
     """Start a node as `--join` does."""
     fail = members.failures[id].append
-    place = find_place(id, read_identity(directory), members.addresses.values(), JoinOptions())
+    place = find_place(id, read_identity(directory), members.addresses.values())
     server = listener_for(lambda: node, members.config, len(members.addresses) - 1, fail)
     server.listen(place.address)
     storage = Storage(

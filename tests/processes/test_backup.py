@@ -14,7 +14,7 @@ from raftkv.cli.admin import CONFIRMATION
 from tests.processes.conftest import MakeCluster
 from tests.support.copies import ROOT
 from tests.support.long_tests import long_test, slow_test
-from tests.support.processes import Cluster, run, wait_until
+from tests.support.processes import Cluster, run
 
 
 def admin(*arguments: object) -> str:
@@ -64,7 +64,7 @@ def test_a_restored_cluster_has_all_writes_before_the_backup(make_cluster: MakeC
 
 
 @long_test
-def test_old_members_and_a_new_cluster_refuse_each_other(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_old_members_stop_beside_a_new_cluster_until_undone(make_cluster: MakeCluster, tmp_path: Path) -> None:
     old: Cluster = make_cluster(size=3)
     old.start()
     with old.client() as client:
@@ -78,18 +78,24 @@ def test_old_members_and_a_new_cluster_refuse_each_other(make_cluster: MakeClust
         assert client.get("key") == b"value"
         client.set("key", "new")
         # The two other old members are started again with their old data.
-        old.start([old[2], old[3]])
-        wait_until(lambda: "refuse" in old[2].log + old[3].log, "an old member is told")
-        client.add_member(2, old[2].address)
-        wait_until(lambda: "belongs to another cluster" in new[1].log, "the old member refuses the new cluster")
+        for node in old[2], old[3]:
+            node.start(wait=False)
+        for node in old[2], old[3]:
+            assert node.wait(60).status == 1
+            assert f"delete {node.data_dir / 'superseded'}" in node.log
         client.set("key", "newer")
-        with Client(old.addresses[1:]) as other:
-            assert other.get("key") == b"value", "they go on as the old cluster"
-            other.set("key", "old")
-        assert client.get("key") == b"newer"
+    new.kill()
+    old[2].start(wait=False)
+    assert old[2].wait(60).status == 1, "it has not forgotten the new cluster"
+    for node in old[2], old[3]:
+        (node.data_dir / "superseded").unlink()
+    old.start([old[2], old[3]])
+    with Client(old.addresses[1:]) as other:
+        assert other.get("key") == b"value", "they go on as the old cluster"
+    old.kill()
+    new.start()
+    with Client(new.addresses) as client:
         # Without its old data the member can join.
-        client.remove_member(2)
-        old.kill()
         client.add_member(2, old[2].address)
         shutil.rmtree(old[2].data_dir)
         old[2].joins = True

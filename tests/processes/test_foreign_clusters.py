@@ -38,10 +38,7 @@ def test_a_running_cluster_refuses_a_node_with_another_member_list(make_cluster:
     before = terms(works)
     foreign: Cluster = make_cluster(addresses=[*works.addresses[:2], *free_addresses(1)])
     foreign[3].start()
-    wait_until(lambda: "refuse" in foreign[3].log, "the foreign node says that it is refused")
-    wait_until(
-        lambda: any("another list of members" in node.log for node in works.nodes), "a node says who was refused"
-    )
+    wait_until(lambda: "correct the list of members" in foreign[3].log, "the foreign node says what is wrong")
     with works.client() as client:
         assert client.get("k") == b"v"
         client.set("k", "w")
@@ -52,14 +49,22 @@ def test_a_running_cluster_refuses_a_node_with_another_member_list(make_cluster:
     assert status.last_log_index == 0, "it has taken entries of a cluster that is not its own"
 
 
+def start_both(first: Cluster, second: Cluster) -> None:
+    """Two of three are a majority, so the second cluster works without its node 1. It has to be founded before there
+    are data at that address."""
+    second.start([second[2], second[3]])
+    second.leader()
+    first.start([first[2], first[3]])
+    first.leader()
+    first.start([first[1]])
+
+
 def test_two_new_clusters_with_a_common_address_do_not_mix(make_cluster: MakeCluster) -> None:
     """Both are new and include the same address. The node there belongs to one of them."""
     shared = free_addresses(1)
     first: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)], settings=STEADY)
     second: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)], settings=STEADY)
-    first.start()
-    second.start([second[2], second[3]])
-    # Two of three are a majority, so the second cluster works without its node 1.
+    start_both(first, second)
     leaders = first.leader(), second.leader()
     first.caller(leaders[0].address).ask("SET whose the first one's")
     second.caller(leaders[1].address).ask("SET whose the second one's")
@@ -81,8 +86,7 @@ def test_a_client_never_writes_into_another_cluster_with_a_common_address(make_c
     shared = free_addresses(1)
     first: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)])
     second: Cluster = make_cluster(addresses=[*shared, *free_addresses(2)])
-    first.start()
-    second.start([second[2], second[3]])
+    start_both(first, second)
     for _ in range(5):
         with Client(second.addresses[1:]) as client:
             client.set("whose", "the second one's")

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from raftkv import Client
+from raftkv import Client, RaftNode
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.storage.data_directory import read_identity
 from tests.support.etcd_calls import Calls
@@ -100,6 +100,31 @@ def test_cluster_that_has_grown_reports_the_one_that_its_only_founder_begins_aft
         cluster.kill(later)
         with pytest.raises(AssertionError, match="has lost its directory and founded a new cluster, stop it"):
             later[0].start()
+
+
+@slow_test
+def test_empty_founders_listen_for_the_members_that_were_added_later(cluster):
+    with cluster.client(60) as client:
+        later = [cluster.join(client), cluster.join(client)]
+    cluster.wait_caught_up(60)
+    known = read_identity(cluster[1].data_dir).cluster_id
+    cluster[1].kill()
+    wipe(cluster[2], cluster[3])
+    cluster.start([cluster[2], cluster[3]])
+    wait_until(lambda: all(cluster[id].status(60).cluster_id for id in (2, 3)), "both know a cluster")
+    assert {node.status(60).cluster_id for node in (cluster[2], cluster[3], *later)} == {known}
+
+
+@slow_test
+def test_empty_founder_that_is_added_to_another_cluster_starts_itself_again(tmp_path):
+    cluster = Cluster(tmp_path, 3, SETTINGS, is_forked=True)
+    with cluster, RaftNode(1, cluster[1].address, tmp_path / "alone") as alone:
+        (client := alone.client(60)).set("k", "v")
+        cluster[2].start()
+        wait_until(lambda: "founds no cluster" in cluster[2].log, "node 2 says why it waits")
+        client.add_member(2, cluster[2].address)
+        wait_until(lambda: not any(member.is_learner for member in client.members()), "node 2 has a vote")
+        assert "it starts again" in cluster[2].log
 
 
 @slow_test

@@ -124,4 +124,4 @@ def test_a_new_cluster_elects_a_leader_without_waiting_for_one(tmp_path):
     with Cluster(tmp_path, settings={"ELECTION_TIMEOUT": 100}, is_forked=True) as cluster:
         cluster[1].start()
         cluster[2].start()
-        assert cluster.leader() is cluster[2]
+        assert cluster.leader() in (cluster[1], cluster[2])

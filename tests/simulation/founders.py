@@ -1,7 +1,7 @@
 """Founding members that may all lose their directories, so that a run can have several clusters, one after the other or
 at the same time. The checks of checks.py can't follow that: they assume one log.
 
-Each has the real replica, `Membership.admit`, `ClusterIdentity` and `place_of_founder`. Its storage is in memory,
+Each has the real replica, `Membership.admit`, `ClusterIdentity` and `decide_start`. Its storage is in memory,
 since crashes within a write are the subject of member.py. After every round it is checked that:
 
 * no member stops, or gives up an entry that it has committed;
@@ -18,9 +18,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 
-from raftkv.node import joining
 from raftkv.node.node import recover
 from raftkv.peers import cluster_identity, registry
+from raftkv.peers.belonging import CommandLine, State, decide_start
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.conversion import request_from_wire, request_to_wire
 from raftkv.peers.membership import MisdirectedRequest, members_to_wire
@@ -93,10 +93,9 @@ class Founders:
                 self.running[id] = Process(self, id, may_found)
 
     def _new_directory(self, id: int, token: bytes) -> Directory:
-        responses = [(None, peer.status()) for peer in self.running.values() if (id, peer.id) not in self.cut]
-        peers = SimpleNamespace(statuses=lambda deadline: responses, close=lambda: None)
-        with replaced([(joining, "Cluster", lambda *_: peers)]):
-            place = joining.place_of_founder(id, self.addresses, joining.JoinOptions(token=token))
+        responses = {address_of(to): peer.status() for to, peer in self.running.items() if (id, to) not in self.cut}
+        peers = SimpleNamespace(statuses=lambda addresses: responses)
+        place = decide_start(None, True, CommandLine(id, self.addresses, (), token), peers)
         storage = MemoryStorage()
         incarnation = self.rng.randbytes(16)
         storage.identity = Identity(id, self.addresses, incarnation, place.cluster_id, joined=place.joined, token=token)
@@ -178,7 +177,7 @@ class Process:
             NoSaver(),
         )
         self.peers = PeerRegistry(storage, self.replica.raft, None, lambda members: None, is_placed=False)
-        self.cluster = ClusterIdentity(storage, self.replica.raft, self.peers, may_found)
+        self.cluster = ClusterIdentity(storage, self.replica.raft, self.peers, State.NEW if may_found else State.JOIN)
         self._wake_at = 0.0
         self._wake_next()
         world.after(0.2 * STEP, self._poll)
@@ -206,7 +205,7 @@ class Process:
     def round(self, *inputs: Input) -> None:
         if not self.is_up:
             return
-        self.cluster.update()
+        self.cluster.update(self._world.now)
         accepted = [item for item in inputs if self.peers.accepts(item) and self.cluster.accepts(item)]
         try:
             while self.replica.run_round(accepted, self._world.now):

@@ -1,7 +1,7 @@
 """Opens a member's directory as raftkv/node/opening.py does.
 
 A member whose directory is empty or damaged first asks the others for its place. The real code does that
-(raftkv/node/joining.py), with a stand-in for the client that gets their responses at once.
+(raftkv/peers/belonging.py), with a stand-in for the client that gets their responses at once.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from raftkv.client.errors import NotApplied
 from raftkv.node import joining
-from raftkv.node.joining import CannotJoin, JoinOptions, Place
+from raftkv.peers.belonging import CannotJoin, CommandLine, Place, decide_repair, decide_start
 from raftkv.peers.membership import Membership, digest_of, members_to_wire
 from raftkv.storage.data_directory import DataDirectory
 from raftkv.storage.interface import Damaged, Identity, StorageError
@@ -65,13 +65,12 @@ class Starter:
             return Place(self._address, joined=configuration.joined.get(member.id, 0)) if is_added else None
         try:
             with self._asking():
-                if founders is None:
-                    return joining.find_place(member.id, None, self._others(), JoinOptions())
-                place = joining.place_of_founder(member.id, founders, JoinOptions())
+                command = CommandLine(member.id, founders, self._others())
+                place = decide_start(None, True, command, joining.RemotePeers())
         except CannotJoin as error:
             self._world.tell(member.name, f"does not start: {error}")
             return None
-        if member.is_harmed:
+        if member.is_harmed and founders is not None:
             member.count("repairs", f"empty founders that found {'their cluster' if place.cluster_id else 'no peer'}")
         return place
 
@@ -89,9 +88,8 @@ class Starter:
         incarnations = directory.incarnations()
         try:
             with self._asking():
-                found = joining.find_repair(
-                    member.id, known, incarnations, self._address, self._others(), JoinOptions()
-                )
+                command = CommandLine(member.id, None, self._others())
+                found = decide_repair(known, incarnations, self._address, command, joining.RemotePeers())
         except CannotJoin as error:
             self._world.tell(member.name, f"does not start: {error}")
             return None
@@ -130,8 +128,10 @@ class _Peers:
         self._addresses = list(addresses)
         self._reached = reached
 
-    def statuses(self, deadline: float) -> Iterator[tuple[Member, wire.StatusReply]]:
-        return ((member, _status_of(member)) for member in self._reached if address_of(member.id) in self._addresses)
+    def statuses(self, deadline: float) -> Iterator[tuple[SimpleNamespace, wire.StatusReply]]:
+        for member in self._reached:
+            if (address := address_of(member.id)) in self._addresses:
+                yield SimpleNamespace(address=address), _status_of(member)
 
     def leader(self, deadline: float) -> SimpleNamespace:
         """A leader that could serve a read."""

@@ -188,6 +188,9 @@ class FakeHost:
     def note_reachable(self, peer: int) -> None:
         pass
 
+    def note_ping(self, request: object, is_admitted: bool) -> None:
+        pass
+
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
         self.misdirected.append((claimed_id, where, why))
 

@@ -77,6 +77,7 @@ class ClusterCalls:
             committed_members=sorted(status.committed_configuration[1].members),
             committed_members_index=status.committed_configuration[0],
             token=membership.token,
+            former_peers=membership.former_peers if claims_membership(call.request) else (),
             serves_requests=self._host.etcd_api_enabled,
             state_version=STATE_VERSION if self._host.supports(STATE_VERSION) else 0,
             examination=self._host.examine() if request.examine else None,
@@ -148,7 +149,7 @@ def _requested_change(request: wire.ChangeMembershipRequest, known: Mapping[int,
             except AddressError as error:
                 raise invalid(str(error)) from None
             ((member, address),) = added.items()
-            return Add(member, known_spelling(address, known), is_held=kind == "add_learner")
+            return Add(member, known_spelling(address, known), kind == "add_learner", request.is_new)
         case "remove":
             return Remove(request.remove)
         case "promote":

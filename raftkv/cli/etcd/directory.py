@@ -28,10 +28,12 @@ from raftkv.storage.disk import OS_DISK, Disk, disk_errors, replace_file
 from raftkv.storage.diverged import DIVERGED
 from raftkv.storage.interface import StorageError
 from raftkv.storage.quarantine import is_quarantine
+from raftkv.storage.superseded import SUPERSEDED
 
 _PLACEHOLDER: Final = (
     b"This is no database and no backup: the data are in member/raftkv. Use `etcdctl snapshot save`.\n"
 )
+_MARKS: Final = (DIVERGED, SUPERSEDED)
 _README: Final = "README"
 _TITLES: Final = (b"raftkv identity ", b"raftkv metadata ", b"RAFTLOG\n", b"RAFTSNAP")
 
@@ -149,7 +151,7 @@ class MemberDirectory:
     def _earlier_files(self) -> list[str]:
         """The files that release 9add7d6282dd kept in the directory itself, in the order in which to move them. The
         last one shows by its content that it is a node's: installers' files may have any name."""
-        names = [name for name in _names(self.path) if is_data(name) or is_quarantine(name) or name == DIVERGED]
+        names = [name for name in _names(self.path) if is_data(name) or is_quarantine(name) or name in _MARKS]
         certain = {name for name in names if _begins_with(self.path / name, *_TITLES)}
         return sorted(names, key=lambda name: (name in certain, name == IDENTITY)) if certain else []
 

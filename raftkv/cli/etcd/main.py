@@ -21,16 +21,17 @@ from raftkv.cli.etcd import members, recovery, settings
 from raftkv.cli.etcd.directory import MemberDirectory
 from raftkv.cli.etcd.flags import help_text
 from raftkv.cli.etcd.log import EtcdLog, announce, open_outputs
-from raftkv.cli.etcd.members import DEFAULT_NAME, MemberArguments, Peer
+from raftkv.cli.etcd.members import DEFAULT_NAME, Peer
 from raftkv.cli.etcd.sources import Flags, read_flags
 from raftkv.cli.program import Failed, print_result
 from raftkv.node.config import ConfigError, NodeConfig
-from raftkv.node.joining import CannotJoin, JoinOptions
+from raftkv.node.joining import RemotePeers
 from raftkv.node.node import NodeRuntime
 from raftkv.node.tls import server_tls
+from raftkv.peers.belonging import REMOVED, MemberArguments, State, Stop, identify_again
 from raftkv.peers.membership import hash_token
 from raftkv.protocol.addresses import AddressError, canonical
-from raftkv.storage.data_directory import read_identity
+from raftkv.storage.data_directory import DataDirectory, read_identity
 from raftkv.storage.disk import disk_errors
 from raftkv.storage.interface import Identity, StorageError
 
@@ -60,10 +61,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments, config = _translate(flags)
         outputs = open_outputs(flags)
         MemberDirectory(arguments.data_dir).mark(flags.is_set("force-new-cluster"))
-    except (AddressError, ConfigError, WrongUsage, CannotJoin, StorageError, Failed) as error:
+    except (AddressError, ConfigError, WrongUsage, Stop, StorageError, Failed) as error:
         text = settings.in_etcds_terms(flags, error) if isinstance(error, ConfigError) else error
         print(f"{PROGRAM}: {text}", file=sys.stderr)
-        return 1 if isinstance(error, CannotJoin | StorageError | Failed) else 2
+        return 1 if isinstance(error, Stop | StorageError | Failed) else 2
     warnings = [*flags.warnings, *settings.without_effect(flags)]
     asks_for_json = flags.is_set("log-format") or "RAFTKV_LOG_FORMAT" in os.environ
     program = node_program.NodeProgram(
@@ -74,7 +75,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         partial(_started, config),
         partial(EtcdLog, outputs, asks_for_json),
         _token(flags),
-        _may_found(flags),
+        _state(flags),
+        owns_process=argv is None,
     )
     return node_program.run(program, arguments, config)
 
@@ -103,10 +105,11 @@ def _translate(flags: Flags) -> tuple[argparse.Namespace, NodeConfig]:
     peers = members.parse_peers(flags.get("initial-cluster"), flags.spelling("initial-cluster"))
     config = settings.node_config(flags, peers, os.environ)
     with directory.locked():
-        _recover(directory, flags, peers)
+        _recover(directory, flags, peers, config)
         if known := read_identity(directory.files):
             _check_address(known, flags, peers, directory.path)
-            member = members.arguments_at_restart(known, peers, not _may_found(flags), _join_options(flags, config))
+            is_empty, listed = DataDirectory(str(directory.files)).is_empty(), [peer.address for peer in peers]
+            member = identify_again(known, is_empty, listed, _state(flags), _token(flags), _remote_peers(config))
         else:
             member = _arguments_at_first_start(flags, config)
     arguments = {"data_dir": directory.path, "log_level": _LEVELS[level.lower()], "health": False, "live": False}
@@ -118,31 +121,30 @@ def _arguments_at_first_start(flags: Flags, config: NodeConfig) -> MemberArgumen
     if state not in ("new", "existing"):
         raise WrongUsage(f"{flags.spelling('initial-cluster-state')} must be new or existing, not {state!r}")
     cluster = members.initial_cluster(config.name, flags.get("initial-cluster"), flags.get(_ADVERTISED))
-    arguments_of = members.arguments_of_founder if state == "new" else members.arguments_of_added
-    return arguments_of(cluster, _join_options(flags, config))
+    return members.arguments_at_first_start(cluster, _state(flags), _token(flags), _remote_peers(config))
 
 
-def _join_options(flags: Flags, config: NodeConfig) -> JoinOptions:
+def _remote_peers(config: NodeConfig) -> RemotePeers:
     tls = server_tls(config)
-    return JoinOptions(tls.members if tls else None, config.transport, token=_token(flags))
+    return RemotePeers(tls.members if tls else None, config.transport)
 
 
-def _may_found(flags: Flags) -> bool:
-    return flags.get("initial-cluster-state", "new") != "existing"
+def _state(flags: Flags) -> State:
+    return State.EXISTING if flags.get("initial-cluster-state") == "existing" else State.NEW
 
 
 def _token(flags: Flags) -> bytes:
     """As in etcd, a member that joins gets the token of its cluster, whatever the flag says."""
-    return hash_token(flags.get("initial-cluster-token", "etcd-cluster")) if _may_found(flags) else b""
+    return hash_token(flags.get("initial-cluster-token", "etcd-cluster")) if _state(flags) is State.NEW else b""
 
 
-def _recover(directory: MemberDirectory, flags: Flags, peers: Sequence[Peer]) -> None:
+def _recover(directory: MemberDirectory, flags: Flags, peers: Sequence[Peer], config: NodeConfig) -> None:
     url = _own_url(flags, peers)
     address = url and members.address_in(url, flags.spelling(_ADVERTISED))
     if directory.has_etcds_data:
         flags.warnings += recovery.import_restored(directory, flags, address)
     elif flags.is_set("force-new-cluster"):
-        flags.warnings += recovery.force_new_cluster(directory, flags, address)
+        flags.warnings += recovery.force_new_cluster(directory, flags, address, _remote_peers(config))
 
 
 def _own_url(flags: Flags, peers: Sequence[Peer]) -> str:
@@ -153,7 +155,7 @@ def _own_url(flags: Flags, peers: Sequence[Peer]) -> str:
 
 def _check_address(known: Identity, flags: Flags, peers: Sequence[Peer], directory: Path) -> None:
     """The other members use the address in the directory, whatever the flags say."""
-    address = members.address_of(known)
+    address = known.own_address
     clients = {canonical(url.partition("://")[2].rstrip("/")) for url in flags.items("advertise-client-urls")}
     if len(known.members) > 1 and canonical(address) in clients:
         raise StorageError(
@@ -177,5 +179,5 @@ def _stop_once_removed(node: NodeRuntime) -> None:
     """As etcd does, with the exit status 0, so that a service manager does not start it again."""
     while not node.status().is_removal_committed:
         time.sleep(0.2)
-    log.error("%s; %s", members.REMOVED, members.HOW_TO_RETURN)
+    log.error("%s; %s", REMOVED, members.HOW_TO_RETURN)
     os.kill(os.getpid(), signal.SIGTERM)

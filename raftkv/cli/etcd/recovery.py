@@ -6,9 +6,11 @@ Both functions return lines for the log, and raise Failed, StorageError or OSErr
 from __future__ import annotations
 
 import shlex
+import time
 from contextlib import closing
 from hashlib import blake2b
 from pathlib import Path
+from typing import Final
 
 from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.api.etcd.database.reading import NOT_A_SNAPSHOT
@@ -18,8 +20,15 @@ from raftkv.cli.etcd.members import DEFAULT_NAME, initial_cluster
 from raftkv.cli.etcd.sources import Flags
 from raftkv.cli.program import Failed
 from raftkv.cli.restore import make_directory, new_cluster_id, read_backup, read_survivor
+from raftkv.peers.belonging import Peers, decide_force, may_force_again
+from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.snapshot_file import SnapshotFile
+from raftkv.storage.superseded import refuse_superseded
+
+OTHERS_START_S: Final = 8.0
+"""If the flag may have been left in, the other members get so many seconds to respond: all may be starting."""
+_PAUSE_S: Final = 0.2
 
 
 def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) -> list[str]:
@@ -37,7 +46,9 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
     else:
         # Most runbooks leave etcdutl its default address, which is localhost.
         members = {cluster.own_id: own_address or cluster.own.address}
-        cluster_id = new_cluster_id(b"", members)
+        # etcd's snapshots do not say which cluster they are of.
+        replaces = read_identity(directory.files)
+        cluster_id = new_cluster_id(b"", members, replaces.cluster_id if replaces else b"")
     backup = read_backup(str(directory.database), lambda step, done, total: None, restored.fingerprint)
     state = backup.state
     replaced = directory.replace(
@@ -74,23 +85,39 @@ def _how_to_move_in(directory: MemberDirectory, flags: Flags) -> str:
     )
 
 
-def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str) -> list[str]:
-    """Make this member a cluster of its own, with all that its log has. If the previous start had the flag too, it was
-    left there by mistake, and would throw out the members that have been added since."""
-    flag = flags.spelling("force-new-cluster")
-    if directory.forced.exists():
-        return [
-            f"ignores {flag}, which the previous start had too, and keeps all members: remove it; to force a new "
-            f"cluster once more, delete {directory.forced} and restart"
-        ]
+def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str, peers: Peers) -> list[str]:
+    """Make this member a cluster of its own, with all that its log has. If the previous start had the flag too, it may
+    have been left there by mistake, and must not throw out members that run. Raises Stop, too."""
+    flag, is_repeated = flags.spelling("force-new-cluster"), directory.forced.exists()
+    ignored = (
+        f"ignores {flag}, which the previous start had too, and keeps all members: remove it; to force a new cluster "
+        f"once more, stop the other members, delete {directory.forced} and restart"
+    )
     if not directory.has_own_data:
-        return []
-    survivor = read_survivor(str(directory.files))
-    member = survivor.member_id
+        return [ignored] if is_repeated else []
+    if is_repeated:
+        refuse_superseded(str(directory.files))
+    try:
+        survivor = read_survivor(str(directory.files))
+    except Failed:
+        if not is_repeated:
+            raise
+        return [ignored]  # a leader may be able to repair it
+    if is_repeated and not may_force_again(survivor.identity, survivor.configuration):
+        return [ignored]
+    deadline = time.monotonic() + is_repeated * OTHERS_START_S
+    while forces := decide_force(survivor.identity, survivor.configuration, is_repeated, peers):
+        if time.monotonic() >= deadline:
+            break
+        time.sleep(_PAUSE_S)
+    if not forces:
+        return [ignored]
+    member = survivor.identity.member_id
     members = {member: own_address or survivor.address}
+    former = survivor.former_peers(members)
     cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id)
     replaced = directory.replace(
-        lambda path: make_directory(path, survivor.state, survivor.term, member, members, cluster_id)
+        lambda path: make_directory(path, survivor.state, survivor.term, member, members, cluster_id, former)
     )
     return [
         f"is a new cluster of one member because of {flag}, and lacks all writes after revision "

@@ -11,7 +11,6 @@ import pytest
 from bcrypt import gensalt, hashpw
 
 from raftkv import Client, NotApplied
-from raftkv.node.joining import JoinOptions, find_place
 from raftkv.protocol.operations import Code, Operation, encode_operations
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import lock_pb2 as locks
@@ -26,6 +25,7 @@ from tests.api.access.members import (
     token_of,
 )
 from tests.support.etcd_calls import Calls, Watching
+from tests.support.places import find_place
 from tests.support.processes import free_addresses, wait_until
 
 PUT = 0
@@ -276,6 +276,6 @@ def test_writes_succeed_once_while_rights_change(members, calls):
 def test_node_can_join_without_a_user(members):
     with client(members, "root") as root:
         root.add_member(9, free_addresses(1)[0])
-        place = find_place(9, None, members.addresses.values(), JoinOptions())
+        place = find_place(9, None, members.addresses.values())
         assert place.cluster_id == members.leader().membership.cluster_id
         root.remove_member(9)

@@ -17,15 +17,21 @@ pytestmark = long_test
 class Three:
     def __init__(self, machine):
         self._machine = machine
-        self.clients, self._peers = (dict(zip("abc", free_addresses(3), strict=True)) for _ in range(2))
+        self._started = []
+        self.clients, self.peers = (dict(zip("abc", free_addresses(3), strict=True)) for _ in range(2))
 
     def start(self, name, *flags):
-        listed = ",".join(f"{each}=http://{peer}" for each, peer in self._peers.items())
-        peer, client = f"http://{self._peers[name]}", f"http://{self.clients[name]}"
+        listed = ",".join(f"{each}=http://{peer}" for each, peer in self.peers.items())
+        peer, client = f"http://{self.peers[name]}", f"http://{self.clients[name]}"
         urls = f"--listen-peer-urls={peer}", f"--listen-client-urls={client}", f"--advertise-client-urls={client}"
         node = self._machine.start("etcd", f"--name={name}", f"--initial-cluster={listed}", *urls, *flags)
         wait_until(lambda: " ready on " in node.output or node.process.poll() is not None, f"{name} listens")
+        self._started.append(node)
         return node
+
+    def kill_all(self):
+        while self._started:
+            self._started.pop().kill()
 
     def wipe(self, name):
         shutil.rmtree(self._machine.directory / f"{name}.etcd")
@@ -69,3 +75,42 @@ def test_member_with_the_state_existing_founds_no_cluster_in_a_directory_that_wa
     wait_until(lambda: "no vote until a leader" in waiting.output, "it says what it waits for")
     wait_until(lambda: "asks for pre-votes" in other.output, "the other member has asked")
     assert [three.status(name).term for name in "ab"] == [0, 0]
+
+
+def test_members_with_the_state_existing_that_have_never_met_found_their_cluster(three):
+    for name in "abc":
+        three.start(name).stop()
+    for node in [three.start(name, "--initial-cluster-state=existing") for name in "abc"]:
+        node.ready()
+
+
+def test_replaced_member_that_has_lost_its_directory_and_starts_first_is_repaired(three):
+    for name in "abc":
+        three.start(name, "--strict-reconfig-check=false")
+    with Calls(three.clients["a"]) as calls:
+        calls.KV.Put(key=b"k", value=b"v", timeout=60)
+        wait_until(lambda: all(three.status(name).keys for name in "abc"), "all have the key")
+        calls.Cluster.MemberRemove(ID=3, timeout=60)
+        id = calls.Cluster.MemberAdd(peerURLs=[f"http://{three.peers['c']}"], timeout=60).member.ID
+    three.kill_all()
+    three.wipe("c")
+    last = three.start("c")
+    for name in "ab":
+        three.start(name)
+    last.ready()
+    assert (three.status("c").id, three.status("c").keys) == (id, 1)
+
+
+def test_force_new_cluster_works_again_when_no_other_member_responds(three):
+    for node in [three.start(name) for name in "abc"]:
+        node.ready()
+    three.kill_all()
+    three.start("a", "--force-new-cluster").ready()
+    three.wipe("b")
+    with Calls(three.clients["a"]) as calls:
+        calls.Cluster.MemberAdd(peerURLs=[f"http://{three.peers['b']}"], timeout=60)
+        three.start("b", "--initial-cluster-state=existing").ready()
+        calls.KV.Put(key=b"k", value=b"v", timeout=60)
+    three.kill_all()
+    three.start("a", "--force-new-cluster").ready()
+    assert (len(three.status("a").members), three.status("a").keys) == (1, 1)

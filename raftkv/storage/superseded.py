@@ -1,0 +1,45 @@
+"""The file `superseded`, which marks the directory of a member whose cluster has given way to another one.
+
+No node starts in such a directory until the operator deletes the file. Otherwise the old cluster would serve again
+whenever it can't reach the new one.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from contextlib import suppress
+from typing import Final
+
+from raftkv.storage.disk import OS_DISK, Disk, read_file, replace_file
+from raftkv.storage.interface import StorageError
+
+SUPERSEDED: Final = "superseded"
+
+
+class SupersededDirectory(StorageError):
+    """The member must not run with this directory."""
+
+    def __init__(self, directory: str, reason: str) -> None:
+        super().__init__(
+            f"{directory}: {reason}",
+            "its data are kept, and may have writes that the other cluster lacks; to join that cluster, move the "
+            "directory aside, add this member, and start it; to go on with this cluster instead, stop the other one "
+            f"for good, and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
+        )
+
+
+def mark_superseded(directory: str, reason: str, disk: Disk = OS_DISK) -> SupersededDirectory:
+    """Write the file, and return the error with which the node has to stop, even if the disk fails."""
+    with suppress(StorageError, OSError):
+        replace_file(disk, os.path.join(directory, SUPERSEDED), f"{reason}\n".encode()).close()
+    return SupersededDirectory(directory, reason)
+
+
+def refuse_superseded(directory: str, disk: Disk = OS_DISK) -> None:
+    """Raise SupersededDirectory if the directory is marked. Changes nothing."""
+    try:
+        reason = read_file(disk, os.path.join(directory, SUPERSEDED)).decode(errors="replace")
+    except (StorageError, OSError):
+        return  # there is no such file, or opening the directory will report the error
+    raise SupersededDirectory(directory, " ".join(reason.split()))
