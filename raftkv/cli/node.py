@@ -332,6 +332,7 @@ def _fail(node_log: TextLog, may_restart: bool, error: BaseException) -> NoRetur
         if isinstance(error, Misplaced):
             if may_restart:
                 log.warning("%s; it starts again", error)
+                node_log.flush()
                 time.sleep(_RESTART_PAUSE_S)
                 with suppress(OSError):
                     os.execv(sys.executable, [sys.executable, *_own_command_line()])

@@ -1,0 +1,1 @@
+"""Runs the real algorithm and peers/belonging.py through the orders of an operator's moves."""

@@ -1,0 +1,107 @@
+"""A short form of scripts/explore.py, and the proof that it finds the faults of version 1.0.0."""
+
+import pytest
+
+from tests.explorer import checks
+from tests.explorer.cli import main
+from tests.explorer.former_rules import FORMER_RULES
+from tests.explorer.search import BEGINNINGS, Found, Setting, explore, quietly, wander
+from tests.support.compiled import plain_only
+from tests.support.long_tests import slow_test
+
+pytestmark = plain_only
+
+
+@pytest.fixture(autouse=True)
+def _quiet():
+    with quietly():
+        yield
+
+
+def play(program, moves, size=3):
+    return Setting(program, size).play(["start a b c", *moves.split(", ")])
+
+
+def leading(site):
+    return "".join(leader.machine.name for leader in site.leaders)
+
+
+@slow_test
+@pytest.mark.parametrize("beginning", BEGINNINGS)
+@pytest.mark.parametrize("program", ["etcd", "node"])
+def test_no_short_list_of_moves_violates_a_check(program, beginning):
+    depth = 2 if beginning in ("new", "running") or (program, beginning) == ("etcd", "forced") else 1
+    assert explore(program, beginning, depth) > 5
+
+
+@slow_test
+def test_random_moves_on_up_to_seven_machines_violate_no_check():
+    for seed in range(30):
+        wander(seed)
+
+
+@slow_test
+@pytest.mark.parametrize("name", FORMER_RULES)
+def test_fault_of_a_former_rule_is_found_and_is_gone(name):
+    rule = FORMER_RULES[name]
+    with rule.put_back(), pytest.raises(Found) as found:
+        explore(*rule.search, rule.verbs, checks.recover if rule.check == 3 else lambda site: None)
+    assert found.value.violation.startswith(f"{rule.check}: ")
+    program, beginning, _ = rule.search
+    Setting(program, BEGINNINGS[beginning][0]).play(found.value.moves, recovers=True)
+
+
+def test_violation_is_printed_with_a_shortest_list_of_moves_that_replays_it(capsys):
+    options = ["--program", "etcd", "--former-rule", "no-successor"]
+    assert main([*options, "--begin", "running"]) == 1
+    assert capsys.readouterr().out.endswith("--replay 'start a b c, force a'\n")
+    assert main([*options, "--replay", "start a b c, force a"]) == 1
+    assert "acknowledge writes" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("program", ["etcd", "node"])
+def test_old_members_give_way_to_a_forced_one_and_stay_stopped_without_it(program):
+    site = play(program, "stop a b c, force a, start b c, stop a, start b c")
+    assert not site.running
+    assert all("delete" in line for name in "bc" for line in site[name].log)
+
+
+@pytest.mark.parametrize("program", ["etcd", "node"])
+def test_of_two_members_that_were_forced_apart_the_later_one_stays(program):
+    assert leading(play(program, "stop a b c, cut a, force a, force b, heal")) == "b"
+
+
+def test_member_is_not_forced_beside_one_that_has_been():
+    site = play("etcd", "stop a b c, force a, force b")
+    assert leading(site) == "a"
+    assert site["b"].cluster != site["a"].cluster
+
+
+def test_forced_member_gives_way_to_the_cluster_that_has_removed_it_meanwhile():
+    site = play("node", "cut a, remove a, force a, heal")
+    assert site["a"].directory.superseded
+    assert leading(site) in ("b", "c")
+
+
+def test_copy_at_the_address_of_an_added_member_stops_nobody():
+    site = play("node", "remove a, restore a, add a")
+    assert leading(site) in ("b", "c")
+
+
+@pytest.mark.parametrize("program", ["etcd", "node"])
+def test_empty_members_wait_beside_a_forced_one_also_after_a_restart_and_join_once_they_are_added(program):
+    site = play(program, "wipe b, wipe c, force a, start b c, stop a b c, start b c")
+    assert not site.leaders
+    for move in "start a", "add b", "add c":
+        checks.step(site, move)
+    assert len(site.leaders[0].raft.configuration.voters) == 3
+
+
+def test_same_restore_twice_machine_by_machine_gives_the_backups_data():
+    site = play("etcd", "stop a b c, restore a, restore b, restore c")
+    written = set(site.acknowledged) - set(dict(site.backup[0].records.items()))
+    for name in "abc":
+        checks.step(site, f"restore {name}")
+    assert written
+    assert not any(written & machine.directory.writes() for machine in site.machines)
+    assert all(each.raft.leader_id for each in site.running)
