@@ -126,3 +126,13 @@ def test_objects_say_what_they_are(client):
 def test_type_error_names_the_method_of_the_client(kind):
     with pytest.raises(TypeError, match=rf"^{kind.__name__}\.set\(\) got an unexpected keyword argument 'ex'"):
         kind.set(None, "k", "v", ex=60)
+
+
+def test_calls_that_do_not_wait_take_a_ttl_and_need_no_entry_for_the_lease(client, key):
+    client.set(key, "")
+    before = max(each.commit_index for each in client.status())
+    calls = [client.set_async(f"{key}/set/{number}", "", ttl=600) for number in range(200)]
+    calls += [client.incr_async(f"{key}/counter", ttl=600) for _ in range(200)]
+    assert [call.result() for call in calls][200:] == [*range(1, 201)]
+    assert max(each.commit_index for each in client.status()) - before <= len(calls)
+    assert all(0 < client.ttl(f"{key}/{each}") <= 600 for each in ("set/0", "set/199", "counter"))

@@ -1,0 +1,192 @@
+"""What holds for every row of the table of operations, and for any sequence of those that change several keys."""
+
+import random
+from collections import Counter
+
+import pytest
+
+from raftkv.cli.dump import describe
+from raftkv.protocol import errors
+from raftkv.protocol.operations import (
+    OPERATIONS,
+    Code,
+    Encoding,
+    Operation,
+    Result,
+    Returns,
+    Status,
+    encode_operations,
+)
+from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.raft.types import Entry, EntryKind
+from raftkv.server.access.permissions import WriteKeys, permissions_of_operation
+from raftkv.state.entries import UNCHECKED, proposal_of
+from raftkv.state.operations import RECALLS, STORE_EFFECTS
+from raftkv.state.term_settings import encode_settings
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.machines import digest_of, record_of
+from tests.support.request_machine import SETTINGS
+from tests.support.workers import NAME, Workplace, operation
+
+WITH_NUMBERS = [Code(code) for code, row in OPERATIONS.items() if row.encoding is Encoding.NUMBERS]
+IN_SESSIONS = [Code(code) for code, row in OPERATIONS.items() if row.encoding is not Encoding.EMPTY]
+HOLDER, NEWCOMER = 7, 8
+
+
+def each(codes):
+    return pytest.mark.parametrize("code", codes, ids=lambda code: code.name)
+
+
+def prepared(code, **settings):
+    """A state machine, and an operation with this code that succeeds on it. A new row needs a sample here."""
+    machine = Workplace(**settings)
+    machine.write(b"n", b"7")
+    machine.put_jobs(b"first", b"second")
+    taken = machine.take(HOLDER)[1]
+    locked = machine.do(Code.LOCK, lease=HOLDER).value
+    shared = machine.do(Code.LOCK_SHARED, b" 2", lease=HOLDER).value
+    transaction = rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"new"))])
+    samples = [
+        Operation(Code.SET, b"n", b"1"),
+        Operation(Code.DELETE, b"n"),
+        Operation(Code.SET_IF_ABSENT, b"new", b"1"),
+        Operation(Code.COMPARE_AND_SET, b"n", b"1", b"7"),
+        Operation(Code.INCREMENT, b"n", b"1"),
+        put_operation(rpc.PutRequest(key=b"new")),
+        request_operation(RequestKind.TXN, transaction),
+        operation(Code.SET_WITH_TTL, b"1", name=b"new", ttl=5),
+        operation(Code.PUT_WITH_TTL, b"1", name=b"new", ttl=5),
+        operation(Code.SET_IF_ABSENT_WITH_TTL, b"1", name=b"new", ttl=5),
+        operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n", ttl=5),
+        operation(Code.EXPIRE, name=b"n", ttl=5),
+        operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5),
+        operation(Code.UNLOCK, lease=HOLDER, revision=locked),
+        operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5),
+        operation(Code.UNLOCK_SHARED, lease=HOLDER, revision=shared),
+        operation(Code.MARK, b"1", b"done", lease=HOLDER, revision=locked),
+        operation(Code.PUT_JOB, b"1", b"third"),
+        operation(Code.TAKE_JOB, lease=NEWCOMER, ttl=5),
+        operation(Code.ACK_JOB, tail=b"first", lease=HOLDER, revision=taken),
+        operation(Code.RETURN_JOB, tail=b"first", lease=HOLDER, revision=taken, delay=5, counts=1),
+    ]
+    return machine, next(sample for sample in samples if sample.code == code)
+
+
+def test_each_row_with_numbers_has_an_effect_and_each_value_can_be_found_again():
+    assert {*STORE_EFFECTS} == {*WITH_NUMBERS}, "see STORE_EFFECTS in state/operations.py"
+    assert {*RECALLS} == {code for code, row in OPERATIONS.items() if row.returns is Returns.VALUE}, "see RECALLS"
+
+
+@each(IN_SESSIONS)
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_retry_gets_the_first_result_and_changes_nothing(code, has_new_leader):
+    machine, sample = prepared(code)
+    session = machine.run(Operation(Code.OPEN_SESSION))[0].value
+    proposal = proposal_of(encode_operations([sample._replace(sequence=1)], session, 1), UNCHECKED)
+    [first] = machine.enter(proposal.kind, proposal.payload)
+    revision, returns = machine.revision, OPERATIONS[code].returns
+    if has_new_leader:
+        machine = machine.restored()
+        machine.apply(Entry(machine.applied_index + 1, 2, EntryKind.NO_OP, encode_settings(SETTINGS), 0))
+    [second] = machine.apply(Entry(machine.applied_index + 1, 2, proposal.kind, proposal.payload, 0))
+    assert (first.status, second, machine.revision) == (Status.DONE, first, revision)
+    if returns is not Returns.RESPONSE:  # the client reads such a response again from the history
+        assert second.response == first.response, "a row with a value needs Returns.VALUE"
+        assert bool(first.response) == (returns is Returns.VALUE)
+
+
+@each(WITH_NUMBERS)
+def test_operation_is_one_revision_and_the_dump_shows_its_numbers(code):
+    machine, sample = prepared(code)
+    revision = machine.revision
+    machine.run(sample)
+    assert machine.revision == revision + 1
+    [line] = describe(Entry(1, 1, EntryKind.BATCH, encode_operations([sample], 0, 0), 0))
+    assert line.startswith(OPERATIONS[code].usage.split()[0])
+    assert all(f" --{name}=" in line for name in OPERATIONS[code].numbers.split())
+
+
+def raise_alarm(machine, kind):
+    alarm = rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, memberID=1, alarm=kind)
+    machine.run(request_operation(RequestKind.ALARM, alarm))
+
+
+@each(WITH_NUMBERS)
+@pytest.mark.parametrize("has_alarm", [False, True])
+def test_full_store_takes_only_what_workers_need(code, has_alarm):
+    machine, sample = prepared(code, max_state_bytes=prepared(code)[0].state_bytes)
+    if has_alarm:
+        raise_alarm(machine, rpc.NOSPACE)
+    refusal = Result(Status.FAILED, errors.NO_SPACE.number) if has_alarm else Result(Status.NO_SPACE)
+    [result] = machine.run(sample)
+    assert result.status is Status.DONE if OPERATIONS[code].has_reserve else result == refusal
+
+
+@each(WITH_NUMBERS)
+def test_corrupt_store_takes_nothing(code):
+    machine, sample = prepared(code)
+    raise_alarm(machine, rpc.CORRUPT)
+    assert machine.run(sample) == [Result(Status.FAILED, errors.CORRUPT.number)]
+
+
+# ---- random sequences ------------------------------------------------------------------------------------------------
+
+_KEYS = [NAME + part + id for part in (b"/.jobs/", b"/.taken/", b"/.failed/") for id in (b"a", b"b")]
+_KEYS += [NAME + part + b"/%x" % lease for part in (b"", b"/queue", b"/holders") for lease in (1, 2)]
+
+
+def draw_operation(draw, machine):
+    """Mostly one that could succeed. Sometimes it is garbage, or another program writes to the keys of the queue."""
+    lease, key, kind = draw.choice([1, 2, 3, *machine.leases]), draw.choice(_KEYS), draw.random()
+    if kind < 0.15:
+        return draw.choice(
+            [
+                Operation(Code.SET, key, b"x"),
+                Operation(Code.DELETE, key),
+                put_operation(rpc.PutRequest(key=key, lease=lease)),
+                request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease)),
+                request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(key=key, range_end=key[:-1] + b"c")),
+            ]
+        )
+    code = draw.choice(WITH_NUMBERS)
+    if kind < 0.2:
+        return Operation(code, draw.choice([b"", NAME]), draw.randbytes(2), draw.randbytes(draw.randrange(48)))
+    held = [record_of(machine, key) for key in sorted(machine.leases[lease].keys)] if lease in machine.leases else []
+    numbers = {name: draw.choice([0, 0, 1, 2]) for name in OPERATIONS[code].numbers.split()}
+    if "lease" in numbers:
+        numbers["lease"] = lease
+    if "revision" in numbers and held:
+        numbers["revision"] = draw.choice(held).create_revision + 1
+    name = NAME if OPERATIONS[code].prefixes else key
+    value, tail = draw.choice([b"1", b" 2", b"read 1", b"write 1"]), draw.choice([b"a", b"b", b"c", b""])
+    return operation(code, value, tail, name, **numbers)
+
+
+def indexes_of(machine):
+    queues = {name: (each.jobs, each.failed, each.delayed, each.held) for name, each in machine.jobs.queues.items()}
+    tickets = [[*machine.tickets.of(NAME + part)] for part in (b"", b"/queue", b"/holders")]
+    return queues, machine.jobs.oldest(NAME), machine.jobs.taken_keys, machine.jobs.taken_bytes, tickets
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_members_agree_whenever_they_have_built_their_indexes_and_no_operation_exceeds_its_rights(seed):
+    draw, done = random.Random(seed), Counter()
+    machine, other = Workplace(), Workplace()
+    for _ in range(2000):
+        drawn, before, leases = draw_operation(draw, machine), dict(machine.copy_records().items()), {*machine.leases}
+        [result], [same] = machine.run(drawn), other.run(drawn)
+        after = dict(machine.copy_records().items())
+        changed = {key for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
+        assert (same, same.response) == (result, result.response), f"seed {seed}"
+        if drawn.code in WITH_NUMBERS:
+            ranges = [each for each in permissions_of_operation(drawn) if isinstance(each, WriteKeys)]
+            if drawn.code is Code.PUT_JOB:  # it ends the hold on a deleted job with the same id
+                changed &= after.keys()
+            assert all(any(key == r.key or r.key <= key < r.end for r in ranges) for key in changed), f"seed {seed}"
+            assert changed or {*machine.leases} == leases, f"seed {seed}: an operation without effect left a lease"
+            assert not changed or result.status is Status.DONE or result.revision, f"seed {seed}"
+            done[drawn.code] += result.status is Status.DONE
+        if draw.random() < 0.05:
+            other = other.restored()
+            assert (digest_of(other), indexes_of(other)) == (digest_of(machine), indexes_of(machine)), f"seed {seed}"
+    assert all(done[code] for code in WITH_NUMBERS), f"seed {seed}"
