@@ -156,9 +156,7 @@ class _OldCall:
             found = await self.get(key)
         if found is None and await self.set_if_absent(ttl):
             return int(amount)
-        call = self.store.new_call(Code.INCREMENT, key, amount)
-        call.deadline = self.deadline
-        result = await self.store.finish(call)
+        result = await self.store.apply(Code.INCREMENT, key, amount, b"", self.deadline)
         if result == int(amount) or not (found and found.lease):
             try:
                 await self.expire(ttl, [rpc.Compare(key=key, target=rpc.Compare.LEASE, lease=0)])

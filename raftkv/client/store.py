@@ -13,7 +13,7 @@ import os
 import random
 import socket
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -318,13 +318,17 @@ class RemoteStore:
 
     # ---- calls in the client's session -------------------------------------------------------------------------------
 
-    def new_call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> StoreCall:
+    def new_call(
+        self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"", deadline: float | None = None
+    ) -> StoreCall:
         """A write for `finish`."""
-        return StoreCall((code, key, value, expected), time.monotonic() + self.timeout, NOT_DONE)
+        return StoreCall((code, key, value, expected), deadline or time.monotonic() + self.timeout, NOT_DONE)
 
-    async def apply(self, code: int, key: bytes, value: bytes, expected: bytes) -> Any:
+    def apply(
+        self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float | None = None
+    ) -> Awaitable[Any]:
         """Apply an operation, and return its result."""
-        return await self.finish(self.new_call(code, key, value, expected))
+        return self.finish(self.new_call(code, key, value, expected, deadline))
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Call a method of etcd's API at the leader, and repeat the call if the leader changes."""

@@ -24,6 +24,9 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _RESPONSE_S: Final = 1.0
 """An attempt with a shorter timeout waits this long to learn whether the lock is free: the cluster may only be slow."""
+_SENT_S: Final = 5.0
+"""How long after its timeout an attempt waits while it `is_sent`."""
+_POLL_S: Final = 0.005
 _WITHDRAWAL_S: Final = 0.05
 """How long an attempt that has timed out waits for the deletion of its key. That goes on in the background."""
 _ANY_LEASE: Final = 1
@@ -175,36 +178,38 @@ class AsyncHolding(AsyncReleasing):
             await asyncio.wait({*self._renewer.withdrawals}, timeout=seconds)
 
     async def _within(self, timeout: float, taking: Coroutine[Any, Any, bool]) -> bool:
-        attempt = asyncio.ensure_future(taking)
-        is_held = False
-        try:
-            await asyncio.wait([attempt], timeout=timeout)
-            if not (attempt.done() or self._is_taken.is_set()):
-                distance_s = self._renewer.store.cluster.search.distance_s
-                await self._await_response(attempt, _RESPONSE_S + distance_s - timeout)
-            await self._await_sent()
-            if not (attempt.done() or self._is_taken.is_set()):
-                raise self._no_response(max(timeout, _RESPONSE_S))
-            is_held = attempt.done() and attempt.result()
-        finally:
-            if not attempt.done():
-                attempt.cancel()
-                await asyncio.wait({attempt})
-            elif not is_held and not attempt.cancelled() and attempt.exception() is None and attempt.result():
-                self.give_back()  # this task was cancelled just when it got the lock
-        return is_held
+        """Like `asyncio.timeout`, which Python 3.10 lacks. A task of its own would delay the attempt's operation, which
+        would then miss the request of the calls that began with it."""
+        loop, task = asyncio.get_running_loop(), cast("asyncio.Task[Any]", asyncio.current_task())
+        began, was_taken = loop.time(), list[bool]()
+        timer: asyncio.TimerHandle
 
-    async def _await_response(self, attempt: asyncio.Future[bool], seconds: float) -> None:
-        """Wait until the attempt has ended, or is known to be behind another holder."""
-        hearing = asyncio.ensure_future(self._is_taken.wait())
-        either: list[asyncio.Future[Any]] = [attempt, hearing]
-        try:
-            await asyncio.wait(either, timeout=max(0.0, seconds), return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            hearing.cancel()
+        def expire() -> None:
+            nonlocal timer
+            waited = loop.time() - began - self._renewer.store.cluster.search.distance_s
+            is_taken = self._is_taken.is_set()
+            if (not is_taken and waited < _RESPONSE_S) or (waited < timeout + _SENT_S and self.is_sent()):
+                timer = loop.call_later(_POLL_S, expire)
+            else:
+                was_taken.append(is_taken)
+                task.cancel()
 
-    async def _await_sent(self) -> None:
-        """Wait for a request of the attempt that should not be withdrawn. A lock has none."""
+        timer, cancels = loop.call_later(timeout, expire), getattr(task, "cancelling", int)()
+        try:
+            return await taking
+        except asyncio.CancelledError:
+            if not was_taken or getattr(task, "uncancel", int)() > cancels:
+                raise
+        finally:
+            timer.cancel()
+        if not was_taken[0]:
+            raise self._no_response(max(timeout, _RESPONSE_S))
+        return False
+
+    def is_sent(self) -> bool:
+        """Whether the attempt waits for the response to a request that should not be withdrawn. A lock has none. If
+        not, the caller has to cancel the attempt now."""
+        return False
 
     def _no_response(self, waited: float) -> Error:
         search = self._renewer.store.cluster.search

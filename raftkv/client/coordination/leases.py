@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, Literal, cast
@@ -50,6 +51,7 @@ _MAX_IDLE: Final = 256
 """The most unused leases that are kept."""
 _AGAIN_S: Final = 0.2
 """The pause after a renewal or a revocation that has failed."""
+_LATER_S: Final = 0.05
 _CLOSE_S: Final = 1.0
 """How long a client that is closed waits for its leases to be revoked."""
 _LOG: Final = logging.getLogger(__name__)
@@ -61,7 +63,7 @@ INHERITED: Final = (
 
 OnLost = Callable[[], object]
 """A function that is called when a lease is lost. With AsyncClient, it may be a coroutine function."""
-Undo = Callable[[], Coroutine[Any, Any, object]]
+Work = Callable[[], Coroutine[Any, Any, object]]
 
 
 class AsyncLoss(asyncio.Event):
@@ -254,6 +256,9 @@ class LeaseRenewer:
         """The tasks that are deleting the keys of failed attempts to get a lock."""
         self._idle: dict[AsyncLease, None] = {}
         """Leases without keys, for the next locks."""
+        self.later: dict[Work, bool] = {}
+        """The jobs of `start_later` -> whether the next timer starts it."""
+        self._has_timer = False
         self._ran_at = 0.0
         """When `_run` has last looked at the leases."""
         self._few = asyncio.Semaphore(_MAX_RENEWALS)
@@ -344,26 +349,27 @@ class LeaseRenewer:
                 return lease
         return AsyncLease(self, ttl)
 
-    async def free(self, lease: AsyncLease, leave: Callable[[], Coroutine[Any, Any, object]]) -> bool:
-        """Delete a key with `leave`, and keep its lease for another lock. Like `revoke`, this waits at most until the
-        lease has expired. Returns False if the cluster has responded that the key no longer existed."""
+    async def free(self, lease: AsyncLease, leave: Callable[[float | None], Coroutine[Any, Any, object]]) -> bool:
+        """Delete a key with `leave`, which takes a deadline, and keep its lease for another lock. Like `revoke`, this
+        waits at most until the lease has expired, and then goes on in the background. Returns False if the cluster has
+        responded that the key no longer existed."""
         if not lease.is_alive:
             await self.revoke(lease)
             return True
         lease.events, lease.on_lost = [lease.lost], None
-
-        async def free() -> bool:
-            try:
-                await leave()
-            except Error as error:
-                self.drop(lease)
-                return not isinstance(error, NotHeld)
+        seconds = min(lease.remaining, self.store.timeout) if lease.trusts_clock else self.store.timeout
+        try:
+            await leave(time.monotonic() + seconds)
+        except NotHeld:
+            self.drop(lease)
+            return False
+        except BaseException as error:
+            self.drop(lease, lambda: leave(None))
+            if not isinstance(error, Error):
+                raise
+        else:
             self.keep_idle(lease)
-            return True
-
-        job = self.start(free())
-        await asyncio.wait({job}, timeout=lease.remaining)
-        return not job.done() or job.cancelled() or job.result()
+        return True
 
     def keep_idle(self, lease: AsyncLease) -> None:
         """Keep a lease that has no key for another lock or job."""
@@ -374,7 +380,7 @@ class LeaseRenewer:
         else:
             self.drop(lease)
 
-    def drop(self, lease: AsyncLease, undo: Undo | None = None) -> asyncio.Task[None] | None:
+    def drop(self, lease: AsyncLease, undo: Work | None = None) -> asyncio.Task[None] | None:
         """Stop renewing a lease, and revoke it in the background, after `undo`."""
         if lease.has_run_out():
             self.lose(lease)
@@ -400,19 +406,38 @@ class LeaseRenewer:
         if not granting.cancelled() and granting.exception() is None and not self._is_closed:
             self.start(self._revoke(granting.result().ID))
 
+    def start_later(self, job: Work) -> None:
+        """Start a job after _LATER_S, or twice that, unless it is removed from `later` before. A timer for each would
+        take a tenth of the time of a lock."""
+        self.later[job] = False
+        if not self._has_timer:
+            self._has_timer = True
+            asyncio.get_running_loop().call_later(_LATER_S, self._start_due)
+
+    def _start_due(self) -> None:
+        jobs, self._has_timer = [*self.later.items()], False
+        self.later.clear()
+        for job, is_due in () if self._is_closed else jobs:  # the loop of a closed client may stop before a task begins
+            if is_due:
+                self.start(job())
+            else:
+                self.start_later(job)
+                self.later[job] = True
+
     def start(self, job: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.create_task(job)
         self._jobs.add(task)
         task.add_done_callback(self._jobs.discard)
         return task
 
-    async def _revoke(self, id: int, undo: Undo | None = None) -> None:
+    async def _revoke(self, id: int, undo: Work | None = None) -> None:
         """Revoke a lease. During an outage, try again until it is over: otherwise the lease's key could keep other
         clients from a lock for the rest of its TTL, which does not run during the outage."""
         while True:
             try:
                 if undo is not None:
-                    await undo()
+                    with suppress(NotHeld):
+                        await undo()
                 await self.store.revoke(id)
                 return
             except Error as error:
@@ -423,17 +448,17 @@ class LeaseRenewer:
 
     async def _run(self) -> None:
         while self._leases:
-            time = now()
+            at = now()
             for lease in [*self._leases]:
                 if lease.has_run_out():
                     self.lose(lease)
-                elif lease.idle_since < time - _IDLE_S:
+                elif lease.idle_since < at - _IDLE_S:
                     self.drop(lease)
-                elif lease.renew_at <= time + _TOGETHER_S:
-                    lease.renew_at = time + lease.ttl / _RENEWALS
+                elif lease.renew_at <= at + _TOGETHER_S:
+                    lease.renew_at = at + lease.ttl / _RENEWALS
                     self.start(self._renew(lease))
-            self._ran_at = time
-            wake_at = min((lease.next_event() for lease in self._leases), default=time)
+            self._ran_at = at
+            wake_at = min((lease.next_event() for lease in self._leases), default=at)
             await asyncio.sleep(min(max(wake_at - now(), 0.0), _CHECK_INTERVAL_S))
 
     async def _renew(self, lease: AsyncLease) -> None:

@@ -46,9 +46,6 @@ V = TypeVar("V")
 _LOG: Final = logging.getLogger(__name__)
 _MAX_ID_BYTES: Final = 1024
 _CLEARED_AT_ONCE: Final = 200
-_SENT_S: Final = 5.0
-"""How long after its timeout `take` waits for the response to an operation that it has sent."""
-_SENT_POLL_S: Final = 0.005
 _NO_JOB: Final = TakenJob(b"", b"", 0, False)
 
 
@@ -159,7 +156,7 @@ class _JobTicket(Ticket):
                     return False
 
     def is_sent(self) -> bool:
-        """Whether an operation that takes a job may be under way. If not, the caller has to cancel the attempt now."""
+        """As `AsyncHolding.is_sent`."""
         return self._is_taking and self._call is not None and not self._call.withdraw()
 
     def _conditions(self) -> list[rpc.Compare]:
@@ -195,10 +192,9 @@ class _JobTicket(Ticket):
             return True
         return await self._renewer.free(self.lease, self._give_up)
 
-    async def _give_up(self) -> None:
-        """If this fails, the lease is revoked, and so the job is free again at once."""
+    async def _give_up(self, deadline: float | None) -> None:
         sets_aside = self.counts and 0 < self._jobs.max_attempts <= self.job.attempts
-        await self.apply(Code.RETURN_JOB, self.delay or 0, self.counts, sets_aside, tail=self.job.id)
+        await self.apply(Code.RETURN_JOB, self.delay or 0, self.counts, sets_aside, tail=self.job.id, deadline=deadline)
         if sets_aside:
             self._jobs.log_set_aside(self.job)
 
@@ -271,13 +267,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
         return self._attempt
 
     def is_sent(self) -> bool:
-        """As `_JobTicket.is_sent`."""
         return self._attempt is not None and self._attempt.is_sent()
-
-    async def _await_sent(self) -> None:
-        until = time.monotonic() + _SENT_S + self._renewer.store.cluster.search.distance_s
-        while self.is_sent() and time.monotonic() < until:
-            await asyncio.sleep(_SENT_POLL_S)
 
     def _hold(self, ticket: Ticket, owner: object) -> None:
         self._job = cast(_JobTicket, ticket).job

@@ -20,8 +20,6 @@ from raftkv.protocol.operations import TRY_NOW, Code, encode_numbers
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import WaitRequest
 
-_GUARD_AFTER_S: Final = 0.1
-"""How long a lock is held before `guard` watches its key. This saves the watch if the lock is released sooner."""
 _AGAIN_S: Final = 1.0
 """The pause before a failed check of the key is repeated."""
 
@@ -41,7 +39,9 @@ class Ticket:
         """The revision at which the key was created. It is higher for each new holder."""
         self.is_behind = asyncio.Event()
         """Set once the cluster has said that another client holds the lock."""
-        self._guarding: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        self._guarding: asyncio.Task[None] | None = None
+        self._is_guarded = True
+        """A task that has not begun can't be cancelled, since `_guarding` does not have it yet."""
         self._renewer, self._store = renewer, renewer.store
         self._name = name
         self._value, self._is_shared = value, is_shared
@@ -98,21 +98,19 @@ class Ticket:
         return self.lease.is_alive
 
     def guard(self) -> None:
-        """Report the lease as lost if any client deletes the key, until `unguard` is called."""
-
-        def begin() -> None:
-            if self.lease.is_alive:  # else the client may be closed, and its loop may stop before the task begins
-                self._guarding = self._renewer.start(self._guard())
-
-        self._guarding = asyncio.get_running_loop().call_later(_GUARD_AFTER_S, begin)
+        """Report the lease as lost if any client deletes the key, until `unguard` is called. The watch begins after a
+        moment, which saves it if the lock is released sooner."""
+        self._renewer.start_later(self._guard)
 
     def unguard(self) -> None:
+        self._renewer.later.pop(self._guard, None)
+        self._is_guarded = False
         if self._guarding is not None:
             self._guarding.cancel()
 
     async def _guard(self) -> None:
-        revision = self.revision
-        while self.lease.is_alive:
+        revision, self._guarding = self.revision, asyncio.current_task()
+        while self._is_guarded and self.lease.is_alive:
             try:
                 if await self._await_deletion(revision):
                     # This raises NotHeld if the key was deleted, but not if the wait ended because of a compaction.
@@ -129,12 +127,14 @@ class Ticket:
         """Delete the key, so that the next client gets the lock. Returns when it is deleted, at the latest when the
         lease has expired. The result is False if the cluster has responded that the key no longer existed."""
         code = Code.UNLOCK_SHARED if self._is_shared else Code.UNLOCK
-        return await self._renewer.free(self.lease, lambda: self.apply(code))
+        return await self._renewer.free(self.lease, lambda deadline: self.apply(code, deadline=deadline))
 
-    async def apply(self, code: int, *numbers: int, value: bytes = b"", tail: bytes = b"") -> None:
+    async def apply(
+        self, code: int, *numbers: int, value: bytes = b"", tail: bytes = b"", deadline: float | None = None
+    ) -> None:
         """Apply an operation whose first numbers prove that the key still exists. Otherwise raise NotHeld."""
         expected = encode_numbers(self.lease.id, self.revision, *numbers) + tail
-        if not await self._store.apply(code, self._name, value, expected):
+        if not await self._store.apply(code, self._name, value, expected, deadline):
             self._lose()
 
     async def mark(self, suffix: bytes, value: bytes, ttl: int | None) -> None:

@@ -94,7 +94,7 @@ def test_thread_that_campaigns_after_a_loss_does_not_hide_it_from_the_thread_tha
     election, successor = client.election("again", on_lost=campaign_again), client.election("again")
     election.campaign("a")
     client.transaction(then=Delete(prefix="again/"))
-    wait_until(lambda: election.leader() == b"b", "the program leads again")
+    wait_until(lambda: successor.is_leader, "the program leads again")
     assert not election.is_leader
     with pytest.raises(NotHeld):
         election.resign()

@@ -245,7 +245,7 @@ def test_lease_that_is_granted_after_its_task_was_cancelled_is_revoked(clock, st
 async def test_lease_that_was_lost_while_its_key_was_deleted_is_not_kept_for_the_next_lock(clock, store):
     renewer, deleted = LeaseRenewer(store), asyncio.Event()
     lease = await AsyncLease(renewer, 10).grant()
-    freeing = asyncio.create_task(renewer.free(lease, deleted.wait))
+    freeing = asyncio.create_task(renewer.free(lease, lambda _: deleted.wait()))
     await asyncio.sleep(0)
     store.fails = True
     clock.now += 11
@@ -282,10 +282,14 @@ def test_lease_that_ends_during_an_outage_is_revoked_after_it(clock, store, is_k
                 raise NotApplied("no leader", "UNAVAILABLE")
             await revoke(lease)
 
+        async def leave(_):
+            if not is_over.is_set():
+                raise NotApplied("no leader", "UNAVAILABLE")
+
         store.revoke = fail
         renewer = LeaseRenewer(store)
         lease = await AsyncLease(renewer, 600).grant()
-        await (renewer.free(lease, fail) if is_key_deleted_first else lease.revoke())
+        await (renewer.free(lease, leave) if is_key_deleted_first else lease.revoke())
         is_over.set()
         while not store.revoked:
             await asyncio.sleep(0.001)

@@ -7,18 +7,30 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
+from raftkv import (
+    Absent,
+    AsyncClient,
+    Client,
+    NotApplied,
+    NotHeld,
+    OutcomeUnknown,
+    Put,
+    QueueStats,
+    WrongType,
+    WrongValue,
+)
 from raftkv.client.coordination import holding
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.stop import _POLL_S
 from raftkv.protocol.operations import Code
 from tests.support.long_tests import slow_test
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, Cluster
 
 
 @pytest.fixture
@@ -194,17 +206,14 @@ def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch)
     async def respond_late(call):
         result = await finish(call)
         if call.code == Code.TAKE_JOB:
-            is_sent.set()
+            monkeypatch.setattr(holding, "_RESPONSE_S", 0.0)
             await asyncio.sleep(_POLL_S)  # a slow response
         return result
 
-    async def give_up_once_sent(*_):
-        await is_sent.wait()
-
     client.queue(name).put("job")
-    is_sent, finish = asyncio.Event(), client._store.finish
+    finish = client._store.finish
     monkeypatch.setattr(client._store, "finish", respond_late)
-    monkeypatch.setattr(holding.AsyncHolding, "_await_response", give_up_once_sent)
+    monkeypatch.setattr(holding, "_RESPONSE_S", 3600.0)
     assert client.queue(name).take(1e-6).attempts == 1
 
 
@@ -311,3 +320,75 @@ def test_stop_ends_the_wait_for_a_job_and_takes_none(client, name):
         assert waiting.result(30) is None
     queue.put(2)
     assert (queue.take(stop=stop), queue.take(0).attempts) == (None, 1)
+
+
+def test_job_with_an_id_is_queued_once_and_can_be_cancelled_unless_it_runs(client, name):
+    queue = client.queue(name)
+    ids = [queue.put("runs", id="a"), queue.put("again", id="a"), queue.put("waits"), queue.put("later", 600)]
+    job = queue.take(0)
+    assert (job.id, job.value, ids[:2]) == ("a", "runs", ["a", "a"])
+    assert [queue.cancel(id) for id in (*ids, ids[-1])] == [False, False, True, True, False]
+    job.ack()
+    assert client.keys(name) == []
+
+
+@pytest.mark.parametrize("id", ["", "x" * 1025, "a/.jobs/b", ".failed"])
+def test_id_that_could_be_mistaken_is_refused(client, name, id):
+    with pytest.raises(WrongValue, match=r"\bid\b"):
+        client.queue(name).put("job", id=id)
+
+
+def test_job_is_put_with_its_transaction_or_not_at_all(client, name):
+    queue, order = client.queue(name), f"{name}-order"
+    for value in ("first", "second"):
+        client.transaction(when=Absent(order), then=[Put(order, value), queue.putting(value), queue.putting(0, 600)])
+    assert (queue.stats().waiting, queue.stats().delayed, queue.take(0).value) == (1, 1, "first")
+
+
+def test_worker_that_shuts_down_returns_its_job_without_using_an_attempt(client, name):
+    queue = client.queue(name, max_attempts=1)
+    queue.put("job")
+    queue.take(0).release(count_attempt=False)
+    assert (queue.take(0).attempts, dict(queue.failed)) == (1, {})
+
+
+def test_stats_count_each_state_and_clear_spares_running_and_failed_jobs(client, name):
+    queue = client.queue(name, max_attempts=1)
+    assert queue.stats() == QueueStats()
+    for delay in [0] * 5 + [600] * 2:
+        queue.put("job", delay)
+    queue.take(0).release()
+    with queue.take(0):
+        assert replace(client.queues()[name.encode()], oldest_age=0) == QueueStats(
+            waiting=3, running=1, delayed=2, failed=1
+        )
+        assert (queue.clear(), queue.stats()) == (5, QueueStats(running=1, failed=1))
+
+
+def test_failed_job_that_cannot_be_decoded_does_not_hide_the_others(client, name):
+    queue = client.queue(name, max_attempts=1)
+    client.queue(name, "text").put("{", id="bad")
+    queue.put([1], id="good")
+    for _ in range(2):
+        queue.take(0).release()
+    assert dict(queue.failed) == {"bad": b"{", "good": [1]}
+
+
+def test_user_needs_the_rights_to_the_keys_of_a_queue_and_sees_no_other_queue(tmp_path):
+    with Cluster(tmp_path, 1, {"BCRYPT_COST": 4}, is_forked=True) as nodes:
+        nodes.start()
+        with nodes.client(timeout=30) as client:
+            users = client.users
+            client.queue("other").put("secret")
+            users.add("root", "r"), users.add("ann", "a"), users.add_role("role"), users.grant("ann", "role")
+            users.allow("role", "readwrite", prefix="own/")
+            users.enable()
+        with Client(nodes.addresses, 30, user="ann", password="a") as ann:
+            own, other = ann.queue("own"), ann.queue("other")
+            own.put("first"), own.put("second")
+            with own.take(30), ann.lock("own"), ann.semaphore("own", 2):
+                assert [*ann.queues()] == [b"own"]
+            for call in (lambda: other.put(1), lambda: other.take(0), other.stats, ann.lock("other").acquire):
+                with pytest.raises(NotApplied) as refusal:
+                    call()
+                assert refusal.value.code == "PERMISSION_DENIED"
