@@ -6,7 +6,6 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, values
@@ -54,16 +53,19 @@ def of_rounds(delays: RoundDelays, commits: CommitTimes) -> Iterator[Metric]:
     )
 
 
+def of_space(storage: LogStorage) -> Iterator[Metric]:
+    """Blocks while the file system hangs. Raises OSError."""
+    free, size = storage.space()
+    yield gauge("raftkv_disk_free_bytes", free, "Free space in the file system of the data directory.")
+    yield gauge("raftkv_disk_size_bytes", size, "The size of the file system of the data directory.")
+
+
 def of_disk(storage: LogStorage, snapshots: Snapshots) -> Iterator[Metric]:
     yield histogram(
         "etcd_disk_wal_fsync_duration_seconds",
         storage.sync_times,
         "How long the disk took to make log entries durable. Each sync is measured.",
     )
-    with suppress(OSError):
-        free, size = storage.space()
-        yield gauge("raftkv_disk_free_bytes", free, "Free space in the file system of the data directory.")
-        yield gauge("raftkv_disk_size_bytes", size, "The size of the file system of the data directory.")
     yield counter("raftkv_snapshots_saved_total", snapshots.saved_count, "Snapshots that this member has saved.")
     yield counter(
         "raftkv_snapshot_failures_total", snapshots.failed_count, "Snapshots that this member could not save."

@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.exposition import Metric
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
@@ -193,6 +194,7 @@ class NodeRuntime:
         self._limits = sending_limits(config)
         self._ping_at = 0.0
         self._snapshots = SnapshotSenders(self, config.peer_timeout, log.info, fail)
+        self._space = DiskReading(lambda: measurements.of_space(self._storage))
         self.apis = Apis(config, self.server, listener, self._peer_calls, self._measure)
         self._stopping = threading.Event()
         self._full_settings = full_settings(config, identity.cluster_id or bytes(16))
@@ -361,6 +363,7 @@ class NodeRuntime:
         return [
             *measurements.of_rounds(self._delays, self._commit_times),
             *measurements.of_disk(self._storage, replica.snapshots),
+            *self._space.collect(),
             *measurements.of_checks(self._checks, self._storage),
             *measurements.of_followers(replica.raft, senders),
             *measurements.of_links(senders, self._snapshots, self._peer_calls, self.member_id, id_format),

@@ -16,6 +16,7 @@ from typing import Final
 from raftkv.api.etcd_names import alarm_name, cluster_version
 from raftkv.api.http.activity_metrics import HealthChecks, of_activity
 from raftkv.api.http.certificates import expiry_times
+from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, page, untyped
 from raftkv.protocol.platforms import has_pure_python_protobuf
 from raftkv.rpc.counting.tally import Tally
@@ -43,7 +44,7 @@ class Metrics:
         self._host = server.host
         self._tallies = tallies
         self._of_node = of_node
-        self._certificates = certificates
+        self._certificates = DiskReading(lambda: [_of_certificates(certificates)])
         self._call_times: dict[str, Durations] = {}
         """Path of a unary method -> how long some of its calls took."""
         self.health_checks = HealthChecks()
@@ -72,7 +73,7 @@ class Metrics:
         yield from self.health_checks.collect()
         yield from self._of_node()
         yield from self._of_calls()
-        yield _of_certificates(self._certificates)
+        yield from self._certificates.collect()
         yield from _of_process(self._started_at, self._server.limits.etcd_version)
 
     def _of_raft(self) -> Iterator[Metric]:

@@ -1,16 +1,21 @@
 """The format of the metrics, and the durations that they show."""
 
+import os
+import threading
 import time
+import urllib.request
 
 import pytest
 from grpc import StatusCode
 
+from raftkv import RaftNode
 from raftkv.api.http.certificates import expiry_times
 from raftkv.api.http.exposition import counter, gauge, histogram, labels, page
 from raftkv.rpc.counting.tally import Tally
 from raftkv.storage.durations import Durations
 from tests.support.certificates import Authority
 from tests.support.fake_host import FakeCall
+from tests.support.processes import free_addresses, wait_until
 
 
 def test_page_has_help_and_type_before_the_samples() -> None:
@@ -61,3 +66,34 @@ def test_end_of_each_certificate_in_a_file_is_known(tmp_path, days):
     both.write_bytes(issued.cert.read_bytes() + b"a comment\n" + authority.ca.read_bytes())
     expected = [time.time() + 86400 * days, time.time() + 86400 * 10]
     assert [*expiry_times(both)] == pytest.approx(expected, abs=60)
+
+
+@pytest.mark.builtin_transport
+@pytest.mark.parametrize("hanging", ["os.statvfs", "raftkv.api.http.metrics.expiry_times"])
+def test_scrape_blocks_no_client_while_a_file_system_hangs(tmp_path, monkeypatch, hanging) -> None:
+    [address], authority = free_addresses(1), Authority(tmp_path)
+    cert, key = authority.issue("member")
+    settings = {"PEER_TLS_CA": authority.ca, "PEER_TLS_CERT": cert, "PEER_TLS_KEY": key}
+    original, calls, is_over = os.statvfs if hanging == "os.statvfs" else expiry_times, [], threading.Event()
+
+    def hang(path):
+        calls.append(path)
+        is_over.wait()
+        return original(path)
+
+    def has_both() -> bool:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
+            text = response.read().decode()
+        return "\nraftkv_disk_free_bytes " in text and 'certificate="PEER_TLS_CERT"' in text
+
+    url = f"http://{address}/metrics"
+    with RaftNode(1, address, tmp_path / "data", settings) as node:
+        wait_until(has_both, "the files have been read")
+        monkeypatch.setattr(hanging, hang)
+        try:
+            wait_until(lambda: has_both() and calls, "a scrape meets the file system that hangs")
+            assert has_both(), "the previous values"
+            node.client(30).set("key", "value")
+            assert len(calls) == 1
+        finally:
+            is_over.set()

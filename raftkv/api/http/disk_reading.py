@@ -1,0 +1,43 @@
+"""Reads the metrics that come from a file system. It may hang, and the thread that collects them serves all clients."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final
+
+from raftkv.api.http.exposition import Metric
+
+_WAIT_S: Final = 0.5
+
+
+class DiskReading:
+    """Safe from any thread."""
+
+    def __init__(self, read: Callable[[], Iterable[Metric]]) -> None:
+        self._read = read
+        self._latest: list[Metric] = []
+        self._is_done = threading.Event()
+        self._is_done.set()
+        self._wait_until = 0.0
+        self._lock = threading.Lock()
+
+    def collect(self) -> list[Metric]:
+        """Read anew, in another thread. While that takes long, return the previous values."""
+        with self._lock:
+            if self._is_done.is_set():
+                is_done = threading.Event()
+                with suppress(RuntimeError):  # the system can't start another thread
+                    threading.Thread(target=self._update, args=(is_done,), name="metrics", daemon=True).start()
+                    self._is_done, self._wait_until = is_done, time.monotonic() + _WAIT_S
+            self._is_done.wait(max(self._wait_until - time.monotonic(), 0.0))
+            return self._latest
+
+    def _update(self, is_done: threading.Event) -> None:
+        try:
+            self._latest = [*self._read()]
+        except OSError:
+            self._latest = []
+        is_done.set()
