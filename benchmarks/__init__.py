@@ -15,7 +15,7 @@ machine.py               the kernel's figures: processor time, memory
 
 `sizes/` measures what large data and large requests do to a cluster.
 
-long_log.py serves growth.py. distance/, kubernetes/ and each other module is a command:
+long_log.py serves growth.py. distance/, everyday/, kubernetes/ and each other module is a command:
 `python -m benchmarks.NAME --help`.
 """
 

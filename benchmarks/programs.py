@@ -24,6 +24,10 @@ def find_etcd() -> Path | None:
     return Path(found) if found else None
 
 
+def find_redis() -> str | None:
+    return shutil.which("redis-server") or shutil.which(INSTALLED / "redis/bin/redis-server")
+
+
 def etcd_version(program: Path) -> str:
     """Raises RuntimeError if the program is no etcd 3.5 or newer."""
     fix = f"name etcd 3.5 or newer with --etcd, or {INSTALL}"

@@ -7,7 +7,7 @@
 # what is missing.
 #
 #   scripts/install_clients.sh               what the tests need
-#   scripts/install_clients.sh benchmarks    what the benchmarks need: etcd 3.5, its Go client, and Kubernetes' servers
+#   scripts/install_clients.sh benchmarks    what the benchmarks need: etcd 3.5, its Go client, Kubernetes' servers, Redis
 
 # shellcheck source=scripts/lib.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
@@ -110,6 +110,7 @@ fi
 newer_etcd
 if [ "$purpose" = benchmarks ]; then
     [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || missing+=(golang-etcd-server-dev)
+    command -v redis-server >/dev/null || conda_program redis redis-server redis-server # Debian's would start a server
     conda_program kubernetes kube-apiserver --no-deps 'kubernetes-server=1.34' # its dependencies are for workers
     report
     exit

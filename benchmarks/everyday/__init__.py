@@ -1,0 +1,1 @@
+"""Measures what Python programs call all day: times to live, counters, locks and queues."""
