@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterable
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 from raftkv.client.access.access import Access, FilePath, make_access
 from raftkv.client.administration import Administration
@@ -13,6 +13,7 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.inheritance import TEST_ADDRESSES, keep, renewal_lock
+from raftkv.client.old_nodes import StoreOfAnyRelease
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.store import RemoteStore
 
@@ -114,7 +115,10 @@ class BaseClient:
     @property
     def _store(self) -> RemoteStore:
         self._renew()
-        return self._used_store or vars(self).setdefault("_used_store", RemoteStore(self._cluster, self._driver, self))
+        if self._used_store is not None:
+            return self._used_store
+        store = StoreOfAnyRelease(self._cluster, self._driver, self)
+        return cast(RemoteStore, vars(self).setdefault("_used_store", store))
 
     @property
     def _renewer(self) -> LeaseRenewer:

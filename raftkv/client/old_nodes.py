@@ -2,7 +2,7 @@
 
 Each function builds one operation (protocol/operations.py) or one wait (server/waits.py) from requests of etcd's API,
 with the same keys and the same result. They are slower, and the workers of a queue race for its jobs. The first release
-that no longer works with such members deletes this module, and its calls in store.py and in both `_send`.
+that no longer works with such members deletes this module, and its uses in base.py and in both `_send`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftkv.client.coordination.tickets import read_tickets
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
@@ -19,6 +19,8 @@ from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put, PutJob, Unchanged, transaction_request
 from raftkv.client.pipeline.calls import CALL, GET_MANY, TTL, Applied, PendingCall
+from raftkv.client.store import RemoteStore, StoreCall, Wakeup
+from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, bounds, decode_claim, key_of
 from raftkv.protocol.operations import OPERATIONS, OUTDATED, TRY_NOW, Code
 from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed
@@ -26,16 +28,31 @@ from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
-if TYPE_CHECKING:
-    from raftkv.client.store import RemoteStore, Wakeup
-
 _SMALL_NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,17}")
 """The sum of two fits into 64 bits. The cluster judges all other values."""
 _CANDIDATES: Final = 8
 """How many free jobs a worker reads at once. Other workers may take the first ones before it."""
 
 
-def is_missing(error: Error) -> bool:
+class StoreOfAnyRelease(RemoteStore):
+    async def finish(self, call: StoreCall) -> Any:
+        try:
+            return await super().finish(call)
+        except NotApplied as error:
+            if not replaces(call, error):
+                raise
+        return await carry_out(self, call)
+
+    async def wait(self, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
+        try:
+            return await super().wait(request, wakeup, is_behind)
+        except NotApplied as error:
+            if not _is_missing(error):
+                raise
+        return await _wait(self, request, wakeup, is_behind)
+
+
+def _is_missing(error: Error) -> bool:
     """Whether a call has failed because the cluster lacks its operation or its method."""
     return error._kind is FailureKind.OUTDATED_MEMBER or error.code == "UNIMPLEMENTED"
 
@@ -44,8 +61,8 @@ def replaces(call: PendingCall, error: NotApplied) -> bool:
     """Whether `carry_out` serves a call that has failed."""
     if call.code == CALL:
         is_served = call.key == b"Queues" or (call.key == b"Wait" and not wire.WaitRequest.FromString(call.value).token)
-        return is_served and is_missing(error)
-    return call.code in _OPERATIONS and is_missing(error)
+        return is_served and _is_missing(error)
+    return call.code in _OPERATIONS and _is_missing(error)
 
 
 async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
@@ -56,10 +73,8 @@ async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
     return await _OPERATIONS[call.code](old, **numbers)
 
 
-async def wait(store: RemoteStore, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
+async def _wait(store: RemoteStore, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
     """As `RemoteStore.wait`, with a watch."""
-    from raftkv.client.watches.change import next_change  # it imports the store
-
     name, old = request.name, _OldCall(store, store.new_call(CALL, request.name))
     start, end = bounds(name)
     if not request.lease:

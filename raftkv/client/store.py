@@ -21,7 +21,6 @@ from weakref import WeakMethod
 
 from google.protobuf.message import Message
 
-from raftkv.client import old_nodes
 from raftkv.client.arguments import Seconds, checked_ttl
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
@@ -308,11 +307,9 @@ class RemoteStore:
             is_behind.set()
             self.outage.end()
             return await wakeup.outcome
-        except NotApplied as error:
-            if not old_nodes.is_missing(error):
-                raise
-            driver.waits.pop(request.token, None)
-            return await old_nodes.wait(self, request, wakeup, is_behind)
+        except NotApplied:
+            driver.waits.pop(request.token, None)  # the leader has no wait to end
+            raise
         finally:
             driver.end_wait(request.token)
 
@@ -351,12 +348,8 @@ class RemoteStore:
         self.calls.add(future)
         try:
             return await self._driver.run_async(call)
-        except NotApplied as error:
-            if not old_nodes.replaces(call, error):
-                raise
         finally:
             self.calls.discard(future)
-        return await old_nodes.carry_out(self, call)
 
 
 def this_process() -> bytes:

@@ -17,12 +17,17 @@ from tests.support.releases import LAST_RELEASE, program_of
 pytestmark = [slow_test, pytest.mark.builtin_transport]
 
 _NEED_NEW_NODES = (
+    # These replace parts of the client that old nodes use in another way.
     "stop_does_not_use_up",
     "timeout_does_not_cancel",
     "completion_is_recorded",
     "more_than_one_response",
+    # These use what old nodes cannot serve.
+    "without_using_an_attempt",
+    "stats_count_each_state",
+    "do_not_wait_take_a_ttl",
+    "sees_no_other_queue",
 )
-"""These replace parts of the client that old nodes use in another way."""
 for _module in (test_elections, test_queues, test_semaphores, test_everyday):
     for _name, _test in vars(_module).items():
         if _name.startswith("test_") and not any(part in _name for part in _NEED_NEW_NODES):
