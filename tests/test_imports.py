@@ -28,7 +28,7 @@ LAYERS = {
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("watches", "leases", "access"),
-    "state": ("etcd", "auth"),
+    "state": ("coordination", "etcd", "auth"),
 }
 """Folder -> the folders in it, from the top down."""
 SELF_CONTAINED = {"raft", "rpc"}

@@ -465,9 +465,9 @@ class NodeRuntime:
         peers = self._peers
         try:
             self._cluster.update(now)
-        except belonging.Superseded as error:
+        except belonging.Superseded as reason:
             self.server.admission.end_in(State.STOPPING)
-            raise self._storage.mark_superseded(str(error)) from None
+            raise self._storage.mark_superseded(str(reason)) from None
         if peers.new_addresses:
             peers.record_new_addresses(now)
         role = self._replica.raft.role

@@ -81,7 +81,7 @@ ACCESS = [
     ),
     _mutant(
         "a write overtakes one that was checked before rights changed",
-        *(_STREAMS, "StreamRequests._write", "and self._open_writes:", "and False:"),
+        *("api/native/write_order.py", "WriteOrder.admit", "and self._open_writes:", "and False:"),
         _TEST_GUARD,
     ),
     _mutant(

@@ -7,7 +7,39 @@ from tests.mutants.mutant import Mutant, Patch
 _REQUESTS = "state/etcd/requests.py"
 _TEST_DATA = ("tests/client/keys/test_everyday_data.py",)
 
+_QUEUES, _LOCKS = "state/coordination/queues.py", "state/coordination/locks.py"
+_TEST_WORKERS = ("tests/state/coordination",)
+
 EVERYDAY_DATA = [
+    Mutant(
+        "a repeated operation loses its value",
+        (
+            Patch(
+                "state/machine.py", "StateMachine._apply_in_session", "result = recall(self, operation, result)", "pass"
+            ),
+        ),
+        _TEST_WORKERS,
+    ),
+    Mutant(
+        "a worker settles a job that another lease holds",
+        (Patch("state/coordination/holders.py", "if_held", "lease_of(record) == lease and ", ""),),
+        _TEST_WORKERS,
+    ),
+    Mutant(
+        "a job with a known id is queued again",
+        (Patch(_QUEUES, "put_job", "if store.find(key) is not None:", "if False:"),),
+        _TEST_WORKERS,
+    ),
+    Mutant(
+        "a reader passes a waiting writer",
+        (Patch(_LOCKS, "lock_shared", "name + HOLDERS, name + QUEUE)", "name + HOLDERS)"),),
+        _TEST_WORKERS,
+    ),
+    Mutant(
+        "a plain write to a queue's key leaves its index stale",
+        (Patch("state/store.py", "Store.execute", "if has_detached or IN_QUEUES", "if has_detached and IN_QUEUES"),),
+        _TEST_WORKERS,
+    ),
     Mutant(
         "an increment needs no right to read",
         (Patch("protocol/operations.py", "", "Needs.READ_WRITE, version=5", "Needs.WRITE, version=5"),),

@@ -160,7 +160,7 @@ IN_STREAMS = {
 
 
 def test_every_kind_of_request_in_a_stream_is_known():
-    others = {"id", "message", "auth_revision", "is_anonymous", "sender"}
+    others = {"id", "message", "read", "auth_revision", "is_anonymous", "sender"}
     assert {field.name for field in wire.ClientRequest.DESCRIPTOR.fields} == {*OF_MEMBERS, *IN_STREAMS, *others}
 
 
@@ -175,7 +175,29 @@ def test_request_in_a_stream_needs_rights(ask, field):
     assert ask(path, request, "alice").startswith("permission denied") == (field in OF_MEMBERS)
 
 
-@pytest.mark.parametrize("method", CALLS)
+@pytest.mark.parametrize("read", wire.Read.values())
+def test_each_kind_of_read_needs_rights(ask, read):
+    request = wire.ClientRequest(id=1, get=[KEY], read=read)
+    assert ask("/RaftNode/ServeClientStream", request, "bob").startswith("permission denied")
+    assert ask("/RaftNode/ServeClientStream", request, "alice") == ""
+
+
+ONLY_IN_STREAMS = [
+    ("Queues", wire.QueuesRequest(name=b"a/queue")),
+    ("Wait", wire.WaitRequest(name=b"a/queue")),
+    ("Wait", wire.WaitRequest(name=b"a/lock", lease=7)),
+    ("Wait", wire.WaitRequest(name=b"a/semaphore", lease=7, is_shared=True)),
+]
+
+
+@pytest.mark.parametrize(("method", "message"), ONLY_IN_STREAMS)
+def test_method_that_only_streams_have_needs_rights(ask, method, message):
+    request = wire.ClientRequest(id=1, call=method, message=message.SerializeToString())
+    assert ask("/RaftNode/ServeClientStream", request, "bob").startswith("permission denied")
+    assert ask("/RaftNode/ServeClientStream", request, "alice") == ""
+
+
+@pytest.mark.parametrize("method", sorted(CALLS.keys() - dict(ONLY_IN_STREAMS).keys()))
 def test_method_has_the_same_permission_check_in_a_stream(ask, method):
     (path,) = [path for path in NEEDS if path.endswith(f"/{method}")]
     message = ALLOWED.get(path, rpc.StatusRequest())
