@@ -21,8 +21,9 @@ _GROWTH = (0.3, 0.6, 1.2, 2.4, 4.8)
 """The length of a sync or pause at each stage, in steps. The last is too long for the longest timeout, so a majority is
 spared it."""
 _WRITES_IN_STAGE = 4
-_QUIET = 140
-"""In how many steps the longest timeout has to return to the configured one."""
+_QUIET = 160
+"""In how many steps the longest timeout has to return to twice the configured one. It needs up to 140 on its own
+clock, which may be slow: the period of the last delay (48), and one for each halving (48, 24 and 20)."""
 _GIVE_UP = 100
 """After how many steps a write fails."""
 
@@ -61,12 +62,15 @@ class Sickness:
                 self._write()
         term = self._term()
         seconds = median(self._write() for _ in range(5))
-        if self._term() > term + 1:
+        # Of two members, each majority has the sick one. After a hand-over, its syncs for a snapshot may outlast the
+        # longest timeout, and the new leader has to be elected again.
+        if self._term() > term + (2 if len(voters) == 2 else 1):
             raise Violation(f"the leadership flaps under growing {what} of {who}: terms {term} to {self._term()}")
         if len(sick) == 1 and len(voters) >= 3 and seconds > 1.5 * self._step:
             raise Violation(f"under growing {what} of {who}, a write takes {seconds:.3g} s")
         self._world.tell("faults", f"{what} of {who} are over")
         self._impose(what, sick, 0.0)
+        self._world.run(max(self._world.now, *(member.busy_until for member in sick)))  # a round that has begun
 
     def check_failover(self) -> None:
         """Call this when the clients have finished. Raises Violation."""
