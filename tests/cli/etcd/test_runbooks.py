@@ -231,6 +231,31 @@ def test_lose_a_majority(site):
 
 
 @pytest.mark.parametrize("site", ["raftkv"], indirect=True)
+def test_old_members_exit_beside_a_forced_one_with_tls_and_users_and_return_without_their_data(site):
+    a, b, c = cluster = [Member(site, name) for name in "abc"]
+    authority = Authority(site.machine.directory)
+    files = authority.issue("member")
+    tls = f"--peer-cert-file={files.cert}", f"--peer-key-file={files.key}", f"--peer-trusted-ca-file={authority.ca}"
+    tls += ("--peer-client-cert-auth",)
+    for each in cluster:
+        each.peer = each.peer.replace("http:", "https:")
+    for each in cluster:
+        each.start(cluster, *tls)
+    for words in ("put key value", "user add root:secret", "user grant-role root root", "auth enable"):
+        a.ctl(*words.split())
+    site.machine.environment["ETCDCTL_USER"] = "root:secret"
+    assert [each.get("key") for each in cluster] == [["value"]] * 3
+    for each in cluster:
+        each.program.kill()
+    a.start(cluster, *tls, "--force-new-cluster").ctl("put", "key", "forced")
+    for each in [b.start(cluster, *tls), c.start(cluster, *tls)]:
+        assert "gives way to cluster" in each.exits()
+    b.wipe()
+    a.add(b)
+    assert b.join([a, b], *tls).get("key") == ["forced"]
+
+
+@pytest.mark.parametrize("site", ["raftkv"], indirect=True)
 def test_force_new_cluster_that_is_left_in_the_unit_keeps_the_members(site):
     [a], b = site.cluster("a"), Member(site, "b")
     a.stop()
@@ -276,6 +301,31 @@ def test_restore_each_member(site):
     assert c.start(cluster).get("key") == ["new"]
     a.stop()
     c.ctl("put", "key", "with the vote of c")
+
+
+@pytest.mark.parametrize("site", ["raftkv"], indirect=True)
+def test_same_restore_twice_machine_by_machine_is_not_undone(site):
+    a, *_ = cluster = site.cluster("abc")
+    a.ctl("snapshot", "save", "saved.db")
+
+    def restore(member):
+        member.program.kill()
+        shutil.rmtree(member.directory.with_suffix(".old"), ignore_errors=True)
+        site.restore(member, f"--name={member.name}", f"--initial-advertise-peer-urls={member.peer}", listed(cluster))
+
+    for each in cluster:
+        restore(each)
+    for each in cluster:
+        each.start(cluster)
+    a.ctl("put", "key", "to be undone")
+    assert [each.get("key") for each in cluster] == [["to be undone"]] * 3
+    restore(a)
+    a.start(cluster)
+    wait_until(lambda: "comes from another restore" in a.program.output, "it refuses the first restore's leader")
+    for each in cluster[1:]:
+        restore(each)
+        each.start(cluster)
+    assert [each.get("key") for each in cluster] == [["value"]] * 3
 
 
 def test_restore_one_member_with_a_higher_revision(site):
