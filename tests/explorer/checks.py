@@ -28,12 +28,13 @@ _NEW_DIRECTORY = ("directory aside", "move the folder", "empty directory", "new 
 def step(site: Site, move: str) -> None:
     """Make the move, and apply checks 1, 2 and 4. Raises Violation."""
     verb, served, copies = move.split()[0], bool(site.leaders), _kept(site)
+    is_blind = _leader_removes_itself_between_cut_links(site, move)
     moves.make(site, move)
     writers = _acknowledging(site)
     for one, other in permutations(writers, 2):
         if origin_of(one.machine.cluster) == origin_of(other.machine.cluster) and _reaches(site, one, other):
             raise Violation(f"1: both {one.machine.name} and {other.machine.name} acknowledge writes")
-    if served and not writers and verb in moves.ASKS_THE_CLUSTER:
+    if served and not writers and verb in moves.ASKS_THE_CLUSTER and not is_blind:
         raise Violation("2: the cluster has accepted the move, and serves no more")
     if verb != "wipe" and (lost := (copies & site.acknowledged.keys()) - _kept(site)):
         raise Violation(f"4: no directory has the write {min(lost).decode()} any more")
@@ -45,6 +46,14 @@ def step(site: Site, move: str) -> None:
         own = {key for key, cluster in site.acknowledged.items() if cluster == directory.cluster}
         if directory.cluster != site.restored_id and (hidden := own - directory.writes()):
             raise Violation(f"4: {leader.machine.name} serves without its cluster's write {min(hidden).decode()}")
+
+
+def _leader_removes_itself_between_cut_links(site: Site, move: str) -> bool:
+    """A leader knows only its own links. The manual says to transfer the leadership first, as `leave` does."""
+    if not site.leaders or move != f"remove {site.leaders[0].machine.name}":
+        return False
+    followers = {each.machine.name for each in _members(site, site.leaders[0])} - {site.leaders[0].machine.name}
+    return any(link <= followers for link in site.cut)
 
 
 def _kept(site: Site) -> set[bytes]:
@@ -138,6 +147,7 @@ def _begin_anew(site: Site, founders: list[Machine]) -> None:
         for machine in founders:
             machine.is_existing = False
     _start(site, founders)
+    site.settle()
     if not site.leaders:
         raise Violation("3: no member has data, and yet the founders form no cluster")
 

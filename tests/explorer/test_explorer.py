@@ -19,7 +19,7 @@ def _quiet():
 
 
 def play(program, moves, size=3):
-    return Setting(program, size).play(["start a b c", *moves.split(", ")])
+    return Setting(program, size).play(["start a b c", *filter(None, moves.split(", "))])
 
 
 def leading(site):
@@ -81,6 +81,14 @@ def test_forced_member_gives_way_to_the_cluster_that_has_removed_it_meanwhile():
     site = play("node", "cut a, remove a, force a, heal")
     assert site["a"].directory.superseded
     assert leading(site) in ("b", "c")
+
+
+def test_leader_does_not_leave_members_that_reach_only_it():
+    site = play("node", "")
+    leader = leading(site)
+    for move in f"cut {' '.join(sorted(set('abc') - {leader}))}", f"leave {leader}":
+        checks.step(site, move)
+    assert len(site.leaders[0].raft.configuration.voters) == 3
 
 
 def test_copy_at_the_address_of_an_added_member_stops_nobody():
