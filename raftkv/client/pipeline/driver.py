@@ -95,6 +95,10 @@ class Driver:
         self.waits: dict[int, Callable[[int], None]] = {}
         """Token -> the function that gets the revision of the `Wakeup` (raft.proto), or 0 if the stream ends. It must
         not block. Any thread may add and remove items."""
+        self._ended_together = 0
+        """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
+        self._waking_loop: asyncio.AbstractEventLoop | None = None
+        """An event loop that will wake the worker in its next iteration."""
         self._responded_at = 0.0
         self._closes_when_idle = False
         self._closing: PendingCall | None = None
@@ -104,19 +108,28 @@ class Driver:
 
     # ---- for callers: from any thread, at any moment -----------------------------------------------------------------
 
-    def submit(self, call: PendingCall) -> None:
-        """Begin the call. Raises NotApplied."""
+    def submit(self, call: PendingCall, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        """Begin the call. Raises NotApplied. With the running `loop`, it shares a request with the calls that other
+        tasks make in this iteration."""
         if refusal := self.worker.refusal():
             raise call.error(*refusal)
         self._inbox.append(call)
         if call.kind not in self._responses_due or len(self._inbox) == MIN_CALLS:
             try:
-                self.worker.wake()
+                if loop is None or not self.worker.is_running:
+                    self.worker.wake()
+                elif self._waking_loop is not loop:
+                    self._waking_loop = loop
+                    loop.call_soon(self._wake_worker)
             except RuntimeError as error:  # the system cannot start a thread
                 if call.claim():
                     raise call.error("RESOURCE_EXHAUSTED", str(error)) from None
         if self.worker.is_closed and call.claim():  # closed meanwhile: no thread reads the inbox any more
             raise call.error(*CLOSED)
+
+    def _wake_worker(self) -> None:
+        self._waking_loop = None
+        self.worker.wake()
 
     def run(self, call: PendingCall) -> Any:
         """Submit the call, block until it has ended, and return its result."""
@@ -140,7 +153,7 @@ class Driver:
         """`run` for a task."""
         call.future = call.future or asyncio.get_running_loop().create_future()
         try:
-            self.submit(call)
+            self.submit(call, call.future.get_loop() if self._ended_together > 1 else None)
             await call.future
         except BaseException:  # the task was cancelled
             self.abandon(call)
@@ -397,6 +410,7 @@ class Driver:
             yield
             finished, self._session.finished = self._session.finished, []
         if finished:
+            self._ended_together = len(finished)
             notify(finished)
             publish()
 
