@@ -105,8 +105,7 @@ class _PendingAppend(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _AppendStream(_Call):
-    has_entries: bool = False
-    """True: the stream carries entries. False: it carries heartbeats."""
+    path: _Path = field(kw_only=True)
     term: int = 0
     """That of the last request."""
     pending: deque[_PendingAppend] = field(default_factory=deque)
@@ -116,12 +115,13 @@ class _AppendStream(_Call):
     """The status with which it ended. Guarded by the sender's lock."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Path:
     """Records whether requests reach the peer. There are two paths: one for requests with entries, and one for all
     other requests. Guarded by the sender's lock."""
 
     timeout: SilenceTimeout
+    appends: _AppendStream | None = None
     interruptions: int = 0
     """Counts failures. If requests that were sent before the last counted failure fail too, that is ignored: the cause
     is most likely the same."""
@@ -169,10 +169,10 @@ class PeerSender:
         self._report_unreachable = unreachable
         self._note = note
         self._fail = fail
-        self._paths = {has_entries: _Path(SilenceTimeout(limits.timeout)) for has_entries in (True, False)}
-        """True: the path for entries. False: the one for all other requests."""
-        self._streams: dict[bool, _AppendStream] = {}
-        """True: the stream for entries. False: the one for heartbeats."""
+        self._entries = _Path(SilenceTimeout(limits.timeout))
+        self._heartbeats = _Path(SilenceTimeout(limits.timeout))
+        """Votes and single calls count for this path too."""
+        self._paths = self._entries, self._heartbeats
         self._lock = threading.Lock()  # guards `_calls`, `_closed`, and the fields of paths and streams that say so
         self._calls: set[_Call] = set()
         """The single calls that have no response yet."""
@@ -200,32 +200,32 @@ class PeerSender:
     @property
     def is_connected(self) -> bool:
         """Whether the peer responds to this member's pings or requests. Safe from any thread."""
-        return self._control.is_connected or (self.is_reachable and bool(self._streams))
+        return self._control.is_connected or (self.is_reachable and bool(self._streams()))
 
     @property
     def is_refused(self) -> bool:
-        return any(path.is_refused for path in self._paths.values())
+        return any(path.is_refused for path in self._paths)
 
     @property
     def is_paused(self) -> bool:
         """Whether nothing is sent now because the peer could not be reached a moment ago."""
-        return self._clock() < self._paths[False].paused_until
+        return self._clock() < self._heartbeats.paused_until
 
     @property
     def is_reachable(self) -> bool:
         """Whether the peer has responded, and no request has failed since. Safe from any thread."""
-        return self.has_responded and not any(path.failure for path in self._paths.values())
+        return self.has_responded and not any(path.failure for path in self._paths)
 
     @property
     def failures(self) -> int:
         """How often requests have failed; those that were lost with the same connection count once. Safe from any
         thread."""
-        return sum(path.interruptions for path in self._paths.values())
+        return sum(path.interruptions for path in self._paths)
 
     def resume(self) -> None:
         """End the pause after a failure, since the peer has been heard from."""
         with self._lock:
-            for path in self._paths.values():
+            for path in self._paths:
                 path.paused_until = 0.0
 
     def update_identity(self, membership: Membership) -> None:
@@ -252,18 +252,21 @@ class PeerSender:
         )
         self._control.ping(claim)
         self._abandon_entries_before(term)
-        for has_entries in (True, False):
-            if has_entries not in self._streams and self._control.is_connected:
-                self._open_stream(has_entries)
+        for path in self._paths:
+            if path.appends is None and self._control.is_connected:
+                self._open_stream(path)
 
     def close(self) -> None:
         """Cancel all requests. Call this after the last `send`."""
         with self._lock:
             self._closed = True
-            in_flight = [*self._streams.values(), *self._calls]
+            in_flight = [*self._streams(), *self._calls]
         for each in in_flight:
             each.cancel()
         self._control.cancel()
+
+    def _streams(self) -> list[_AppendStream]:
+        return [appends for appends in (self._entries.appends, self._heartbeats.appends) if appends is not None]
 
     def _connect(self, method: str, received: Callable[[bytes], None], ended: Ended, silence_s: float) -> TimedStream:
         limits = self._limits
@@ -274,7 +277,7 @@ class PeerSender:
 
     def _send_call(self, method: str, reply_type: type[WireReply], data: bytes) -> None:
         """Send a request on a new connection."""
-        path = self._paths[False]
+        path = self._heartbeats
         with self._lock:
             if len(self._calls) >= _MAX_CALLS:
                 return
@@ -285,29 +288,28 @@ class PeerSender:
         call.stream.send(data)
 
     def _send_append(self, request: AppendEntries) -> None:
-        has_entries, now = bool(request.entries), self._clock()
+        path, now = self._entries if request.entries else self._heartbeats, self._clock()
+        own_path = path
         self._abandon_entries_before(request.term)
         if request.is_notice:
             # It goes with the entries, unless it would be the first request of that stream, which shows the purpose.
             # The thread that reads entries also applies them, which saves a switch of threads.
-            entries = self._streams.get(True)
-            has_entries = entries is not None and entries.term > 0
-        path = self._paths[has_entries]
-        interruption = path.interruptions
-        appends = self._streams.get(has_entries)
+            entries = self._entries.appends
+            path = self._entries if entries is not None and entries.term > 0 else self._heartbeats
+        interruption, appends = path.interruptions, path.appends
         # If heartbeats or calls fail, no stream for entries is opened. If only entries fail, heartbeats go on.
-        is_paused = now < path.paused_until or now < self._paths[False].paused_until
-        if appends is None and not is_paused and has_entries == bool(request.entries):
-            appends = self._open_stream(has_entries)
-            if path.interruptions and not path.paused_until and True not in self._streams:
-                self._open_stream(has_entries=True)  # a member that is back lacks entries: the handshakes overlap
+        is_paused = now < path.paused_until or now < self._heartbeats.paused_until
+        if appends is None and not is_paused and path is own_path:
+            appends = self._open_stream(path)
+            if path.interruptions and not path.paused_until and self._entries.appends is None:
+                self._open_stream(self._entries)  # a member that is back lacks entries: the handshakes overlap
         if appends is None or appends.stream is None:
             if request.entries:
                 self._report_unreachable(self._peer)  # else the leader would wait for a reply to the dropped request
             return
         if request.entries and 0 < self.state_version < STATE_VERSION and self.state_version < self._needed_version():
             # The previous release would skip an operation that it does not know, and its state would differ.
-            self._interrupted(True, RpcError(StatusCode.FAILED_PRECONDITION, _LACKS_OPERATIONS), interruption)
+            self._interrupted(self._entries, RpcError(StatusCode.FAILED_PRECONDITION, _LACKS_OPERATIONS), interruption)
             return
         data = encode_request(request, self._encoded_identity)
         with self._lock:
@@ -322,18 +324,18 @@ class PeerSender:
             appends.stream.silence_s = path.timeout.seconds
             appends.stream.send(data)
         else:
-            self._interrupted(has_entries, ended, interruption)
+            self._interrupted(path, ended, interruption)
 
-    def _open_stream(self, has_entries: bool) -> _AppendStream:
-        appends = self._streams[has_entries] = _AppendStream(has_entries=has_entries)
+    def _open_stream(self, path: _Path) -> _AppendStream:
+        appends = path.appends = _AppendStream(path=path)
         received, ended = partial(self._on_append_reply, appends), partial(self._stream_ended, appends)
-        appends.stream = self._connect(APPEND_ENTRIES_STREAM, received, ended, self._paths[has_entries].timeout.seconds)
+        appends.stream = self._connect(APPEND_ENTRIES_STREAM, received, ended, path.timeout.seconds)
         return appends
 
     def _abandon_entries_before(self, term: int) -> None:
         """End the stream for entries if it still carries some of an earlier term. On a thin link, they would delay
         those of this term for long, only to be rejected."""
-        appends = self._streams.get(True)
+        appends = self._entries.appends
         if appends is None or appends.term >= term or not appends.pending:
             return
         with self._lock:
@@ -342,8 +344,8 @@ class PeerSender:
         appends.cancel()
 
     def _forget(self, appends: _AppendStream) -> None:
-        if self._streams.get(appends.has_entries) is appends:
-            del self._streams[appends.has_entries]
+        if appends.path.appends is appends:
+            appends.path.appends = None
 
     # ---- called by the threads of streams ----------------------------------------------------------------------------
 
@@ -357,17 +359,17 @@ class PeerSender:
 
     def _control_connected(self) -> None:
         """End the pause after a failure. A follower would otherwise keep it until its next election."""
-        if self._paths[False].failure == _UNREACHABLE:
-            self._recover(has_entries=False)
+        if self._heartbeats.failure == _UNREACHABLE:
+            self._recover(self._heartbeats)
 
     def _control_broken(self, status: RpcError, has_lost_requests: bool) -> None:
         # If the peer's machine has failed, an idle stream would not notice that before it is needed.
         idle_since = self._clock() - self._limits.timeout
-        for appends in [*self._streams.values()]:
+        for appends in self._streams():
             if appends.sent_at < idle_since and not appends.pending:
                 appends.cancel()
         if has_lost_requests:
-            self._interrupted(False, status, self._paths[False].interruptions)
+            self._interrupted(self._heartbeats, status, self._heartbeats.interruptions)
 
     def _on_call_reply(self, call: _Call, reply_type: type[WireReply], data: bytes) -> None:
         try:
@@ -382,7 +384,7 @@ class PeerSender:
 
     def _call_ended(self, call: _Call, status: RpcError) -> None:
         if self._end_call(call):
-            self._interrupted(False, status, call.interruption, call.sent_at)
+            self._interrupted(self._heartbeats, status, call.interruption, call.sent_at)
 
     def _end_call(self, call: _Call) -> bool:
         """Returns whether the call was still waiting for its reply."""
@@ -405,13 +407,13 @@ class PeerSender:
             self.received_bytes += len(data)
             sent_at, size = appends.pending.popleft()
             previous, appends.replied_at = appends.replied_at, now
-            self._paths[appends.has_entries].timeout.replied(now - max(sent_at, previous), now)
-        if appends.has_entries:
+            appends.path.timeout.replied(now - max(sent_at, previous), now)
+        if appends.path is self._entries:
             self.link.add_request(size, sent_at, previous, now)
         else:
             self.round_trips.add(now - sent_at)
         self.state_version = reply.state_version
-        self._take_reply(reply, appends.has_entries)
+        self._take_reply(reply, appends.path)
 
     def _stream_ended(self, appends: _AppendStream, status: RpcError) -> None:
         with self._lock:
@@ -420,27 +422,26 @@ class PeerSender:
             appends.pending.clear()
             self._forget(appends)
         if due_since is not None:
-            self._interrupted(appends.has_entries, status, appends.interruption, due_since)
+            self._interrupted(appends.path, status, appends.interruption, due_since)
 
-    def _take_reply(self, message: WireReply, has_entries: bool = False) -> None:
-        reply = reply_from_wire(message, self._peer, self._me)
-        if not self.has_responded or self._paths[has_entries].failure:
+    def _take_reply(self, message: WireReply, path: _Path | None = None) -> None:
+        reply, path = reply_from_wire(message, self._peer, self._me), path or self._heartbeats
+        if not self.has_responded or path.failure:
             self.has_responded = True
-            self._recover(has_entries)
+            self._recover(path)
         self._replied(reply)
 
-    def _recover(self, has_entries: bool) -> None:
-        path = self._paths[has_entries]
+    def _recover(self, path: _Path) -> None:
         with self._lock:
             had_failed = bool(path.failure)
             if had_failed:
                 path.reset()
-                self._paths[True].reset()  # once heartbeats get through, entries may be sent at once, too
-            is_healthy = not self._paths[False].failure
+                self._entries.reset()  # once heartbeats get through, entries may be sent at once, too
+            is_healthy = not self._heartbeats.failure
         if had_failed and is_healthy:
             self._note(f"{self._name} can be reached again")
 
-    def _interrupted(self, has_entries: bool, status: RpcError, interruption: int, due_since: float = math.inf) -> None:
+    def _interrupted(self, path: _Path, status: RpcError, interruption: int, due_since: float = math.inf) -> None:
         """Handle the failure of requests, for which a reply has been due since `due_since`. Ignore it if they were sent
         before the last failure that was counted."""
         is_refused = status.code in REFUSALS
@@ -451,7 +452,6 @@ class PeerSender:
             failure += f": {status.details}"  # the TLS settings or certificates of the two nodes do not match
         if failure != _UNREACHABLE:
             avoid(self.address)
-        path = self._paths[has_entries]
         with self._lock:
             if self._closed or interruption != path.interruptions:
                 return
@@ -459,11 +459,11 @@ class PeerSender:
             path.timeout.failed(self._clock() - due_since, self._clock())
             path.backoff = min(max(2 * path.backoff, _FIRST_BACKOFF), self._limits.max_backoff)
             path.paused_until = self._clock() + path.backoff
-            is_new_failure = all(failure != each.failure for each in self._paths.values())
+            is_new_failure = all(failure != each.failure for each in self._paths)
             path.failure, path.is_refused = failure, is_refused
-            entries = self._streams.get(True)
+            entries = self._entries.appends
             # The leader would send them again. If they are lost too, their own stream reports that.
-            has_entries_in_flight = not has_entries and entries is not None and bool(entries.pending)
+            has_entries_in_flight = path is self._heartbeats and entries is not None and bool(entries.pending)
         if is_new_failure:
             self._note(f"{self._name} {failure}")
         if not has_entries_in_flight:

@@ -60,7 +60,7 @@ def test_leader_contacts_a_restarted_member_without_waiting_for_its_back_off(new
     members.stop(3)
     sender = leader._peers.senders[3]
     wait_until(lambda: sender.is_paused, "the leader has noticed the stop")
-    for path in sender._paths.values():
+    for path in sender._paths:
         path.paused_until = math.inf
     members.start(3)
     wait_until(lambda: members.nodes[3].status().leader_id == 1, "node 3 follows")

@@ -23,7 +23,7 @@ def upgrade(members: Members, id: int) -> None:
 def trouble(leader: NodeRuntime, peer: int) -> str:
     """What the leader has logged of a peer; empty while the peer can be reached."""
     sender = leader._peers.senders.get(peer)
-    return " ".join(path.failure for path in sender._paths.values()).strip() if sender else ""
+    return " ".join(path.failure for path in sender._paths).strip() if sender else ""
 
 
 def test_members_can_be_upgraded_one_after_the_other(three: Members) -> None:

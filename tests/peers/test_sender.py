@@ -91,7 +91,7 @@ def test_pauses_grow_up_to_the_limit(bench: Bench) -> None:
     for attempt in range(1, 9):
         bench.sender.send(HEARTBEAT)
         bench.wait_for_failures(attempt)
-        pauses.append(bench.sender._paths[False].paused_until - clock.now() - bench.ahead)
+        pauses.append(bench.sender._heartbeats.paused_until - clock.now() - bench.ahead)
         bench.ahead += 2
     assert pauses == pytest.approx([0.05, 0.1, 0.2, 0.4, 0.8, 1, 1, 1], abs=0.05)
 
@@ -208,7 +208,7 @@ def test_stream_without_a_thread_counts_as_failed(
         bench.sender.send(request_)
 
     assert bench.failures == [2]
-    assert bench.sender._paths[bool(request_.entries)].paused_until > clock.now()
+    assert bench.path_of(request_).paused_until > clock.now()
     assert not bench.bugs
 
 

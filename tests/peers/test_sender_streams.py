@@ -72,7 +72,7 @@ def test_malformed_response_counts_as_a_failure(bench: Bench) -> None:
         for count, request in enumerate((HEARTBEAT, BULK, HEARTBEAT, BULK), start=1):
             bench.sender.send(request)
             bench.wait_for_failures(count)
-            assert bench.sender._paths[bool(request.entries)].paused_until > clock.now() + bench.ahead
+            assert bench.path_of(request).paused_until > clock.now() + bench.ahead
             bench.ahead += 2.0
         peer.garbage = False
         bench.send_until_served()
@@ -143,7 +143,7 @@ def test_idle_stream_that_ends_is_replaced_without_a_failure(bench: Bench) -> No
         bench.sender.send(bulk(1))
         wait_until(lambda: len(bench.replies) == 1, "the first response")
         peer.streams[0].cancel()
-        wait_until(lambda: not bench.sender._streams, "the end of the stream")
+        wait_until(lambda: not bench.sender._streams(), "the end of the stream")
         assert not bench.failures
         bench.sender.send(bulk(2))
         wait_until(lambda: len(bench.replies) == 2, "the second response")
@@ -180,10 +180,10 @@ def test_each_lost_stream_is_a_failure(bench: Bench) -> None:
 def test_request_sent_during_a_failure_does_not_count_as_another_failure(bench: Bench) -> None:
     open_stream = bench.sender._open_stream
 
-    def open_as_another_is_lost(has_entries: bool) -> Any:
-        appends = open_stream(has_entries)
-        interruptions = bench.sender._paths[has_entries].interruptions
-        bench.sender._interrupted(has_entries, RpcError(StatusCode.UNAVAILABLE, ""), interruptions)
+    def open_as_another_is_lost(path: Any) -> Any:
+        appends = open_stream(path)
+        interruptions = path.interruptions
+        bench.sender._interrupted(path, RpcError(StatusCode.UNAVAILABLE, ""), interruptions)
         return appends
 
     bench.sender._open_stream = open_as_another_is_lost  # type: ignore[method-assign]

@@ -154,9 +154,12 @@ class Bench:
         """How many requests with this round have got a response."""
         return sum(isinstance(reply, AppendEntriesReply) and reply.round == request.round for reply in self.replies)
 
+    def path_of(self, request: AppendEntries):
+        return self.sender._entries if request.entries else self.sender._heartbeats
+
     @property
     def in_flight(self) -> dict[bool, int]:
-        due = {has_entries: len(stream.pending) for has_entries, stream in list(self.sender._streams.items())}
+        due = {stream.path is self.sender._entries: len(stream.pending) for stream in self.sender._streams()}
         return {True: due.get(True, 0), False: due.get(False, 0) + len(self.sender._calls)}
 
     def send_until_served(self, request: AppendEntries | RequestVote = HEARTBEAT, seconds: float = 10.0) -> None:
