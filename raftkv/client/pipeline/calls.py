@@ -73,7 +73,7 @@ class PendingCall:
     __slots__ = (
         *("code", "key", "value", "expected", "deadline", "kind", "size"),
         *("outcome", "callbacks", "future", "order", "sequence", "was_sent", "in_doubt"),
-        *("_unclaimed", "is_withdrawn"),
+        *("_claim", "is_withdrawn"),
     )
 
     def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float) -> None:
@@ -98,14 +98,15 @@ class PendingCall:
         self.in_doubt = 0
         """The number of attempts that may have had an effect. An attempt counts from when it is sent, until a response
         proves that it had none."""
-        self._unclaimed = True
+        self._claim = [None]
+        """Whoever removes the item has claimed the call. That is atomic, and callers must take no lock."""
         self.is_withdrawn = False
 
     def claim(self) -> bool:
         """Return whether this is the first claim."""
         try:
-            del self._unclaimed  # atomic
-        except AttributeError:
+            self._claim.pop()
+        except IndexError:
             return False
         return True
 
