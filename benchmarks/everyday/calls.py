@@ -94,7 +94,9 @@ def compare(is_chosen: Callable[[str], bool], callers: int, seconds: float) -> i
     async def measure(addresses: Sequence[str], port: int) -> int:
         async with AsyncExitStack() as stack:
             client, *rivals = [await stack.enter_async_context(AsyncClient(addresses)) for _ in range(1 + _RIVALS)]
-            redis = await stack.enter_async_context(Redis(host="127.0.0.1", port=port, max_connections=callers + len(_TEN)))
+            redis = await stack.enter_async_context(
+                Redis(host="127.0.0.1", port=port, max_connections=callers + len(_TEN))
+            )
             await redis.xgroup_create("jobs", "workers", mkstream=True)
             await asyncio.gather(*(each.set(key, "x") for key in _TEN for each in (client, redis, *rivals)))
             print(f"\n| a second, raftkv / Redis | 1 caller | {callers} callers |\n|---|---:|---:|")
