@@ -64,7 +64,10 @@ _CALLS: Final[Mapping[str, Mapping[Kind, str]]] = {
     "/livez/": {Kind.PROBE: "serializable_read"},
     "/readyz/": {Kind.PROBE: "data_corruption serializable_read linearizable_read non_learner"},
     "/debug/": {Kind.PROBE: "vars"},
-    "": {Kind.PROBE: "/ /version /metrics /health /livez /readyz", Kind.LOCAL_READ: "/raft.json /doctor.json"},
+    "": {
+        Kind.PROBE: "/ /version /metrics /health /livez /readyz",
+        Kind.LOCAL_READ: "/raft.json /doctor.json /queues.json",
+    },
 }
 KINDS: Final[Mapping[str, Kind]] = {
     **dict.fromkeys(OF_MEMBERS, Kind.PEER),

@@ -40,6 +40,17 @@ class HeldLock(NamedTuple):
     waiting: int
 
 
+class QueueRow(NamedTuple):
+    """A row of QUEUES: a name, and its `QueueStats`."""
+
+    name: bytes
+    waiting: int
+    running: int
+    delayed: int
+    failed: int
+    oldest_age: float
+
+
 class ExitStatus(int):
     """The exit status of a program that a command has run."""
 
@@ -57,7 +68,7 @@ class Results(NamedTuple):
     revision: int
 
 
-Row = bytes | None | Entry | HeldLock | NodeStatus | ClusterMember
+Row = bytes | None | Entry | HeldLock | QueueRow | NodeStatus | ClusterMember
 Value = str | bytes | None | int | Event | LockHolder | Results | Report | Moment | Sequence[Row]
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
@@ -74,10 +85,7 @@ class TextPrinter:
                 lines = (b"(nil)" if row is None else row for row in value)
                 self._write(b"".join(line + b"\n" for line in lines if isinstance(line, bytes)))
                 self._write(b"".join(_words(row.key, row.value) for row in value if isinstance(row, Entry)))
-                for row in value:
-                    if isinstance(row, HeldLock):
-                        held = f" lease {row.lease} token {row.token} waiting {row.waiting}\n"
-                        self._write(_words(row.name).removesuffix(b"\n") + held.encode())
+                self._write(b"".join(_named(row) for row in value if isinstance(row, HeldLock | QueueRow)))
                 self._status([row for row in value if isinstance(row, NodeStatus)])
                 self._members([row for row in value if isinstance(row, ClusterMember)])
             case Event(key=key, value=None):
@@ -199,9 +207,18 @@ def _words(*given: bytes) -> bytes:
     return to_bytes(" ".join([*words, "(escaped)"] if is_escaped else words) + "\n")
 
 
+def _named(row: HeldLock | QueueRow) -> bytes:
+    if isinstance(row, HeldLock):
+        text = f" lease {row.lease} token {row.token} waiting {row.waiting}"
+    else:
+        text = f" waiting {row.waiting} running {row.running} delayed {row.delayed} failed {row.failed}"
+        text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""  # nodes of 1.0.0 know no age
+    return _words(row.name).removesuffix(b"\n") + text.encode() + b"\n"
+
+
 def _as_json(value: Value | Row) -> Any:
     match value:
-        case Entry() | Event() | HeldLock() | LockHolder() | Results():
+        case Entry() | Event() | HeldLock() | QueueRow() | LockHolder() | Results():
             return {name: _as_json(item) for name, item in value._asdict().items()}
         case list():
             return [_as_json(item) for item in value]

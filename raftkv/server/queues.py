@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from raftkv.protocol.lock_keys import bounds
+from raftkv.protocol.queue_keys import FAILED
 from raftkv.server.access.callers import Caller
-from raftkv.server.access.permissions import permissions_of
+from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.backend import Backend
 from raftkv.server.methods import Respond
 from raftkv.state.machine import StateMachine
@@ -18,19 +22,27 @@ class Queues:
         self._backend = backend
 
     def count(self, request: wire.QueuesRequest, caller: Caller, respond: Respond) -> None:
-        """A `Method`. A follower knows the log time only as of its last entry."""
+        """A `Method`, for the leader."""
+        self._backend.read(partial(self._read, request.name, caller, 0), caller, respond)
 
-        def read(machine: StateMachine) -> wire.QueuesResponse:
-            response, queues = wire.QueuesResponse(), machine.jobs.queues
-            time_ms = max(machine.time_ms, self._backend.host.status().log_time_ms)
-            user = caller.renewed()
-            for names in in_pieces([request.name] if request.name else sorted(queues), machine.pause):
-                for name in names:
-                    if name in queues and not user.denial(permissions_of(wire.QueuesRequest(name=name))):
-                        response.queues.append(_count(machine, name, time_ms))
-            return response
+    def count_own_copy(self, caller: Caller, leader_time_ms: int, respond: Respond) -> None:
+        """Count the jobs of all queues, also without a leader. A follower knows the log time only as of its last entry,
+        so in an idle cluster the ages would stand still without `leader_time_ms`."""
+        self._backend.read(partial(self._read, b"", caller, leader_time_ms), caller, respond, serializable=True)
 
-        self._backend.read(read, caller, respond)
+    def _read(self, only: bytes, caller: Caller, time_ms: int, machine: StateMachine) -> wire.QueuesResponse:
+        response, queues = wire.QueuesResponse(), machine.jobs.queues
+        time_ms = max(time_ms, machine.time_ms, self._backend.host.status().log_time_ms)
+        user = caller.renewed()
+        for names in in_pieces([only] if only else sorted(queues), machine.pause):
+            for name in names:
+                if name in queues and not user.denial(permissions_of(wire.QueuesRequest(name=name))):
+                    queue = _count(machine, name, time_ms)
+                    if queue.failed and user.denial([ReadKeys(*bounds(name + FAILED[:-1]))]):
+                        queue.failed = 0
+                    if queue.failed or queues[name].jobs:
+                        response.queues.append(queue)
+        return response
 
 
 def _count(machine: StateMachine, name: bytes, time_ms: int) -> wire.QueuesResponse.Queue:

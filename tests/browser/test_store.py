@@ -245,6 +245,30 @@ def test_locks_show_who_holds_who_waits_and_how_long_is_left(visit, client, clus
         wait_for_text(page, ".value h3", key)
 
 
+@slow_test
+def test_queues_show_their_jobs_by_state_and_odd_names_stay_text(visit, client):
+    rows = "[...document.querySelector('.queues tbody').rows].map((row) => [...row.cells].map((c) => c.textContent))"
+    mail = client.queue(MARKUP, ttl=600, max_attempts=1)
+    for number in range(6):
+        mail.put(number)
+    mail.take().release(), mail.take().release()
+    client.queue(b"odd\xff\n").put(1, delay=600)
+    with mail.take():
+        page = visit()
+        click(page, "Queues")
+        wait_for_text(page, ".queues", "RETRY name --all")
+        first, second = page.run(rows)
+        assert (first[:5], second) == ([MARKUP, "3", "1", "0", "2"], ["odd\\xff\\x0a", "0", "0", "1", "0", ""])
+        page.wait_for(f"parseInt({rows}[0][5]) >= 2")
+    page.wait_for(f"{rows}[0][2] === '0'")
+    assert page.run("document.querySelectorAll('main :is(img, b, script)').length") == 0
+    for number in range(20):
+        client.queue(f"z{number:02}").put(1)
+    wait_for_text(page, ".queues h3", "22")
+    click(page, "Next", ".queues button")
+    page.wait_for(f"{rows}.map(([name]) => name).join() === 'z18,z19'")
+
+
 @long_test
 def test_doctor_names_a_stopped_member_and_keys_are_shown_without_a_majority(client, cluster, new_page):
     client.set("kept", "1")
@@ -304,6 +328,9 @@ def test_user_sees_only_what_it_may_read(with_users, new_page):
             search(page, "o")
             click(page, "one more")
             wait_for_text(page, ".value pre", "value of one more")
+            root.queue("team/mail").put(1)
+            click(page, "Queues")
+            wait_for_text(page, ".queues", "team/mail")
             click(page, "Locks")
             wait_for_text(page, ".locks", "team/lock")
             click(page, "Log out", "header button")
@@ -315,6 +342,8 @@ def test_user_sees_only_what_it_may_read(with_users, new_page):
             wait_for_text(page, ".locks", "not all readable for bob")
             assert table(page, 0) == []
             assert not any("process" in row[0] for row in table(page, 1) if "not all readable" in row[1])
+        click(page, "Queues")
+        wait_for_text(page, ".queues", "none with jobs that bob may read")
         wait_for_text(page, "#health", "1 of 1 members respond")
         click(page, "Keys")
         click(page, "app/")
@@ -334,10 +363,12 @@ def test_stored_data_pass_the_checks_of_axe_and_fit_a_telephone(visit, client):
         pytest.skip("axe-core is not installed (scripts/install_clients.sh)")
     for value in ("1", "2"):
         client.set("long" * 100, value)
+    client.queue("mail" * 100).put(1)
     with client.lock("nightly"):
         page = visit()
         page.run(AXE.read_text(encoding="utf-8") + "; 0")
-        for control, selector, text in ("long", ".history", "revision"), ("Locks", ".locks", "holds"):
+        tabs = ("long", ".history", "revision"), ("Locks", ".locks", "holds"), ("Queues", ".queues", "mail")
+        for control, selector, text in tabs:
             click(page, control)
             wait_for_text(page, selector, text)
             for width, is_dark in (1366, False), (360, True):

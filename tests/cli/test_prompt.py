@@ -288,7 +288,7 @@ def offered(known, text):
 
 def test_commands_are_offered_first_and_to_help(known):
     assert offered(known, "se") == ["SET", "SETNX"]
-    assert offered(known, "help re") == ["REMOVE"]
+    assert offered(known, "help re") == ["RETRY", "REMOVE"]
     assert len(offered(known, "")) == len(COMMANDS)
     assert offered(known, "nonsense ") == []
 

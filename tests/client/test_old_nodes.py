@@ -5,6 +5,7 @@ from uuid import uuid4
 import pytest
 
 from raftkv import NotApplied, QueueStats
+from raftkv.cli.client import main
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
 from tests.client.coordination import test_elections, test_queues, test_semaphores
@@ -12,6 +13,7 @@ from tests.client.keys import test_everyday
 from tests.client.real_nodes import addresses, client  # noqa: F401
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster
+from tests.support.programs import run_main
 from tests.support.releases import LAST_RELEASE, program_of
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
@@ -63,6 +65,16 @@ def test_calls_that_these_nodes_cannot_serve_say_so(client, key):  # noqa: F811
     for call in (client.queues, client.set_async(key, "", ttl=60).result):
         with pytest.raises(NotApplied, match="upgrade it"):
             call()
+
+
+def test_prompt_counts_and_retries_the_jobs_of_a_named_queue(nodes, client, name):  # noqa: F811
+    queue = client.queue(name, max_attempts=1)
+    queue.put(1)
+    queue.take().release()
+    done = run_main(main, *nodes.addresses, "-c", "QUEUES", f"RETRY {name} --all", f"QUEUES {name}")
+    refusal, *lines = done.out.decode().splitlines()
+    assert refusal.endswith("upgrade them, or use QUEUES name; nothing was read")
+    assert lines == ["1", f"{name} waiting 1 running 0 delayed 0 failed 0"]
 
 
 def test_counter_that_expires_after_the_read_is_never_without_ttl(client, key, monkeypatch):  # noqa: F811

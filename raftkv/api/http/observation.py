@@ -1,4 +1,4 @@
-"""Shows Raft at work: the page / and its data, /raft.json and /doctor.json.
+"""Shows Raft at work: the page / and its data, /raft.json, /doctor.json and /queues.json.
 
 The data are a `Moment`: what can be seen of the cluster at one time (raftkv/view/moment.py). A member that gets a
 request for /raft.json asks the other members for their state. The page reads keys through the JSON gateway.
@@ -7,15 +7,17 @@ request for /raft.json asks the other members for their state. The page reads ke
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 
 from raftkv.api.http.session import HttpCaller, HttpRequest, Response
 from raftkv.protocol.member_call import Done
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
+from raftkv.server.access.callers import Caller
 from raftkv.server.member_calls import call_member
 from raftkv.server.server import Server
 from raftkv.view.document import document, security_headers
@@ -23,6 +25,8 @@ from raftkv.view.observer import Observer, parse_query
 from raftkv.wire import raft_pb2 as wire
 
 _NOT_KEPT: Final = (("Cache-Control", "no-store"), ("X-Content-Type-Options", "nosniff"))
+_LEADER_S: Final = 2.0
+"""How long /queues.json waits for the leader's log time."""
 
 
 class Observation:
@@ -31,24 +35,29 @@ class Observation:
         self._host = server.host
         self._callers = server.callers
         self._run_in_background = server.run_in_background
+        self._queues = server.queues
         self._diagnose = diagnose
         self._observer = Observer(server.directory.client_addresses, self._ask)
         self.close = self._observer.close
-        self.pages = {"/": self._show_page, "/raft.json": self._show_moment, "/doctor.json": self._show_findings}
+        self.pages = {
+            "/": self._show_page,
+            "/raft.json": self._show_moment,
+            "/doctor.json": self._show_findings,
+            "/queues.json": self._show_queues,
+        }
 
     def _show_page(self, _: HttpRequest, response: Response) -> None:
         page, headers = _page(self._host.membership.me)
         response.respond(200, page, "text/html; charset=utf-8", headers)
 
-    def _admit(self, request: HttpRequest, response: Response) -> bool:
-        """While authentication is enabled, the client must log in as a user, as for the RPC `Status`. Returns False if
+    def _admit(self, request: HttpRequest, response: Response) -> Caller | None:
+        """While authentication is enabled, the client must log in as a user, as for the RPC `Status`. Returns None if
         the request has been refused."""
         try:
-            self._callers.identify(HttpCaller(request))
+            return self._callers.identify(HttpCaller(request))
         except RpcError as denied:
             response.respond(401, json.dumps({"error": denied.details}).encode(), headers=_NOT_KEPT)
-            return False
-        return True
+            return None
 
     def _show_findings(self, request: HttpRequest, response: Response) -> None:
         def respond(report: Future[dict[str, Any]]) -> None:
@@ -74,12 +83,41 @@ class Observation:
 
         self._run_in_background(respond)  # `moment` may wait for the other members
 
+    def _show_queues(self, request: HttpRequest, response: Response) -> None:
+        if (caller := self._admit(request, response)) is None:
+            return
+
+        def respond(outcome: Any) -> None:
+            if isinstance(outcome, RpcError):
+                response.respond(503, json.dumps({"error": outcome.details}).encode(), headers=_NOT_KEPT)
+            else:
+                content = {"queues": [*map(_describe_queue, outcome.queues)]}
+                response.respond(200, json.dumps(content, separators=(",", ":")).encode(), headers=_NOT_KEPT)
+
+        def respond_later(outcome: object) -> None:
+            self._run_in_background(partial(respond, outcome))  # not under the replica's lock
+
+        def count(status_of_leader: bytes = b"", _: RpcError | None = None) -> None:
+            time_ms = wire.StatusReply.FromString(status_of_leader).log_time_ms
+            self._queues.count_own_copy(caller, time_ms, respond_later)
+
+        leader = self._host.status().leader_id
+        if leader != self._host.membership.me and (address := self._host.membership.address_of(leader)):
+            call_member(self._host, address, "Status", wire.StatusRequest(), count, _LEADER_S)
+        else:
+            count()
+
     def _ask(self, member: int, address: str, request: wire.StatusRequest, done: Done) -> Callable[[], object]:
         if member == self._host.membership.me:
             done(wire.StatusReply(view=self._host.view(request.view)).SerializeToString(), RpcError(StatusCode.OK, ""))
             return lambda: None
         address = self._host.membership.address_of(member) or address
         return call_member(self._host, address, "Status", request, done).cancel
+
+
+def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:
+    counts = {state: getattr(queue, state) for state in ("waiting", "running", "delayed", "failed")}
+    return {"name": b64encode(queue.name).decode(), **counts, "oldest_age": queue.oldest_age_ms / 1000}
 
 
 @cache

@@ -67,6 +67,7 @@ class ClusterCalls:
             revision=counts.revision,
             serving=status.serving,
             lease_wait_ms=status.lease_wait_ms,
+            log_time_ms=status.log_time_ms,
             log_syncs=status.log_syncs,
             first_log_index=status.first_log_index,
             snapshot_index=status.snapshot_index,

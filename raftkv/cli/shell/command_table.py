@@ -24,6 +24,7 @@ from raftkv.cli.commands.leases import lease, put
 from raftkv.cli.commands.locks import elect, lock, locks
 from raftkv.cli.commands.options import Options, lease_id, number, seconds, split_program, take_options
 from raftkv.cli.commands.programs import Held
+from raftkv.cli.commands.queues import FAILED_SHOWN, failed, queues, retry
 from raftkv.cli.commands.transactions import CONDITIONS, OPERATIONS, transact
 from raftkv.cli.commands.users import AUTH_ACTIONS, ROLE_ACTIONS, USER_ACTIONS, add_password, authentication, role, user
 from raftkv.cli.responses import TransientLine, Value, shown_keys
@@ -260,6 +261,16 @@ COMMANDS: Final = {
             options={"ttl": number, "timeout": seconds},
             runs_program=True,
             waits_for="another client has won the election",
+        ),
+        Command("QUEUES [name]", "how many jobs wait, run, are delayed and have failed", queues, (0, 1)),
+        Command("FAILED name [--limit N]", "the failed jobs of a queue", failed, (1, 1), options={"limit": number}),
+        Command(
+            "RETRY name [id ...] [--all]",
+            "put these failed jobs, or with --all each, back into the queue; how many",
+            retry,
+            (1, sys.maxsize),
+            changes=True,
+            options={"all": None},
         ),
         Command("STATUS", "what each member says of itself", Client.status, (0, 0)),
         Command(
@@ -527,6 +538,8 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"the value of {shown(first)} ends in a blank, since it is the rest of the line as it stands"
     if name == "GET" and value is None and first.endswith(";"):
         return f"the key that was looked for is {shown(first)}, with the semicolon"
+    if name == "FAILED" and isinstance(value, list) and len(value) == FAILED_SHOWN and not request.options:
+        return f"FAILED shows at most {FAILED_SHOWN} jobs, unless --limit N is given"
     if name == "STATUS" and isinstance(value, list):
         rows = [row for row in value if isinstance(row, NodeStatus) and row.role == "unreachable"]
         return f"unreachable: {', '.join(dict.fromkeys(row.error for row in rows))}" if rows else ""

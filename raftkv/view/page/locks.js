@@ -3,7 +3,7 @@
 "use strict";
 (() => {
   const { element, setText, redraw, store } = raft;
-  const PAGE_ROWS = 20;
+  const { makeTable, pageOf, short } = store;
   const SEARCHED_AT_ONCE = 100; // leases in one update, besides those that are shown
   const CALLS_AT_ONCE = 3; // a browser has six connections, which the picture of the cluster needs too
   const LINE_MAX = 20;
@@ -65,27 +65,10 @@
 
   // ---- drawing -------------------------------------------------------------------------------------------------------
 
-  const makeTable = (title, columns) => {
-    const turn = (pages) => () => ((table.page += pages), store.refresh());
-    const button = (text, pages) => element("button", { type: "button", class: "link", onclick: turn(pages) }, text);
-    const table = { page: 0, note: element("span", { class: "scale" }), body: element("tbody"), back: button("‹ Previous", -1), forth: button("Next ›", 1) };
-    table.pager = element("p", { class: "pager", hidden: true }, table.back, table.forth);
-    table.grid = element("table", {}, element("thead", {}, element("tr", {}, columns.map((text) => element("th", { scope: "col" }, text)))), table.body);
-    table.content = element("div", {}, element("div", { class: "heading" }, element("h3", {}, title, " ", table.note), table.pager), table.grid);
-    return table;
-  };
   const lockTable = makeTable("Locks and elections", ["Name", "Client", "State", "Value", "Time left"]);
   const leaseTable = makeTable("Leases", ["Lease", "Keys", "Time left"]);
 
-  const pageOf = (table, all) => {
-    table.page = Math.max(0, Math.min(table.page, Math.ceil(all.length / PAGE_ROWS) - 1));
-    [table.back.disabled, table.forth.disabled] = [table.page === 0, (table.page + 1) * PAGE_ROWS >= all.length];
-    [table.pager.hidden, table.grid.hidden] = [all.length <= PAGE_ROWS, !all.length];
-    return all.slice(table.page * PAGE_ROWS, (table.page + 1) * PAGE_ROWS);
-  };
-
   const cell = (...content) => element("td", {}, content);
-  const short = (bytes) => store.nameOf(bytes.slice(0, 80)) + (bytes.length > 80 ? "…" : "");
   const timeCell = (id) => element("td", { class: "left", "data-lease": id });
   const processOf = (id) => leases.get(id)?.process;
   const drawProcess = (id) => (processOf(id) ? element("span", { class: "process" }, store.nameOf(processOf(id)), " ") : null);

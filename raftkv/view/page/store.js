@@ -7,6 +7,7 @@
   const REST_FACTOR = 4; // after a slow update the page rests so many times as long, to leave the node to its clients
   const TIMEOUT_MS = 30_000;
   const RIGHTS_KEPT_MS = 5000;
+  const PAGE_ROWS = 20;
   const PERMISSION_DENIED = 7;
   const EVERYTHING = [["\0", null]];
 
@@ -46,14 +47,16 @@
   let update = 0; // the number of the latest update; the calls of earlier ones fail
   class Superseded extends Error {}
 
-  const call = async (path, request) => {
+  const ask = async (path, options) => {
     const own = update;
-    const response = await raft.fetch(`v3/${path}`, { method: "POST", body: JSON.stringify(request), signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const response = await raft.fetch(path, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) });
     const content = await response.json();
     if (own !== update) throw new Superseded();
     if (response.ok) return content;
-    throw Object.assign(new Error(content.message.replace(/^etcdserver: /, "")), { isDenied: content.code === PERMISSION_DENIED });
+    throw Object.assign(new Error((content.message ?? content.error).replace(/^etcdserver: /, "")), { isDenied: content.code === PERMISSION_DENIED });
   };
+
+  const call = (path, request) => ask(`v3/${path}`, { method: "POST", body: JSON.stringify(request) });
 
   /** Reads this node's own copy, which works without a leader too. */
   const read = async (request) => {
@@ -162,17 +165,40 @@
   raft.on("logout", () => admit(false));
   document.addEventListener("visibilitychange", refresh);
 
+  // ---- tables with pages ---------------------------------------------------------------------------------------------
+
+  const makeTable = (title, columns) => {
+    const turn = (pages) => () => ((table.page += pages), refresh());
+    const button = (text, pages) => element("button", { type: "button", class: "link", onclick: turn(pages) }, text);
+    const table = { page: 0, note: element("span", { class: "scale" }), body: element("tbody"), back: button("‹ Previous", -1), forth: button("Next ›", 1) };
+    table.pager = element("p", { class: "pager", hidden: true }, table.back, table.forth);
+    table.grid = element("table", {}, element("thead", {}, element("tr", {}, columns.map((text) => element("th", { scope: "col" }, text)))), table.body);
+    table.content = element("div", {}, element("div", { class: "heading" }, element("h3", {}, title, " ", table.note), table.pager), table.grid);
+    return table;
+  };
+
+  const pageOf = (table, all) => {
+    table.page = Math.max(0, Math.min(table.page, Math.ceil(all.length / PAGE_ROWS) - 1));
+    [table.back.disabled, table.forth.disabled] = [table.page === 0, (table.page + 1) * PAGE_ROWS >= all.length];
+    [table.pager.hidden, table.grid.hidden] = [all.length <= PAGE_ROWS, !all.length];
+    return all.slice(table.page * PAGE_ROWS, (table.page + 1) * PAGE_ROWS);
+  };
+
   raft.store = {
     hex,
     textOf,
     nameOf,
     keyOf,
     endOf,
+    ask,
     call,
     read,
     readRange,
     partsOf,
     refresh,
+    makeTable,
+    pageOf,
+    short: (bytes) => nameOf(bytes.slice(0, 80)) + (bytes.length > 80 ? "…" : ""),
     isLimited: () => readable !== EVERYTHING,
 
     /** A lease's id in hexadecimal, as etcdctl and the keys of locks have it. */

@@ -106,7 +106,7 @@ def test_invalid_query_is_refused_or_ignored(cluster, query):
 
 def test_setting_removes_the_page_and_its_data():
     with RaftCluster(1, {"WEB_PAGE": "off"}) as cluster:
-        for path in ("/", "/raft.json", "/doctor.json"):
+        for path in ("/", "/raft.json", "/doctor.json", "/queues.json"):
             with raises_status(404):
                 get(cluster.nodes[0], path)
 
@@ -119,8 +119,9 @@ def test_data_need_a_user_and_tls_where_clients_do():
         for token in (None, "invented"):
             with raises_status(401):
                 moment(node, token=token, **tls)
-            with raises_status(401):
-                get(node, "/doctor.json", token, **tls)
+            for path in ("/doctor.json", "/queues.json"):
+                with raises_status(401):
+                    get(node, path, token, **tls)
         assert get(node, "/", **tls)[1].startswith(b"<!DOCTYPE html>")
         login = json.dumps({"name": "ann", "password": "secret"}).encode()
         url = f"https://{node.address}/v3/auth/authenticate"
@@ -129,6 +130,27 @@ def test_data_need_a_user_and_tls_where_clients_do():
         wait_until(lambda: states(node, token=token, **tls) == ["up"] * 3, "all members respond to the node")
         report = json.loads(get(node, "/doctor.json", token, **tls)[1])
         assert report["summary"].startswith("3 of 3 members respond")
+        with cluster.client() as client:
+            client.queue("mail").put(1)
+        follower = cluster.followers()[0]
+        wait_until(
+            lambda: any(q["oldest_age"] > 1 for q in queues(follower, token, **tls)), "the leader tells its time"
+        )
+
+
+def queues(node, token=None, **tls):
+    return json.loads(get(node, "/queues.json", token, **tls)[1])["queues"]
+
+
+def test_age_of_a_job_grows_at_a_follower_of_an_idle_cluster_and_is_shown_without_a_leader(cluster):
+    with cluster.client() as client:
+        client.queue(b"\xff").put(1)
+    follower, other = cluster.followers()
+    wait_until(lambda: any(queue["oldest_age"] > 2 for queue in queues(follower)), "the job is two seconds old")
+    cluster.leader().kill()
+    other.kill()
+    [queue] = queues(follower)
+    assert (queue["name"], queue["waiting"], queue["failed"]) == ("/w==", 1, 0)
 
 
 def test_findings_are_those_of_the_command(cluster):

@@ -1,0 +1,80 @@
+"""The commands QUEUES, FAILED and RETRY, for work queues."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final, cast
+
+from raftkv.cli.responses import QueueRow
+from raftkv.cli.words import UsageError
+from raftkv.client.arguments import range_of_prefix
+from raftkv.client.client import Client
+from raftkv.client.coordination.queues import AsyncQueue, QueueStats
+from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
+from raftkv.client.keys.entries import Entry
+from raftkv.protocol.operations import OUTDATED
+from raftkv.protocol.queue_keys import FAILED
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+FAILED_SHOWN: Final = 100
+_PAGE: Final = 5000
+"""How many ids RETRY reads at once."""
+_RETRIED_AT_ONCE: Final = 200
+
+
+def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
+    try:
+        found = client.queues() if name is None else {name: client.queue(name).stats()}
+    except NotApplied as error:
+        if OUTDATED not in str(error):
+            raise
+        reason = "queues can't be listed until all members run this release: upgrade them, or use QUEUES name"
+        raise NotApplied(f"{reason}; {NOT_READ}", error.code) from None
+    return [_row(name, stats) for name, stats in found.items()]
+
+
+def _row(name: bytes, stats: QueueStats) -> QueueRow:
+    return QueueRow(name, stats.waiting, stats.running, stats.delayed, stats.failed, stats.oldest_age)
+
+
+def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:
+    """The key of each entry is the id of a job."""
+    jobs = client.range(prefix=name + FAILED, limit=limit)
+    return [job._replace(key=job.key.removeprefix(name + FAILED)) for job in jobs]
+
+
+def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
+    """Returns how many jobs are back in the queue."""
+    if all == bool(given):
+        raise UsageError("expected RETRY name id ..., or RETRY name --all")
+    queue = client.queue(name)._twin
+    ids = _failed_ids(client, name) if all else [*given]
+    count = 0
+    for first in range(0, len(ids), _RETRIED_AT_ONCE):
+        outcomes = client._portal.run(_retry_together(queue, ids[first : first + _RETRIED_AT_ONCE]))
+        count += outcomes.count(True)
+        for error in outcomes:
+            if isinstance(error, Error) and (count or any(isinstance(each, OutcomeUnknown) for each in outcomes)):
+                consequence = f"at least {count} of {len(ids)} jobs are back in the queue: run it again for the others"
+                raise OutcomeUnknown._because(error._reason, consequence, error.code)
+            if isinstance(error, BaseException):
+                raise error
+    return count
+
+
+async def _retry_together(queue: AsyncQueue[Any], ids: list[bytes]) -> list[bool | BaseException]:
+    """The ids stay bytes, since they need not be UTF-8."""
+    return await asyncio.gather(*[queue.retry(cast(str, id)) for id in ids], return_exceptions=True)
+
+
+def _failed_ids(client: Client, name: bytes) -> list[bytes]:
+    """In the order in which the jobs have failed. All are read first, since a worker may set a job aside again."""
+    start, end = range_of_prefix(name + FAILED)
+    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE)
+    jobs: list[tuple[int, bytes]] = []
+    while True:
+        found = client._portal.run(client._store.range(request))
+        jobs += [(job.mod_revision, job.key.removeprefix(start)) for job in found.kvs]
+        if not found.more:
+            return [id for _, id in sorted(jobs)]
+        request.key = found.kvs[-1].key + b"\0"

@@ -1,0 +1,33 @@
+// Work queues. The node counts their jobs (raftkv/server/queues.py), so the page reads none of their keys.
+"use strict";
+(() => {
+  const { element, setText, store } = raft;
+  const COUNTS = ["waiting", "running", "delayed", "failed"];
+  const table = store.makeTable("Queues", ["Name", "Waiting", "Running", "Delayed", "Failed", "Oldest"]);
+  const advice = element("p", { class: "scale" });
+
+  /** The rows are made only if the names change: a row that is drawn anew loses the selected text. */
+  const draw = (queues) => {
+    const shown = store.pageOf(table, queues);
+    const row = ({ name }) => element("tr", {}, element("th", { scope: "row" }, store.short(atob(name))), [...COUNTS, "oldest"].map(() => element("td")));
+    raft.redraw(table.body, shown.map(({ name }) => name), () => shown.map(row));
+    shown.forEach((queue, n) => {
+      const [, ...cells] = table.body.rows[n].cells;
+      const age = queue.waiting ? store.duration(Math.floor(queue.oldest_age)) : "";
+      [...COUNTS.map((count) => queue[count].toLocaleString()), age].forEach((text, column) => setText(cells[column], text));
+      cells[COUNTS.indexOf("failed")].classList.toggle("failed", queue.failed > 0);
+    });
+    setText(advice, queues.some(({ failed }) => failed) ? "At the prompt, FAILED name lists the failed jobs, and RETRY name --all puts them back." : "");
+  };
+
+  const update = async () => {
+    const { queues } = await store.ask("queues.json");
+    setText(table.note, queues.length ? queues.length.toLocaleString() : `none with jobs${store.isLimited() ? ` that ${raft.user} may read` : ""}`);
+    draw(queues);
+  };
+
+  store.addPanel("Queues", element("div", { class: "queues" }, table.content, advice), update, () => {
+    setText(table.note, "");
+    draw([]);
+  });
+})();

@@ -1,0 +1,114 @@
+"""The commands QUEUES, FAILED and RETRY."""
+
+import re
+
+import pytest
+
+from raftkv import NotApplied, QueueStats
+from raftkv.cli.client import main
+from raftkv.cli.commands import queues
+from raftkv.client.coordination.queues import AsyncQueue
+from raftkv.testing import RaftCluster
+from tests.support.processes import wait_until
+from tests.support.programs import run_main
+
+
+def with_failed(client, name, ids):
+    """A queue whose jobs have failed in this order. The value of each is its id."""
+    queue = client.queue(name, "text", ttl=600, max_attempts=1)
+    for id in ids:
+        queue.put(id, id=id)
+        queue.take().release()
+    return queue
+
+
+@pytest.fixture
+def mail(run, client):
+    return with_failed(client, "mail", ["c", "a", "b"])
+
+
+def test_queues_counts_the_jobs_in_each_state(say, values, client, mail):
+    client.queue("later").put(1, delay=600)
+    for value in "xyz":
+        mail.put(value)
+    with mail.take():
+        wait_until(lambda: mail.stats().oldest_age >= 1, "the oldest job has waited for a second")
+        later, line = say("QUEUES").splitlines()
+        [[row]] = values("QUEUES mail")
+    assert later == "later waiting 0 running 0 delayed 1 failed 0"
+    assert re.fullmatch(r"mail waiting 2 running 1 delayed 0 failed 3 oldest [1-9]\d* s", line)
+    assert row.pop("oldest_age") >= 1
+    assert row == {"name": "mail", "waiting": 2, "running": 1, "delayed": 0, "failed": 3}
+    assert say("QUEUES none") == "none waiting 0 running 0 delayed 0 failed 0\n"
+
+
+def test_odd_names_and_ids_are_escaped_and_can_be_retried(say, client):
+    with_failed(client, "a b", ["x\x1b[2J\ny"])
+    client.put(b"a b/.failed/\xff", "")
+    client.queue("two\nlines").put(1, delay=600)
+    assert say("QUEUES").splitlines() == [
+        "'a b' waiting 0 running 0 delayed 0 failed 2",
+        r"two\nlines (escaped) waiting 0 running 0 delayed 1 failed 0",
+    ]
+    assert say("FAILED 'a b' --limit 1") == "x\\x1b[2J\\ny 'x\\x1b[2J\\ny' (escaped)\n"
+    assert say("RETRY 'a b' --all") == "2\n"
+
+
+def test_failed_lists_ids_and_values_up_to_a_limit(run, say, client, mail):
+    assert say("FAILED mail", "FAILED mail --limit 1", "FAILED none") == "a a\nb b\nc c\na a\n"
+    for future in [client.set_async(f"mail/.failed/{number}", "") for number in range(queues.FAILED_SHOWN)]:
+        future.result()
+    done = run("FAILED", "mail")
+    assert (done.out.count(b"\n"), b"--limit" in done.errors) == (queues.FAILED_SHOWN, True)
+
+
+def test_retry_puts_back_the_named_jobs(say, mail):
+    assert say("RETRY mail b none a", "RETRY mail b") == "2\n0\n"
+    assert ([*mail.failed], mail.count()) == (["c"], 2)
+
+
+def test_retry_of_all_keeps_the_order_of_the_failures(say, mail, monkeypatch):
+    monkeypatch.setattr(queues, "_PAGE", 2)
+    monkeypatch.setattr(queues, "_RETRIED_AT_ONCE", 2)
+    assert say("RETRY mail --all", "RETRY mail --all") == "3\n0\n"
+    for id in "cab":
+        with mail.take(0) as job:
+            assert (job.id, job.value, job.attempts) == (id, id, 1)
+
+
+@pytest.mark.parametrize("line", ["RETRY mail", "RETRY mail a --all", "RETRY --all", "RETRY mail a --al", "QUEUES ''"])
+def test_unclear_line_changes_nothing(refusal, mail, line):
+    assert refusal(line).startswith("ERROR INVALID_ARGUMENT")
+    assert len(mail.failed) == 3
+
+
+def test_retry_that_fails_midway_says_how_far_it_got(refusal, mail, monkeypatch):
+    retry = AsyncQueue.retry
+
+    async def fail_for_c(self, id):
+        if id == b"c":
+            raise NotApplied._because("the store is full", "nothing was done", "RESOURCE_EXHAUSTED")
+        return await retry(self, id)
+
+    monkeypatch.setattr(AsyncQueue, "retry", fail_for_c)
+    line = refusal("RETRY mail --all")
+    assert ("at least 2 of 3 jobs are back" in line, "nothing was done" in line) == (True, False)
+
+
+def test_user_sees_and_retries_only_what_its_rights_allow():
+    with RaftCluster(1, users={"ann": "secret"}) as cluster, cluster.client() as root:
+        for name in ("hidden", "seen", "work", "work2"):
+            with_failed(root, name, ["a"])
+        root.queue("work").put(1, delay=600)
+        root.users.add("bob", "secret")
+        root.users.add_role("some")
+        for prefix in ("seen/", "work/.jobs/", "work/.taken/", "work2/.jobs/", "work2/.taken/"):
+            root.users.allow("some", "read", prefix=prefix)
+        root.users.grant("bob", "some")
+        lines = "QUEUES", "QUEUES hidden", "FAILED work", "RETRY seen a", "RETRY hidden --all"
+        done = run_main(main, cluster.nodes[0].address, "--user", "bob", "--password", "secret", "-c", *lines)
+        seen, work, *refusals = done.out.decode().splitlines()
+        assert seen == "seen waiting 0 running 0 delayed 0 failed 1"
+        assert work == "work waiting 0 running 0 delayed 1 failed 0"
+        assert [line.partition(":")[0] for line in refusals] == ["ERROR PERMISSION_DENIED"] * 4
+        assert root.queue("seen").stats() == QueueStats(failed=1)
