@@ -188,8 +188,9 @@ def _place_of_founder(command: CommandLine, founders: Mapping[int, str], peers: 
 
 
 def _newest(statuses: Collection[wire.StatusReply]) -> wire.StatusReply:
-    """That of the member with the longest log, among those whose cluster no other one succeeds."""
-    ids = {status.cluster_id for status in statuses}
+    """That of the member with the longest log, among those whose cluster no other one succeeds. An id that only
+    empty members pass on may be that of a cluster that is gone."""
+    ids = {status.cluster_id for status in statuses if status.last_log_index}
     current = [status for status in statuses if not any(succeeds(other, status.cluster_id) for other in ids)]
     return max(current, key=lambda status: (status.commit_index, status.last_log_index), default=wire.StatusReply())
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from raftkv.peers.conversion import MalformedMessage, WireRequest
 from raftkv.protocol.addresses import canonical
+from raftkv.protocol.cluster_ids import origin_of
 from raftkv.raft.types import Configuration, is_another_incarnation
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN
@@ -137,9 +138,8 @@ class Membership:
         if claimed in (0, self.me) or (claimed not in self.addresses and not is_of_cluster and not repairs):
             raise MisdirectedRequest(self._unknown_peer(claimed, header))
         if header.recipient and header.recipient != self.me:
-            raise MisdirectedRequest(
-                f"this is {self._here}, not node {header.recipient}: check the order of the addresses"
-            )
+            advice = self._advice_on_kin(header) or ": check the order of the addresses"
+            raise MisdirectedRequest(f"this is {self._here}, not node {header.recipient}{advice}")
         if header.cluster_id and self.cluster_id:
             if header.cluster_id != self.cluster_id:
                 theirs, ours = header.cluster_id.hex()[:8], self.cluster_id.hex()[:8]
@@ -167,10 +167,20 @@ class Membership:
     def _unknown_peer(self, claimed: int, header: wire.Identity) -> str:
         text = f"{self._here} has no peer with id {claimed} in its list of members"
         if not header.joined or header.recipient != self.me or self.cluster_id in (b"", header.cluster_id):
-            return text
+            return text + self._advice_on_kin(header)
         return (
             f"{text}, but that node's cluster ({header.cluster_id.hex()[:8]}) has it as a member; if it has founded a "
             'new one after it lost its directory, see "Two clusters" in the manual'
+        )
+
+    def _advice_on_kin(self, header: wire.Identity) -> str:
+        """Empty unless the request is from another cluster with the same origin."""
+        ours, theirs = self.cluster_id, header.cluster_id
+        if ours == theirs or origin_of(ours) != origin_of(theirs):
+            return ""
+        return (
+            f"; its cluster {ours.hex()[:8]} and the caller's {theirs.hex()[:8]} were made of the same data: if this "
+            'lasts, see "Two clusters" in the manual'
         )
 
     def _require_same_restore(self, sender: int, header: wire.Identity) -> None:

@@ -82,12 +82,18 @@ def _follows(member: Process, leader: Process) -> bool:
     return member is leader or (named and member.raft.leader_id == leader.raft.id)
 
 
+def _voters(member: Process) -> list[str]:
+    return [member.peers.membership.address_of(id) for id in member.raft.configuration.voters]
+
+
 def _reaches(site: Site, one: Process, other: Process) -> bool:
     """Whether the leaders are connected, and one cluster has the other's leader at a voter's address. Otherwise it
-    is like a copy that was made elsewhere."""
+    is like a copy that was made elsewhere. So is a restore of several members on machines that the other has removed.
+    """
     membership = one.peers.membership
-    voters = map(membership.address_of, one.raft.configuration.voters)
-    is_known = other.machine.address in (*voters, *membership.former_peers)
+    if membership.is_restored and not any(each.machine.address in _voters(other) for each in _members(site, one)):
+        return False
+    is_known = other.machine.address in (*_voters(one), *membership.former_peers)
     is_connected = all(
         site.reach(a.machine, b.machine.address) for a in _members(site, one) for b in _members(site, other)
     )

@@ -121,6 +121,8 @@ def _ask(site: Site, verb: str, machine: Machine) -> None:
     id = id_at(leader, machine)
     match verb:
         case "add" | "add-learner":
+            if machine.directory:
+                machine.directory.discards = frozenset()  # the operator asks for this cluster's data
             site.last_id += site.is_etcd
             id = site.last_id if site.is_etcd else machine.id
             _change(site, leader, Add(id, machine.address, is_held=verb == "add-learner"))

@@ -91,6 +91,13 @@ def test_leader_does_not_leave_members_that_reach_only_it():
     assert len(site.leaders[0].raft.configuration.voters) == 3
 
 
+@pytest.mark.parametrize(
+    "moves", ["remove a, remove b, restore b, add b", "remove c, wipe c, add c, start c, remove a, restore a, remove b"]
+)
+def test_logs_lead_back_from_a_restore_on_a_machine_that_was_removed(moves):
+    checks.recover(play("etcd", moves))
+
+
 def test_copy_at_the_address_of_an_added_member_stops_nobody():
     site = play("node", "remove a, restore a, add a")
     assert leading(site) in ("b", "c")
