@@ -19,13 +19,14 @@ from pathlib import Path
 PACKAGE = Path(__file__).resolve().parent.parent / "raftkv"
 LAYERS = {
     "": (
-        *("playground", "testing", "local", "cli", "node", "api", "server", "doctor", "client", "peers"),
+        *("contrib", "playground", "testing", "local", "cli", "node", "api", "server", "doctor", "client", "peers"),
         *("view", "replica"),
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
     "api": ("http", "standard", "native", "etcd"),
     "cli": ("shell", "top", "commands", "etcd", "daemon"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
+    "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("watches", "leases", "access"),
     "state": ("coordination", "etcd", "auth"),

@@ -5,7 +5,6 @@ No error quotes the URL or a part of it, since any part of a mistyped one may be
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -57,8 +56,3 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
                 raise WrongValue("the URL has both a password and the option password_file: leave one out")
             arguments["password"] = unquote(password, errors="surrogateescape")
     return addresses, arguments
-
-
-def without_password(url: str, mask: str = "**") -> str:
-    """The URL for a log."""
-    return re.sub(r"(?s)(://[^:]*:).*@", lambda match: f"{match[1]}{mask}@", url, count=1)

@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from raftkv import AsyncClient, Client, WrongValue
-from raftkv.client.url import parse_url, without_password
+from raftkv.client.url import parse_url
 from tests.support.fake_cluster import FakeCluster
 from tests.support.fake_users import FakeUsers
 
@@ -39,7 +39,6 @@ def test_client_logs_in_with_a_url_from_an_argument_or_the_environment(monkeypat
                 client.set("key", "value")
                 assert client.get("key") == b"value"
                 assert SECRET not in repr(client) + repr(vars(client))
-    assert without_password(url) == f"raftkv://ann:**@{','.join(cluster.addresses)}"
 
 
 @pytest.mark.parametrize(

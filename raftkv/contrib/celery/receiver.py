@@ -1,0 +1,214 @@
+"""Takes and acknowledges the jobs of one kombu connection in a thread, so that the worker never waits for a commit."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeVar
+
+from kombu.utils import json
+
+from raftkv import AsyncClient, AsyncJob, AsyncQueue, AsyncWatch, Error
+from raftkv.contrib.common import LOG, PAUSE_S, is_outage
+
+T = TypeVar("T")
+
+_MOST_TAKES: Final = 32
+_SETTLE_S: Final = 10.0
+"""The longest wait for acknowledgements that are under way."""
+
+
+@dataclass(eq=False)
+class Delivery:
+    queue: str
+    payload: dict[str, Any]
+    job: AsyncJob[str] | None = None
+    """None for a broadcast."""
+    arrived_at: float = field(default_factory=time.monotonic)
+
+    @property
+    def tag(self) -> str:
+        return str(self.payload["properties"]["delivery_tag"])
+
+
+class Receiver:
+    """The connection's thread calls the plain methods, and hands the coroutines to `run` or `start`."""
+
+    def __init__(self, client: AsyncClient, prefix: str, ttl: float) -> None:
+        self._client, self._prefix, self._ttl = client, prefix, ttl
+        self._queues: dict[str, AsyncQueue[str]] = {}
+        self._held: dict[str, Delivery] = {}
+        self._settling: set[asyncio.Task[None]] = set()
+        self._waiting: list[asyncio.Future[None]] = []
+        self._process = os.getpid()
+        self.failure: BaseException | None = None
+        """Why a consumer has ended."""
+        self.bell, self._ringer = socket.socketpair()
+        """Becomes readable when a delivery or a failure arrives."""
+        self._ringer.setblocking(False)
+        self._has_rung = False
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, name="raftkv-celery", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child, which lacks the thread."""
+        return self._process != os.getpid()
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], None]:
+        """Run a consumer. Returns a function that stops it; afterwards it delivers nothing."""
+
+        async def begin() -> asyncio.Task[None]:
+            task = asyncio.create_task(coroutine)
+            task.add_done_callback(self._ended)
+            return task
+
+        async def stop() -> None:
+            task.cancel()
+            await asyncio.wait([task])
+
+        task = self.run(begin())
+        return lambda: self.run(stop())
+
+    def settle(self, tag: str, is_done: bool, count_attempt: bool = True) -> None:
+        """Acknowledge a delivery, or return it to its queue."""
+        self._loop.call_soon_threadsafe(self._settle, tag, is_done, count_attempt)
+
+    def made_room(self) -> None:
+        self._loop.call_soon_threadsafe(self._wake)
+
+    def silence(self) -> None:
+        """Call this when the bell is readable, before looking for deliveries."""
+        self.bell.recv(4096)
+        self._has_rung = False
+
+    def ring(self) -> None:
+        if not self._has_rung:
+            self._has_rung = True
+            self._ringer.send(b"!")
+
+    def close(self) -> None:
+        async def finish() -> None:
+            if self._settling:
+                await asyncio.wait(self._settling, timeout=_SETTLE_S)
+            await self._client.close()
+            if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.wait(tasks)
+
+        self.run(finish())
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        for each in (self._loop, self.bell, self._ringer):
+            each.close()
+
+    async def take(self, name: str, timeout: float | None) -> Delivery | None:
+        if name not in self._queues:
+            self._queues[name] = self._client.queue(f"{self._prefix}queues/{name}", "text", self._ttl)
+        while job := await self._queues[name].take(timeout, through_outages=True):
+            tag = f"{name}/{job.id}"
+            if tag in self._held:  # its lease was lost, but this worker still has the task
+                self._held[tag].job = job
+                continue
+            try:
+                payload = json.loads(job.value)
+                payload["properties"]["delivery_tag"] = tag
+                payload["properties"]["delivery_info"]["redelivered"] = job.attempts > 1
+            except (ValueError, LookupError, TypeError) as error:
+                LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %r", tag, error)
+                await job.release(3600)
+                continue
+            self._held[tag] = Delivery(name, payload, job)
+            return self._held[tag]
+        return None
+
+    async def get(self, name: str) -> Delivery | None:
+        """Take a job without waiting. One that was just requeued is found."""
+        if self._settling:
+            await asyncio.wait(self._settling, timeout=_SETTLE_S)
+        return await self.take(name, 0)
+
+    async def consume(self, name: str, inbox: deque[Delivery], room: Callable[[], float]) -> None:
+        """Only one call waits at an empty queue, so that idle workers get jobs in turn. While there are jobs, more and
+        more are taken at once."""
+
+        async def fetch(timeout: float | None) -> bool:
+            try:
+                delivery = await self.take(name, timeout)
+            except Error:
+                if timeout is None:  # this call outlasts outages
+                    raise
+                return False
+            if delivery is not None:
+                inbox.append(delivery)
+                self.ring()
+            return delivery is not None
+
+        most = 0
+        while True:
+            while (free := room()) < 1:
+                self._waiting.append(self._loop.create_future())
+                await self._waiting[-1]
+            fetches = [fetch(0) for _ in range(int(min(free, most)))] or [fetch(None)]
+            most = min(2 * most or 1, _MOST_TAKES) if all(await asyncio.gather(*fetches)) else 0
+
+    async def watch(self, exchange: str) -> AsyncWatch:
+        return await self._client.watch(f"{self._prefix}broadcasts/{exchange}")
+
+    async def listen(self, name: str, inbox: deque[Delivery], exchange: str, watch: AsyncWatch) -> None:
+        while True:
+            try:
+                async for event in watch:
+                    if event.value:
+                        inbox.append(Delivery(name, json.loads(event.value)))
+                        self.ring()
+            except Error as error:  # the worker was cut off for long, or the cluster was restored
+                if not is_outage(error):
+                    raise
+                LOG.warning("raftkv: broadcasts of %s may have been missed: %s", exchange, error)
+            finally:
+                await watch.close()
+            await asyncio.sleep(PAUSE_S)
+            watch = self._client.watch(f"{self._prefix}broadcasts/{exchange}")
+
+    async def repeat(self, call: Callable[[AsyncClient], Coroutine[Any, Any, object]], seconds: float) -> None:
+        while True:
+            await asyncio.sleep(seconds)
+            with suppress(Error):
+                await call(self._client)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            self.failure = task.exception()
+            self.ring()
+
+    def _wake(self) -> None:
+        while self._waiting:
+            if not (waiter := self._waiting.pop()).done():
+                waiter.set_result(None)
+
+    def _settle(self, tag: str, is_done: bool, count_attempt: bool) -> None:
+        if (delivery := self._held.pop(tag, None)) and delivery.job:
+            task = asyncio.create_task(self._send(delivery.job, is_done, count_attempt))
+            self._settling.add(task)
+            task.add_done_callback(self._settling.discard)
+        self._wake()
+
+    async def _send(self, job: AsyncJob[str], is_done: bool, count_attempt: bool) -> None:
+        try:
+            await (job.ack() if is_done else job.release(count_attempt=count_attempt))
+        except Error as error:
+            if is_done:
+                LOG.warning("raftkv: a task that is done may run again: %s", error)

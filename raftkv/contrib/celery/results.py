@@ -1,0 +1,97 @@
+"""Celery's result backend. Results are keys under `celery/results/`, with `result_expires` as their time to live."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+from celery.backends.base import KeyValueStoreBackend
+
+from raftkv import Absent, Client, Delete, Get, Put
+from raftkv.contrib.celery.calls import call
+from raftkv.contrib.common import is_outage, shared_client
+
+_POLL_S: Final = 0.05
+"""How often `result.get()` reads a result that is not ready."""
+
+
+class Backend(KeyValueStoreBackend):
+    supports_autoexpire = supports_native_join = supports_result_compression = implements_incr = True
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._prefix: bytes = self.app.conf.result_backend_transport_options.get("key_prefix", "celery/").encode()
+        self._prefix += b"results/"
+
+    def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
+        return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
+
+    @property
+    def _client(self) -> Client:
+        return shared_client(self.url)
+
+    def as_uri(self, include_password: bool = False) -> str:
+        return str(self.url) if include_password else re.sub(r"(://[^:]*:).*@", r"\1**@", self.url)
+
+    def exception_safe_to_retry(self, exc: BaseException) -> bool:
+        return is_outage(exc)
+
+    def get(self, key: bytes) -> bytes | None:
+        return call(lambda: self._client.get(self._prefix + key))
+
+    def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        return call(self._client.get_many, [self._prefix + key for key in keys])
+
+    def set(self, key: bytes, value: str | bytes) -> None:
+        call(self._client.set, self._prefix + key, value, self.expires or None)
+
+    def delete(self, key: bytes) -> None:
+        call(self._client.delete, self._prefix + key)
+
+    def expire(self, key: bytes, value: float | None) -> None:
+        call(self._client.expire, self._prefix + key, value or None)
+
+    def wait_for(
+        self, task_id: str, timeout: Any = None, interval: float = 0.5, no_ack: bool = True, on_interval: Any = None
+    ) -> Any:
+        meta = super().wait_for(task_id, timeout, min(interval, _POLL_S), no_ack, on_interval)
+        if on_interval and meta["status"] != "SUCCESS":
+            on_interval()  # raises the error of a failed parent, as with Redis, and not the ChordError that follows
+        return meta
+
+    # Celery's own counter would count a part of a chord twice if its worker dies before the acknowledgement. Here each
+    # part has a key, and the first write of this key also writes the counter, whose version is the count.
+
+    @property
+    def _chord_ttl(self) -> float | None:
+        return getattr(self, "_chord_result_expires", self.expires) or None  # older releases of Celery lack it
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Celery calls this before it sends the last part."""
+        size = self._prefix + self.get_key_for_chord(group_id) + b"/size"
+        call(self._client.set, size, str(chord_size), self._chord_ttl)
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **options: Any) -> None:
+        if not request.group:
+            return
+        chord, ttl = self._prefix + self.get_key_for_chord(request.group), self._chord_ttl
+        part, count, size = chord + b"/part/" + str(request.id).encode(), chord + b"/count", chord + b"/size"
+        if ttl != (self.expires or None):
+            self.expire(self.get_key_for_task(request.id), ttl)
+        reads = [Get(count), Get(size)]
+        writes = [Put(part, "", ttl=ttl), Put(count, "", ttl=ttl)]
+        counts, sizes = call(self._client.transaction, Absent(part), [*writes, *reads], reads).reads
+        if counts and sizes and counts[0].version == int(sizes[0].value):
+            request.chord["chord_size"] = counts[0].version
+            super().on_chord_part_return(request, state, result, **options)
+
+    def _delete_group(self, group_id: str) -> None:
+        """The count goes in the same step. Else a last part that runs again would miss the group, and fail the body."""
+        group, chord = (self._prefix + key(group_id) for key in (self.get_key_for_group, self.get_key_for_chord))
+        call(self._client.transaction, then=[Delete(group), Delete(prefix=chord + b"/")])
+
+    def incr(self, key: bytes) -> int:
+        """Celery calls this only for a chord, whose part has been counted above."""
+        entry = call(self._client.entry, self._prefix + key + b"/count")
+        return entry.version if entry else 0

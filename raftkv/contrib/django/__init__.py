@@ -1,0 +1,15 @@
+"""Django's backends `Cache` and `TaskBackend`. As an installed app, this package adds the command `raftkv_worker`."""
+
+from __future__ import annotations
+
+from raftkv.contrib.django.cache import Cache
+
+__all__ = ["Cache"]
+
+
+def __getattr__(name: str) -> object:
+    if name == "TaskBackend":  # only now, since the cache also serves a Django that has no tasks
+        from raftkv.contrib.django.task_backend import TaskBackend
+
+        return TaskBackend
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

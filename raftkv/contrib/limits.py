@@ -1,0 +1,146 @@
+"""Storages for the package `limits`. Importing this module registers `raftkv://` and `async+raftkv://`.
+
+A hit is first recorded and then checked, so concurrent hits never exceed the limit together. Windows follow the clock
+of the process, since a key may outlive its time to live by a second. A fixed window is a key with the time of its end,
+and a counter that is named after this time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
+from urllib.parse import quote
+from uuid import uuid4
+
+from limits.aio import storage as aio
+from limits.storage import base
+
+from raftkv import Absent, Client, Delete, Entry, Error, Get, Put, Unchanged
+from raftkv.contrib.common import fitting, shared_client
+
+__all__ = ["AsyncStorage", "Storage"]
+
+
+class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterSupport, base.TimestampedSlidingWindow):
+    STORAGE_SCHEME = ("raftkv",)
+    base_exceptions = Error
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "limits/", **options: Any) -> None:
+        """`options` are arguments of `Client`."""
+        super().__init__(uri, wrap_exceptions=wrap_exceptions)
+        self._uri, self._options, self._prefix = uri, options, key_prefix
+        shared_client(uri, **options)  # refuses a wrong URL now
+
+    @property
+    def _client(self) -> Client:
+        return shared_client(self._uri, **self._options)
+
+    def _key(self, key: str) -> bytes:
+        """Quoted, so that no key begins with another one and `#`."""
+        return fitting(self._prefix + quote(key, errors="surrogatepass"))
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        name, now = self._key(key), time.time()
+        end = self._client.entry(name)
+        while end is None or float(end.value) <= now:
+            begin = Put(name, str(now + expiry), ttl=expiry)
+            found = self._client.transaction(Unchanged(end) if end else Absent(name), [begin, Get(name)], Get(name))
+            end = next(iter(found.entries), None)
+        return self._client.incr(name + b"#count/" + end.value, amount, ttl=expiry)
+
+    def get(self, key: str) -> int:
+        end = self._client.get(self._key(key), b"0")
+        return int(self._client.get(self._key(key) + b"#count/" + end, 0)) if float(end) > time.time() else 0
+
+    def get_expiry(self, key: str) -> float:
+        return max(float(self._client.get(self._key(key), 0)), time.time())
+
+    def check(self) -> bool:
+        try:
+            self._client.exists(self._prefix)
+        except Error:
+            return False
+        return True
+
+    def reset(self) -> int:
+        keys = {key.partition(b"#")[0] for key in self._client.keys(self._prefix)}
+        self._client.transaction(then=Delete(prefix=self._prefix))
+        return len(keys)
+
+    def clear(self, key: str) -> None:
+        self._client.transaction(then=[Delete(self._key(key)), Delete(prefix=self._key(key) + b"#")])
+
+    def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        if self.get_moving_window(key, limit, expiry)[1] + amount > limit:
+            return False
+        prefix = self._key(key) + b"#hit/"
+        hit = Put(prefix + uuid4().hex.encode(), f"{time.time()} {amount}", ttl=expiry)
+        if _moving_window(self._client.transaction(then=[hit, Get(prefix=prefix)]).entries, expiry)[1] <= limit:
+            return True
+        self._client.delete(hit.key)
+        return False
+
+    def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        return _moving_window(self._client.range(prefix=self._key(key) + b"#hit/"), expiry)
+
+    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        now = time.time()
+        previous, previous_ttl, current, _ = self._sliding_window(key, expiry, now)
+        room = limit - math.floor(previous * previous_ttl / expiry)
+        if current + amount > room:
+            return False
+        counter = self._key(self.sliding_window_keys(key, expiry, now)[1])
+        if self._client.incr(counter, amount, ttl=2 * expiry) <= room:
+            return True
+        self._client.incr(counter, -amount, ttl=2 * expiry)
+        return False
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        return self._sliding_window(key, expiry, time.time())
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        counters = self.sliding_window_keys(key, expiry, time.time())
+        self._client.transaction(then=[Delete(self._key(counter)) for counter in counters])
+
+    def _sliding_window(self, key: str, expiry: int, now: float) -> tuple[int, float, int, float]:
+        counts = self._client.get_many(map(self._key, self.sliding_window_keys(key, expiry, now)))
+        previous, current = (int(count or 0) for count in counts)
+        left = expiry - now % expiry
+        return previous, left if previous else 0.0, current, left + expiry
+
+
+def _moving_window(entries: Iterable[Entry], expiry: int) -> tuple[float, int]:
+    """The time of the oldest hit in the window, and the sum of the hits. A key may outlive its hit a little."""
+    now = time.time()
+    hits = [(float(at), int(amount)) for at, amount in (entry.value.split() for entry in entries)]
+    hits = [hit for hit in hits if hit[0] > now - expiry]
+    return min((at for at, _ in hits), default=now), sum(amount for _, amount in hits)
+
+
+def _in_thread(name: str) -> Callable[..., Awaitable[Any]]:
+    async def method(self: AsyncStorage, *arguments: Any, **options: Any) -> Any:
+        return await asyncio.to_thread(getattr(self._twin, name), *arguments, **options)
+
+    return method
+
+
+class AsyncStorage(
+    aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounterSupport, base.TimestampedSlidingWindow
+):
+    """Built on the blocking client, since a storage is created at import and may serve several event loops."""
+
+    STORAGE_SCHEME = ("async+raftkv",)
+    base_exceptions = Error
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False, **options: Any) -> None:
+        super().__init__(uri, wrap_exceptions=wrap_exceptions)
+        self._twin = Storage(uri.removeprefix("async+"), **options)
+
+    incr, get, get_expiry, check = map(_in_thread, ("incr", "get", "get_expiry", "check"))
+    reset, clear = map(_in_thread, ("reset", "clear"))
+    acquire_entry, get_moving_window = map(_in_thread, ("acquire_entry", "get_moving_window"))
+    acquire_sliding_window_entry = _in_thread("acquire_sliding_window_entry")
+    get_sliding_window, clear_sliding_window = map(_in_thread, ("get_sliding_window", "clear_sliding_window"))

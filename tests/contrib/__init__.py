@@ -1,0 +1,1 @@
+"""Tests of the adapters for frameworks, with real workers and real nodes."""

@@ -1,0 +1,45 @@
+"""A cluster for each module, and programs that use it."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.contrib.common import close_clients
+from tests.client.real_nodes import addresses, client, nodes  # noqa: F401
+from tests.support.processes import ROOT
+
+
+@pytest.fixture(scope="module")
+def url(nodes):  # noqa: F811
+    yield f"raftkv://{','.join(nodes.addresses)}"
+    close_clients()
+
+
+@pytest.fixture
+def start(tmp_path, url):
+    """Starts Python with these arguments. `kill` of the result also kills the children of the process."""
+    with ExitStack() as stack:
+
+        def start(*arguments, **variables):
+            log = tmp_path / f"{len(list(tmp_path.glob('*.log')))}.log"
+            paths = os.pathsep.join([str(tmp_path), str(ROOT)])
+            env = {**os.environ, "RAFTKV_URL": url, "PYTHONPATH": paths, "PYTHONUNBUFFERED": "1", **variables}
+            with log.open("w") as output:
+                how = {"cwd": tmp_path, "env": env, "stdout": output, "stderr": output, "start_new_session": True}
+                process = subprocess.Popen([sys.executable, *arguments], stdin=subprocess.DEVNULL, **how)
+
+            def kill():
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+
+            stack.callback(lambda: print(log.read_text()))
+            stack.callback(kill)
+            return SimpleNamespace(process=process, kill=kill, output=log.read_text)
+
+        yield start

@@ -1,0 +1,39 @@
+"""An application of Celery. Workers import it as `celery_app:worker_app`."""
+
+import os
+
+from celery import Celery, shared_task
+
+import raftkv.contrib.celery  # noqa: F401
+from tests.contrib.programs.gates import pass_gate
+
+TTL = 3
+
+
+def make_app(url, prefix):
+    app = Celery("tests", broker=url, backend=url, set_as_current=False)
+    app.conf.broker_transport_options = {"key_prefix": prefix, "ttl": TTL}
+    app.conf.result_backend_transport_options = {"key_prefix": prefix}
+    app.conf.task_acks_late = True
+    return app
+
+
+def __getattr__(name):
+    if name != "worker_app":
+        raise AttributeError(name)
+    return make_app(os.environ["RAFTKV_URL"], os.environ["PREFIX"])
+
+
+wait = shared_task(name="wait")(pass_gate)
+
+
+@shared_task(name="total")
+def total(numbers):
+    return sum(numbers)
+
+
+@shared_task(name="retry", bind=True)
+def retry(self):
+    if self.request.retries < 2:
+        raise self.retry(countdown=0.1)
+    return self.request.retries

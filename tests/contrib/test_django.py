@@ -1,0 +1,184 @@
+"""Django's cache, sessions and tasks on raftkv."""
+
+import asyncio
+import importlib
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from uuid import uuid4
+
+import django
+import pytest
+from django.conf import settings
+from django.contrib.sessions.backends.cache import SessionStore
+from django.core.cache import CacheKeyWarning
+from django.core.management import CommandError, call_command
+from django.test import override_settings
+from django.utils import timezone
+
+from raftkv import Error
+from raftkv.contrib.django import Cache
+from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
+from tests.contrib.programs.gates import Gate
+from tests.support.long_tests import slow_test
+from tests.support.processes import free_addresses, wait_until
+
+
+@pytest.fixture(scope="module", autouse=True)
+def project():
+    if not settings.configured:
+        settings.configure(INSTALLED_APPS=INSTALLED_APPS, SECRET_KEY="for tests", LOGGING_CONFIG=None)
+        django.setup()
+
+
+@pytest.fixture
+def prefix():
+    return uuid4().hex
+
+
+@pytest.fixture
+def cache(url, prefix):
+    return Cache(url, {"KEY_PREFIX": prefix})
+
+
+@pytest.fixture
+def jobs(url, prefix):
+    with override_settings(TASKS=tasks_setting(url, prefix)):
+        yield importlib.import_module("tests.contrib.programs.django_jobs")
+
+
+@pytest.fixture
+def worker(start, prefix):
+    def worker(*arguments, **variables):
+        command = "-m", "django", "raftkv_worker", "--settings", "tests.contrib.programs.django_site"
+        return start(*command, *arguments, PREFIX=prefix, **variables)
+
+    return worker
+
+
+def finished(result):
+    wait_until(lambda: result.refresh() or result.is_finished, "the task has finished")
+    return result
+
+
+def test_cache_has_djangos_interface(cache, client):
+    cache.set("none", None)
+    assert (cache.get("none", 1), cache.get("missing", 1), "none" in cache) == (None, 1, True)
+    assert (cache.add("none", 1), cache.add("new", {1}), cache.get("new", version=2)) == (False, True, None)
+    assert cache.set_many({str(n): n for n in range(300)}) == []
+    cache.delete_many(map(str, range(2, 300)))
+    assert cache.get_many(["1", "2", "none"]) == {"1": 1, "none": None}
+    assert (cache.touch("1", 0), cache.touch("1"), cache.delete("0"), cache.delete("0")) == (True, False, True, False)
+    cache.set("new", 2, 0)
+    cache.set_many({"none": 2}, -1)
+    assert not cache.get_many(["new", "none"])
+    with pytest.warns(CacheKeyWarning):  # noqa: PT031
+        cache.set_many({"é" * 2000 + end: end for end in "ab"})
+        assert [cache.get("é" * 2000 + end) for end in "ab"] == ["a", "b"]
+
+
+def test_keys_expire_and_incr_keeps_their_time(cache, client, prefix):
+    cache.set("counter", 1, 100)
+    [key] = client.keys(f"django/cache/{prefix}/")
+    assert (cache.incr("counter", 2**70), 0 < client.ttl(key) <= 100) == (2**70 + 1, True)
+    assert (cache.touch("counter", None), client.ttl(key)) == (True, None)
+    cache.touch("counter", 0.5)
+    wait_until(lambda: "counter" not in cache, "the key has expired")
+    with pytest.raises(ValueError, match="not found"):
+        cache.incr("counter")
+
+
+def test_add_and_incr_are_atomic_across_clients(url, prefix):
+    def count(number):
+        cache = Cache(url, {"KEY_PREFIX": prefix, "OPTIONS": {"timeout": 60 + number}})
+        return cache.add("counter", 0), [cache.incr("counter") for _ in range(10)] + [
+            asyncio.run(cache.aincr("counter"))
+        ]
+
+    with ThreadPoolExecutor(4) as threads:
+        added, counts = zip(*threads.map(count, range(4)), strict=True)
+    assert (sum(added), sorted(count for each in counts for count in each)) == (1, [*range(1, 45)])
+
+
+def test_clear_touches_only_the_keys_of_its_cache(cache, url, addresses, prefix, client):
+    others = [Cache(addresses, {"KEY_PREFIX": other}) for other in ("", f"{prefix}/x", f"{prefix}x")]
+    for each in (cache, *others):
+        each.set("key", 1)
+    client.set("key", "1")
+    cache.clear()
+    assert [each.get("key") for each in (cache, *others, client)] == [None, 1, 1, 1, b"1"]
+
+
+def test_session_is_stored_in_the_cache(url):
+    with override_settings(CACHES={"default": {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": url}}):
+        session = SessionStore()
+        session["user"] = "ann"
+        session.save()
+        assert SessionStore(session.session_key)["user"] == "ann"
+
+
+def test_cache_raises_without_a_cluster():
+    with pytest.raises(Error, match="connection refused"):
+        Cache(free_addresses(1), {"OPTIONS": {"timeout": 0.2}}).get("key")
+
+
+def test_worker_runs_tasks_of_all_queues_and_records_their_results(jobs, worker, client, prefix):
+    run_after = timezone.now() + timedelta(seconds=2)
+    late = jobs.double.using(queue_name="mails", run_after=run_after).enqueue(number=4)
+    never = jobs.double.using(run_after=run_after + timedelta(days=1)).enqueue(1)
+    failures = [jobs.fail.enqueue(how) for how in ("exit", "not JSON", "too large", "raise")]
+    assert (late.status, late.started_at) == ("READY", None)
+    worker()
+    assert finished(late).return_value == {"attempt": 1, "result": 8}
+    assert late.enqueued_at < run_after <= late.started_at <= late.finished_at
+    assert jobs.double.get_result(late.id).task.queue_name == "mails"
+    kinds = [finished(each).errors[0].exception_class for each in failures]
+    assert all(map(issubclass, kinds, [SystemExit, TypeError, Error, ZeroDivisionError]))
+    assert jobs.double.get_result(never.id).status == "READY"
+    assert [bool(client.ttl(f"{prefix}results/{each.id}")) for each in (late, never)] == [True, False]
+
+
+def test_worker_completes_its_task_at_sigterm_and_begins_no_other(jobs, worker, tmp_path):
+    gate = Gate(tmp_path / "gate")
+    first, second = (jobs.wait.enqueue(gate.name) for _ in range(2))
+    running = worker("default")
+    wait_until(lambda: gate.runs, "the task runs")
+    assert jobs.wait.get_result(first.id).status == "RUNNING"
+    running.process.terminate()
+    wait_until(lambda: "stops" in running.output(), "the worker begins to stop")
+    gate.open()
+    assert running.process.wait(60) == 0
+    assert [jobs.wait.get_result(each.id).status for each in (first, second)] == ["SUCCESSFUL", "READY"]
+
+
+@slow_test
+def test_task_of_a_dead_worker_runs_again_until_its_attempts_are_used_up(jobs, worker, tmp_path):
+    gate = Gate(tmp_path / "gate")
+    result = jobs.wait.enqueue(gate.name)
+    for runs in (1, 2):
+        running = worker()
+        wait_until(lambda runs=runs: gate.runs == runs, "the task runs")
+        running.kill()
+    worker()
+    assert (finished(result).status, result.attempts, gate.runs) == ("FAILED", 2, 2)
+    assert "2 workers have died" in result.errors[0].traceback
+
+
+@slow_test
+def test_task_that_ends_in_an_outage_keeps_its_result(jobs, worker, nodes, url, tmp_path):
+    gate = Gate(tmp_path / "gate")
+    result, running = jobs.wait.enqueue(gate.name), worker(RAFTKV_URL=f"{url}?timeout=2")
+    wait_until(lambda: gate.runs, "the task runs")
+    for node in nodes.nodes:
+        node.kill()
+    gate.open()
+    wait_until(lambda: "waits for the cluster" in running.output(), "the worker notices the outage")
+    nodes.start()
+    nodes.leader()
+    assert finished(jobs.double.enqueue(1)).status == "SUCCESSFUL"
+    assert (finished(result).return_value, gate.runs) == ("passed", 1)
+
+
+@pytest.mark.parametrize("arguments", [["typo"], ["--backend", "other"], ["--threads", "0"]])
+def test_worker_refuses_wrong_arguments(jobs, arguments):
+    with pytest.raises(CommandError, match=r"must be|lacks typo"):
+        call_command("raftkv_worker", *arguments)

@@ -1,0 +1,74 @@
+"""The rate limiters of the package `limits` on raftkv."""
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+from limits import aio, parse, strategies
+from limits.errors import StorageError
+from limits.storage import storage_from_string
+
+import raftkv.contrib.limits  # noqa: F401
+from tests.support.processes import free_addresses, wait_until
+
+each_strategy = pytest.mark.parametrize("strategy", strategies.STRATEGIES)
+LIMIT = parse("20 per 10 years")
+"""No window ends during a test."""
+
+
+@pytest.fixture
+def options():
+    return {"key_prefix": f"{uuid4().hex}/"}
+
+
+@each_strategy
+def test_clients_together_get_exactly_the_limit(url, options, strategy):
+    storages = [storage_from_string(url, timeout=60 + number, **options) for number in range(4)]  # a client each
+    limiters = [strategies.STRATEGIES[strategy](storage) for storage in storages]
+    user = "é/#" * 1000
+    with ThreadPoolExecutor(16) as threads:
+        assert sum(threads.map(lambda limiter: limiter.hit(LIMIT, user), limiters * 16)) == 20
+    limiter = limiters[0]
+    reset_time, remaining = limiter.get_window_stats(LIMIT, user)
+    assert (remaining, reset_time > time.time(), limiter.hit(LIMIT, f"{user}2")) == (0, True, True)
+    limiter.clear(LIMIT, user)
+    assert [limiter.get_window_stats(LIMIT, each).remaining for each in (user, f"{user}2")] == [20, 19]
+    assert (storages[0].reset(), storages[0].reset()) == (1, 0)
+
+
+@each_strategy
+def test_asyncio_storage_serves_several_event_loops(url, options, strategy):
+    limiter = aio.strategies.STRATEGIES[strategy](storage_from_string(f"async+{url}", **options))
+
+    async def hit():
+        return sum(await asyncio.gather(*(limiter.hit(LIMIT, cost=2) for _ in range(8))))
+
+    assert [asyncio.run(hit()) for _ in range(2)] == [8, 2]
+    assert asyncio.run(limiter.get_window_stats(LIMIT)).remaining == 0
+
+
+def test_windows_end_and_leave_no_keys(url, options, client):
+    limit, storage = parse("1/second"), storage_from_string(url, **options)
+    limiters = {name: kind(storage) for name, kind in strategies.STRATEGIES.items()}
+    assert all(limiter.hit(limit, name) for name, limiter in limiters.items())
+    wait_until(lambda: not client.keys(options["key_prefix"]), "all keys have expired")
+    assert all(limiter.hit(limit, name) for name, limiter in limiters.items())
+
+
+def test_fixed_window_ends_on_time_although_its_keys_are_still_there(url, options, monkeypatch):
+    limit, limiter = parse("1/hour"), strategies.FixedWindowRateLimiter(storage_from_string(url, **options))
+    assert [limiter.hit(limit) for _ in range(2)] == [True, False]
+    end = limiter.get_window_stats(limit).reset_time
+    monkeypatch.setattr("raftkv.contrib.limits.time", SimpleNamespace(time=lambda: end))
+    assert [limiter.test(limit), limiter.hit(limit), limiter.hit(limit)] == [True, True, False]
+
+
+def test_storage_without_a_cluster_fails_as_limits_expects():
+    storage = storage_from_string(f"raftkv://{free_addresses(1)[0]}?timeout=0.1", wrap_exceptions=True)
+    assert not storage.check()
+    for kind in strategies.STRATEGIES.values():
+        with pytest.raises(StorageError):
+            kind(storage).hit(LIMIT)

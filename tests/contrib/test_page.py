@@ -1,0 +1,54 @@
+"""The programs of docs/frameworks.md, run with the commands on that page; and what the adapters may import."""
+
+import re
+import shlex
+
+import django
+import pytest
+
+import raftkv
+from tests.support.long_tests import slow_test
+from tests.support.pages import write_programs
+from tests.support.processes import ROOT, wait_until
+from tests.test_imports import MODULES, folder_of, imported_names
+
+PAGE = ROOT / "docs/frameworks.md"
+_, CELERY, DELAY, DJANGO, ENQUEUE = "".join(
+    re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.M | re.S)
+).splitlines()
+
+
+@pytest.fixture
+def command(start, tmp_path):
+    write_programs(PAGE, tmp_path)
+    if django.VERSION < (6,):
+        (tmp_path / "mails.py").write_text((tmp_path / "mails.py").read_text().replace("django.tasks", "django_tasks"))
+    return lambda line: start(*shlex.split(re.sub("^celery", "python -m celery", line))[1:])
+
+
+def last_line(program):
+    assert program.process.wait(90) == 0
+    return program.output().splitlines()[-1]
+
+
+@slow_test
+def test_celery_example_adds(command):
+    command(CELERY)
+    assert last_line(command(DELAY)) == "3"
+
+
+@slow_test
+def test_django_example_greets(command, client):
+    command(DJANGO)
+    key = f"django/tasks/results/{last_line(command(ENQUEUE))}"
+    wait_until(lambda: b"hello, ann" in client.get(key), "the task has run")
+
+
+def test_limiter_example_prints_what_it_says(command, tmp_path):
+    assert (tmp_path / "throttle.py").read_text().endswith(f"# {last_line(command('python throttle.py'))}\n")
+
+
+def test_adapters_use_only_the_public_client():
+    adapters = [path for path in MODULES if folder_of(path).startswith("contrib")]
+    names = {name for path in adapters for name in imported_names(path.read_text(), folder_of(path))}
+    assert {name.split(".")[1] for name in names} - {*raftkv.__all__} == {"contrib"}
