@@ -289,6 +289,17 @@ def test_voter_whose_last_call_has_failed_does_not_count_as_reachable() -> None:
         lone.change(Remove(2))
 
 
+def test_voter_that_has_fallen_silent_does_not_count_as_reachable() -> None:
+    lone = serving()
+    lone.step(lone.ack(2), lone.ack(3))
+    for _ in range(6):
+        lone.wait(DEFAULTS.heartbeat_interval)
+        lone.step(lone.ack(2))
+
+    with pytest.raises(ChangeRefused, match="too few voters of the new configuration"):
+        lone.change(Remove(2))
+
+
 def test_addition_of_a_new_member_moves_no_member() -> None:
     lone = serving()
     lone.change(Add(4, "first:1", is_new=True))
