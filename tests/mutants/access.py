@@ -166,7 +166,7 @@ ACCESS = [
                 "api/http/observation.py",
                 "Observation._admit",
                 "self._callers.identify(HttpCaller(request))",
-                "pass",
+                "self._callers.unchecked",
             ),
         ),
         ("tests/api/http/test_observation.py::test_data_need_a_user_and_tls_where_clients_do",),
