@@ -21,7 +21,7 @@ from tests.support.etcd_calls import Calls
 
 CONFIG = """\
 [DEFAULT]
-SNAPSHOT_LOG_ENTRIES = 30
+SNAPSHOT_LOG_ENTRIES = 50
 SEGMENT_BYTES = 65536
 SNAPSHOT_LOG_BYTES = 65536
 KEPT_LOG_BYTES = 1024
@@ -85,12 +85,30 @@ def write(client, backup):
         client.delete(f"key/{n:02}")
     client.incr("counter", 7)
     client.put("expiring", "with a lease of its own", ttl=10**9)
+    coordinate(client, "before")
     client.backup(backup)
+    coordinate(client, "after")
     client.set_if_absent("key/00", "again")
     client.compare_and_set("key/01", "value 1", "changed")
     client.delete("large")
     client.put("expiring", "with another", ttl=10**9)
     client.incr("counter", -2)
+
+
+def coordinate(client, name):
+    """Each operation of times to live, locks and queues, in few entries."""
+    client.set(f"{name}/ttl", "v", ttl=10**9)
+    client.set_if_absent(f"{name}/absent", "v", ttl=10**9)
+    client.incr(f"{name}/limit", ttl=10**9)
+    client.expire(f"{name}/ttl", 10**8)
+    with client.lock(f"{name}/lock"), client.semaphore(f"{name}/semaphore", 2):
+        pass
+    client.run_once(f"{name}/once", lambda: None)
+    queue = client.queue(f"{name}/queue")
+    for id, delay in (("done", 0), ("returned", 0), ("delayed", 10**9)):
+        queue.put(id, delay, id=id)
+    queue.take().ack()
+    queue.take().release()
 
 
 def start(number, addresses, data, config):

@@ -4,7 +4,8 @@
 (data.tar.xz), their settings (config.ini), and the keys that a client read before (expected.json). A checkout may have
 more of them in ../shared/released. make_sample.py makes one of the present formats: `padded` is the first
 with padded segments, a commit mark, and votes that are bound to directories. `snapshot-4` is the first with the
-times of leases (version 6 of the log, format 4 of snapshots) and the members' names. `identities` has the file
+times of leases (version 6 of the log, format 4 of snapshots) and the members' names. `machine-8` is the first with the
+operations of times to live, locks and queues, and the times of revisions. `identities` has the file
 `identity` of node 1 of `log-5` with each optional field.
 
 The other samples are single directories of versions before the first release:
@@ -34,6 +35,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.server.states import Admission, State
+from raftkv.state.entries import decode_writes
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode
 from raftkv.storage import Storage
@@ -162,6 +164,19 @@ def test_sample_of_format_4_has_the_times_of_leases_and_the_names_of_members(tmp
     assert [profile.name for _, profile in sorted(state.profiles.items())] == ["member-1", "member-2", "member-3"]
     assert all(lease.renewed_ms for lease in state.leases.values())
     assert [lease.keys for lease in state.leases.values() if lease.ends_with_keys] == [{b"expiring"}]
+
+
+def test_sample_of_state_machine_8_has_its_operations_and_the_times_of_revisions(tmp_path):
+    unpack(SAMPLES / "machine-8/data.tar.xz", tmp_path)
+    with closing(SnapshotFile.open(OS_DISK, str(tmp_path / "backup.raftkv"))) as file:
+        assert decode(file)[1].revision_times
+    with closing(Storage(tmp_path / "n1", member_id=1, members=read_identity(tmp_path / "n1").members)) as storage:
+        entries = storage.entries(storage.first_index(), storage.last_index(), 1 << 30)
+        machine = machine_of(storage, storage.last_index())
+    batches = [decode_writes(entry)[3] for entry in entries if entry.kind in (EntryKind.BATCH, EntryKind.CHECKED)]
+    assert set(b"".join(batches)) >= set(range(Code.SET_WITH_TTL, Code.RETURN_JOB + 1))
+    for queue in (b"before/queue", b"after/queue"):
+        assert (machine.jobs.free(queue), machine.jobs.oldest(queue)[0]) == (1, b"returned")
 
 
 # ---- before the first release ----------------------------------------------------------------------------------------
