@@ -34,6 +34,7 @@ from typing import Final
 from raftkv.client.failures import NO_EFFECT, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
 from raftkv.client.pipeline.calls import (
+    CALL,
     CANCELLED,
     GET_MANY,
     KEYS,
@@ -104,6 +105,8 @@ _EXPIRED: Final = "ABORTED", "the session has expired"
 _DONE, _NOT_DONE = int(Status.DONE), int(Status.NOT_DONE)  # ints compare three times as fast as members of an Enum
 _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row.version > OLDEST_VERSION}
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
+_NEW_METHODS: Final = b"Wait", b"Queues"
+"""A leader of 1.0.0 tells only root that it lacks them. To other users it says that they have no permission."""
 """The calls that not every cluster serves -> the version of the state machine that they need."""
 _NO_RESULT: Final = OperationResult()
 
@@ -207,6 +210,9 @@ class ClientSession:
         if call.outcome is PENDING and self._claim(call):
             if call.in_doubt and call.sequence:
                 self._abandoned.add(call.sequence)
+            is_unknown = call.code == CALL and call.key in _NEW_METHODS and self.state_version < QUEUES_VERSION
+            if is_unknown and code == "PERMISSION_DENIED":
+                code, text = "FAILED_PRECONDITION", OUTDATED
             self._finish(call, call.error(code, text))
 
     def fail_all(self, code: str, text: str) -> None:
