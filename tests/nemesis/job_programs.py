@@ -10,19 +10,22 @@ from pathlib import Path
 from typing import Final
 
 from raftkv import Client, Error
-from tests.nemesis.job_program import COUNTERS, QUEUE, SHARED
-from tests.nemesis.lock_programs import Program
+from tests.nemesis.job_program import COUNTERS, EXPIRING, QUEUE, SHARED, TTL
+from tests.nemesis.lock_programs import Belief, Program, overlaps
 
 _PROGRAMS: Final = 2
 _DRAIN_S: Final = 60.0
 """How long the jobs of dead programs may take to return."""
+_LATE_S: Final = 10.0
+"""The manual allows a key about a second more than its time to live. The rest is for a busy machine."""
 Line = list[str]
 
 
 class JobPrograms:
     def __init__(self, addresses: Sequence[str], directory: Path) -> None:
+        """A single URL with a user may stand for the `addresses`."""
         self.programs = [Program(f"worker-{n}", addresses, directory, "job_program") for n in range(1, _PROGRAMS + 1)]
-        self._addresses = addresses
+        self._addresses = ",".join(addresses)
 
     def start(self) -> None:
         for program in self.programs:
@@ -41,11 +44,14 @@ class JobPrograms:
         jobs, increments = f"{kinds['put']} jobs", f"{kinds['incr']} increments"
         try:
             left, stuck, counters = self._drain()
+            outliving = self._outliving()
         except Error as error:
             yield "the queue and the counters can be read", [str(error)], jobs
             return
         yield "every job of a dead worker has returned", [f"{stuck} jobs can't be taken"] if stuck else [], jobs
         yield "no job is lost, or done after its acknowledgement", wrong_jobs(lines, left), jobs
+        yield "no two workers held a job at the same time", held_twice(lines), jobs
+        yield "no key has outlived its time to live", outliving, jobs
         yield "no increment is lost or counts twice", wrong_counts(lines, counters), increments
         errors = [program.errors.read_text(errors="replace") for program in self.programs]
         yield "no program with jobs has failed", [text[-500:] for text in errors if text], jobs
@@ -60,6 +66,19 @@ class JobPrograms:
                     left.append(job.value)
                     job.ack()
             return left, queue.count(), {key.decode(): int(value) for key, value in client.items(COUNTERS)}
+
+    def _outliving(self) -> list[str]:
+        with Client(self._addresses, timeout=30) as client:
+            client.set(f"{EXPIRING}last", "", ttl=TTL)  # waits for a leader, without which no time counts
+            deadline = time.monotonic() + TTL + _LATE_S
+            while (keys := client.keys(EXPIRING)) and time.monotonic() < deadline:
+                time.sleep(0.2)
+            return [f"{key.decode()} has the time to live {client.ttl(key)}" for key in keys[:5]]
+
+
+def held_twice(lines: Sequence[Line]) -> list[str]:
+    held = [line[1:] for line in lines if line[0] == "held"]
+    return overlaps([Belief(f"job {job}", int(token), float(begin), float(end)) for job, token, begin, end in held])
 
 
 def read_lines(log: Path) -> list[Line]:

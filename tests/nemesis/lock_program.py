@@ -32,7 +32,7 @@ def main(name: str, log: str, *addresses: str) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     logging.basicConfig(filename=f"{log}.warnings")  # on standard error they would count as failures
     count, rng = 0, random.Random()
-    with open(log, "a", buffering=1) as told, Client(addresses, timeout=_TIMEOUT_S) as client:
+    with open(log, "a", buffering=1) as told, Client(",".join(addresses), timeout=_TIMEOUT_S) as client:
         while True:
             count += 1
             try:

@@ -87,13 +87,9 @@ class LockPrograms:
         left = self._wait_until_free()
         self._watcher.stop()
         self._caller.close()
-        beliefs = [belief for program in self.programs for belief in read_beliefs(program.log)]
-        count = f"{len({(belief.lock, belief.token) for belief in beliefs})} times held"
-        yield "no two programs held a lock at the same time", overlaps(beliefs), count
         yield "no former holder has written", late_writes(self._watcher), f"{len(self._watcher.events)} writes"
-        yield "nobody is left in the line of a lock", left, count
-        errors = [program.errors.read_text(errors="replace") for program in self.programs]
-        yield "no program with locks has failed", [text[-500:] for text in errors if text], count
+        yield "nobody is left in the line of a lock", left, f"{len(self.programs)} programs"
+        yield from examine_holders(self.programs)
 
     def _wait_until_free(self) -> list[str]:
         deadline = time.monotonic() + SOON
@@ -109,6 +105,14 @@ class LockPrograms:
             if not found or time.monotonic() > deadline:
                 return [str(each) for each in found]
             time.sleep(0.2)
+
+
+def examine_holders(programs: Sequence[Program]) -> Iterator[tuple[str, list[str], str]]:
+    beliefs = [belief for program in programs for belief in read_beliefs(program.log)]
+    count = f"{len({(belief.lock, belief.token) for belief in beliefs})} times held"
+    yield "no two programs held a lock at the same time", overlaps(beliefs), count
+    errors = [program.errors.read_text(errors="replace") for program in programs]
+    yield "no program with locks has failed", [text[-500:] for text in errors if text], count
 
 
 def _line_of(name: bytes) -> rpc.RangeRequest:

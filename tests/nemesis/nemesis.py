@@ -14,6 +14,7 @@ import heapq
 import itertools
 import random
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -31,7 +32,7 @@ from tests.nemesis.etcd_clients import EtcdClients
 from tests.nemesis.fault_context import Fault, FaultContext, Script
 from tests.nemesis.final_checks import FinalChecks
 from tests.nemesis.job_programs import JobPrograms
-from tests.nemesis.lock_programs import LockPrograms
+from tests.nemesis.lock_programs import LockPrograms, Program, examine_holders
 from tests.nemesis.network import WHOLE, all_pairs
 from tests.nemesis.progress import Progress
 from tests.nemesis.proxy import ProxiedNetwork
@@ -326,7 +327,8 @@ class Run:
 
 
 class RunWithUsers(Run):
-    """Authentication is on. Root writes and takes backups, and callers without rights try to read."""
+    """Authentication is on. Root writes and takes backups, a user has jobs and locks, and callers without rights try
+    to read."""
 
     _cluster_type = ClusterWithUsers
 
@@ -334,25 +336,31 @@ class RunWithUsers(Run):
         with self._opened:
             context = self._make_context()
             lanes, cluster = self._lanes(context), context.cluster
-            lanes.pop("programs", None)
             assert isinstance(cluster, ClusterWithUsers)
             cluster.start()
             cluster.enable_users()
             backups = Backups(cluster, random.Random(f"{self._seed}/backups"))
             unauthorized = UnauthorizedCallers(cluster, random.Random(f"{self._seed}/strangers"))
             schedule = FaultSchedule(context, lanes, self._seconds)
-            backups.start()
-            unauthorized.start()
+            workers = JobPrograms([cluster.url_of_programs], self._directory)
+            lockers = [Program(f"program-{n}", [cluster.url_of_programs], self._directory) for n in (1, 2)]
+            context.programs = [*workers.programs, *lockers]
+            for each in (backups, unauthorized, *context.programs):
+                each.start()
             try:
                 schedule.run(unauthorized)
                 self._undo_faults(context)
                 schedule.progress.check([])
             finally:
                 unauthorized.stop()
+                for program in lockers:
+                    program.send(signal.SIGTERM)
+                    program.wait()
+                workers.stop()
                 backups.stop()
             checks = FinalChecks(cluster, Recorder(), tell)
             checks.note([*schedule.progress.examine(), *unauthorized.examine(), *backups.examine()])
-            checks.note(data_faults.examine(context))
+            checks.note([*workers.examine(), *examine_holders(lockers), *data_faults.examine(context)])
             checks.look_into_logs()
             tell(f"faults: {len(schedule.done_faults)}; logs are in {self._directory}")
             tell("ALL IS WELL" if checks.all_is_well else "SOMETHING IS WRONG")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.nemesis.job_programs import read_lines, wrong_counts, wrong_jobs
+from tests.nemesis.job_programs import held_twice, read_lines, wrong_counts, wrong_jobs
 
 
 def lines(text):
@@ -35,6 +35,11 @@ def test_jobs(log, left, wrong):
 def test_counters(log, final, wrong):
     found = wrong_counts(lines(log), {"k": final, "counters/shared": final})
     assert [wrong in each for each in found] == [True] * bool(wrong)
+
+
+def test_job_that_is_held_after_a_later_worker_has_it_is_noticed():
+    assert held_twice(lines("held a 4 1.0 1.1, held a 7 2.0 2.1, held b 5 3.0 3.1")) == []
+    assert held_twice(lines("held a 4 1.0 1.1, held a 7 2.0 2.1, held a 4 3.0 3.1"))
 
 
 def test_unfinished_line_of_a_killed_program_is_left_out(tmp_path):

@@ -17,6 +17,8 @@ import grpc
 from raftkv import Client
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.nemesis.job_program import COUNTERS, EXPIRING, QUEUE
+from tests.nemesis.lock_program import ELECTION, FENCED, LOCK
 from tests.support.processes import Cluster, Node, PlainCaller, wait_until
 
 SECRET: Final = b"secret"
@@ -53,6 +55,11 @@ class ClusterWithUsers(Cluster):
             client.set(SECRET, "only for root")
             for number in range(20):  # few enough for a log without a snapshot
                 client.set(f"before users/{number}", bytes(1000))
+            client.users.add("program", _PASSWORD)
+            client.users.add_role("program")
+            client.users.grant("program", "program")
+            for prefix in (f"{QUEUE}/", COUNTERS, EXPIRING, LOCK, ELECTION, FENCED):
+                client.users.allow("program", "readwrite", prefix=prefix)
         for method, request in (
             ("UserAdd", rpc.AuthUserAddRequest(name="nobody", password=_PASSWORD)),
             ("UserAdd", rpc.AuthUserAddRequest(name="root", password=_PASSWORD)),
@@ -62,6 +69,11 @@ class ClusterWithUsers(Cluster):
             self._call_auth(self.nodes[0], method, request, 60.0)
         wait_until(lambda: self.log_in(self.nodes[0]), "the users log in", 60)
         self.wait_caught_up(60.0)
+
+    @property
+    def url_of_programs(self) -> str:
+        """Their user has the rights to their keys only."""
+        return f"raftkv://program:{_PASSWORD}@{','.join(self.addresses)}"
 
     def log_in(self, node: Node) -> bool:
         """Renew the tokens at this node if they are old. Returns whether they are recent now."""
