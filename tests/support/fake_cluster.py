@@ -32,6 +32,7 @@ import grpc
 from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.api.native.replies import reply_with_results, reply_with_values
 from raftkv.protocol.operations import Batch, SizeLimits, decode_batch, find_refused, without_operations
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import EntryKind
 from raftkv.rpc.errors import RpcError
 from raftkv.state.etcd.ranges import read_range
@@ -340,6 +341,7 @@ class FakeCluster:
             commit_index=machine.applied_index,
             applied_index=machine.applied_index,
             last_log_index=machine.applied_index,
+            state_version=STATE_VERSION,
             cluster_id=b"" if host else b"another cluster!" if member.id == self.foreign_member else self.cluster_id,
             members=members,
             members_digest=str([m.address for m in members]).encode(),

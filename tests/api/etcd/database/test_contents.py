@@ -18,6 +18,7 @@ from raftkv.rpc.errors import RpcError
 from raftkv.state.auth.auth import AuthRole
 from raftkv.wire.etcd import kv_pb2 as kv
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.fake_host import LIMITS
 from tests.support.request_machine import Machine
 from tests.support.snapshots import BytesSource
 
@@ -71,7 +72,8 @@ def test_snapshot_needs_no_temporary_file_and_announces_its_size(monkeypatch, tm
     machine, backend = Machine(), SimpleNamespace(header=lambda revision: None)
     for number in range(90):
         machine.write(b"%d" % number, bytes(9000))
-    *pieces, last = Maintenance(Mock(backend=backend, read_locally=lambda read: read(machine))).snapshot()
+    server = Mock(backend=backend, limits=LIMITS, read_locally=lambda read: read(machine))
+    *pieces, last = Maintenance(server).snapshot()
     data = b"".join(piece.blob for piece in pieces)
     assert (len(pieces[0].blob) + pieces[0].remaining_bytes, pieces[-1].remaining_bytes) == (len(data), 0)
     assert last.blob == hashlib.sha256(data).digest()
