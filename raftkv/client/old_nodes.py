@@ -23,7 +23,7 @@ from raftkv.client.store import RemoteStore, StoreCall, Wakeup
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, bounds, decode_claim, key_of
 from raftkv.protocol.operations import OPERATIONS, OUTDATED, TRY_NOW, Code
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed, with_revision
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
@@ -308,8 +308,10 @@ class _OldCall:
         return (await self._write(_held(taken, lease, revision), *then)).succeeded
 
     async def _setting_aside(self, id: bytes) -> list[Any]:
-        job = await self.get(self.key + JOBS + id)
-        return [] if job is None else [Put(self.key + FAILED + id, job.value), Delete(job.key)]
+        job, failed = await self.get(self.key + JOBS + id), self.key + FAILED + id
+        while job is not None and await self.get(failed) is not None:
+            failed = with_revision(failed, job.create_revision)
+        return [] if job is None else [Put(failed, job.value), Delete(job.key)]
 
 
 _OPERATIONS: Final[dict[int, Callable[..., Awaitable[Any]]]] = {

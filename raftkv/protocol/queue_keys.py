@@ -27,6 +27,11 @@ def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
     return key.rpartition(FAILED)
 
 
+def with_revision(failed: bytes, revision: int) -> bytes:
+    """The key for a job that is set aside while an earlier one with its id still is. `revision` is that of its put."""
+    return b"%s~%d" % (failed, revision)
+
+
 def is_delayed(job_version: int, taken_version: int) -> bool:
     """Whether a job's key in `.taken` is a delay. A worker raises the version of the job, and overwrites its own key
     only to return the job with a delay."""

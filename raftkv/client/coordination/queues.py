@@ -69,9 +69,14 @@ def _checked_delay(delay: Seconds) -> int | None:
     return checked_ttl(delay, "delay") if as_seconds("delay", delay) else None
 
 
-def _check_parts(what: str, text: bytes) -> None:
-    if b"." in text and {b".jobs", b".taken"} & {*text.split(b"/")}:
-        raise WrongValue(f"the parts .jobs and .taken of {what} are reserved for the keys of queues; {NOT_DONE}")
+def _check_parts(what: str, text: bytes, *reserved: bytes) -> None:
+    if b"." in text and (found := {*reserved} & {*text.split(b"/")}):
+        raise WrongValue(f"the part {min(found).decode()} of {what} is reserved for the keys of queues; {NOT_DONE}")
+
+
+def _id_bytes(id: str) -> bytes:
+    """Another program may have chosen an id that is not UTF-8, for which `Job.id` and `failed` have surrogates."""
+    return id.encode(errors="surrogateescape") if isinstance(id, str) else as_bytes("id", id)
 
 
 def _checked_id(id: str | None) -> str:
@@ -80,7 +85,7 @@ def _checked_id(id: str | None) -> str:
     check_type("id", id, str)
     if not 0 < len(data := as_bytes("id", id)) <= _MAX_ID_BYTES:
         raise WrongValue(f"the id of a job must have 1 to {_MAX_ID_BYTES} bytes, not {len(data)}; {NOT_DONE}")
-    _check_parts("an id", data.replace(b".failed", b".jobs"))
+    _check_parts("an id", data, b".jobs", b".taken", b".failed")
     return id
 
 
@@ -88,7 +93,7 @@ class _Jobs(Generic[V]):
     """What the objects of one queue share."""
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
-        _check_parts("a name", name)
+        _check_parts("a name", name, b".jobs", b".taken")
         self.renewer, self.name, self.ttl, self.max_attempts = renewer, name, ttl, max_attempts or 0
         self.codec = Codec[V](codec)
         self.seems_empty = False
@@ -107,7 +112,7 @@ class _Jobs(Generic[V]):
 
     def log_set_aside(self, job: TakenJob) -> None:
         text = "raftkv: job %s of the queue %r is set aside after %d attempts"
-        _LOG.warning(text, job.id.decode(errors="replace"), self.name, job.attempts)
+        _LOG.warning(text, repr(job.id)[2:-1], self.name, job.attempts)
 
 
 class _JobTicket(Ticket):
@@ -362,7 +367,7 @@ class AsyncQueue(Generic[V]):
 
     async def cancel(self, id: str) -> bool:
         """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
-        name, deadline = as_bytes("id", id), time.monotonic() + self._store.timeout
+        name, deadline = _id_bytes(id), time.monotonic() + self._store.timeout
         keys = self._jobs.name + JOBS + name, self._jobs.name + TAKEN + name
         while True:
             reads = [self._store.range(rpc.RangeRequest(key=key, keys_only=True), deadline) for key in keys]
@@ -391,7 +396,7 @@ class AsyncQueue(Generic[V]):
     async def retry(self, id: str) -> bool:
         """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
         with this id, or if the id has been put again and that job is still in the queue."""
-        name, deadline = as_bytes("id", id), time.monotonic() + self._store.timeout
+        name, deadline = _id_bytes(id), time.monotonic() + self._store.timeout
         key, self._jobs.seems_empty = self._jobs.name + JOBS + name, False
         for job in (await self._store.range(rpc.RangeRequest(key=self._jobs.name + FAILED + name))).kvs:
             move: list[Operation] = [Put(key, job.value), Delete(job.key)]

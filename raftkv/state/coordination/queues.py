@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv.protocol.operations import DONE, Result, Status
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, with_revision
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import create_revision_of, lease_of, value_of, version_of
 from raftkv.state.store import KEY_OVERHEAD_BYTES, LEASE_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
@@ -26,8 +26,6 @@ def put_job(store: Store, name: bytes, value: bytes, id: bytes, delay: int) -> R
         return NO_SPACE
     if delay:
         store.put(taken, b"", store.lease_for_key(delay), store.revision + 1)
-    elif (orphan := store.find(taken)) is not None:  # else the holder of a deleted job could acknowledge this one
-        store.delete(taken, orphan, store.revision + 1)
     store.revision += 1
     store.put(key, value, 0, store.revision)
     return DONE
@@ -59,7 +57,7 @@ def ack_job(store: Store, name: bytes, _: bytes, id: bytes, lease: int, revision
     if (taken := if_held(store, name + TAKEN + id, lease, revision)) is None:
         return NOT_DONE
     store.revision += 1
-    if (job := store.find(name + JOBS + id)) is not None:
+    if (job := _job_of(store, name + JOBS + id, taken)) is not None:
         store.delete(name + JOBS + id, job, store.revision)
     store.delete(name + TAKEN + id, taken, store.revision)
     return DONE
@@ -75,7 +73,7 @@ def return_job(
     key, taken_key = name + JOBS + id, name + TAKEN + id
     if (taken := if_held(store, taken_key, lease, revision)) is None:
         return NOT_DONE
-    job = store.find(key)
+    job = _job_of(store, key, taken)
     timer = store.lease_for_key(delay if job and not sets_aside else 0)
     store.revision += 1
     if job and sets_aside:
@@ -89,6 +87,12 @@ def return_job(
     return DONE
 
 
+def _job_of(store: Store, key: bytes, taken: bytes) -> bytes | None:
+    """The record of the job that a key in `.taken` holds. Somebody may have deleted it, and put another with its id."""
+    job = store.find(key)
+    return job if job and create_revision_of(job) <= create_revision_of(taken) else None
+
+
 def _jobs_of(store: Store, name: bytes, lease: int) -> Iterator[tuple[bytes, int]]:
     """The ids of the jobs that a lease holds, each with the revision at which it was taken."""
     for key in sorted(store.leases[lease].keys) if lease in store.leases else ():
@@ -97,7 +101,10 @@ def _jobs_of(store: Store, name: bytes, lease: int) -> Iterator[tuple[bytes, int
 
 
 def _set_aside(store: Store, name: bytes, id: bytes, job: bytes) -> None:
-    store.put(name + FAILED + id, value_of(job), 0, store.revision)
+    failed = name + FAILED + id
+    while store.find(failed) is not None:
+        failed = with_revision(failed, create_revision_of(job) + 1)
+    store.put(failed, value_of(job), 0, store.revision)
     store.delete(name + JOBS + id, job, store.revision)
 
 

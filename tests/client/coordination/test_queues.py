@@ -392,3 +392,18 @@ def test_user_needs_the_rights_to_the_keys_of_a_queue_and_sees_no_other_queue(tm
                 with pytest.raises(NotApplied) as refusal:
                     call()
                 assert refusal.value.code == "PERMISSION_DENIED"
+
+
+def test_second_failure_of_an_id_does_not_replace_the_first(client, name):
+    queue = client.queue(name, max_attempts=1)
+    for value in ("first", "second"):
+        queue.put(value, id="same")
+        queue.take(0).release()
+    assert (queue.failed["same"], sorted(queue.failed.values())) == ("first", ["first", "second"])
+
+
+def test_failed_job_whose_id_is_not_utf8_can_be_retried_and_cancelled(client, name):
+    queue = client.queue(name)
+    client.set(name.encode() + b"/.failed/\xff", "1")
+    [id] = queue.failed
+    assert (queue.retry(id), queue.cancel(id), client.keys(name)) == (True, True, [])

@@ -53,12 +53,13 @@ def test_job_of_a_dead_worker_keeps_its_position_and_only_the_new_holder_settles
     assert machine.do(Code.ACK_JOB, tail=b"a", lease=2, revision=new).status is Status.DONE
 
 
-def test_holder_of_a_deleted_job_cannot_acknowledge_a_new_one_with_its_id(machine):
+@pytest.mark.parametrize(("code", "numbers"), [(Code.ACK_JOB, {}), (Code.RETURN_JOB, {"sets_aside": 1})])
+def test_holder_of_a_deleted_job_does_not_settle_a_new_one_with_its_id(machine, code, numbers):
     machine.put_jobs(b"a")
     _, revision = machine.take(1)
     machine.run(operation(Code.DELETE, name=NAME + b"/.jobs/a"))
     machine.put_jobs(b"a")
-    assert machine.do(Code.ACK_JOB, tail=b"a", lease=1, revision=revision).status is Status.NOT_DONE
+    machine.do(code, tail=b"a", lease=1, revision=revision, **numbers)
     assert counts(machine) == (1, 0, 0, 0)
 
 

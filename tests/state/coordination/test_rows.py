@@ -180,8 +180,6 @@ def test_members_agree_whenever_they_have_built_their_indexes_and_no_operation_e
         assert (same, same.response) == (result, result.response), f"seed {seed}"
         if drawn.code in WITH_NUMBERS:
             ranges = [each for each in permissions_of_operation(drawn) if isinstance(each, WriteKeys)]
-            if drawn.code is Code.PUT_JOB:  # it ends the hold on a deleted job with the same id
-                changed &= after.keys()
             assert all(any(key == r.key or r.key <= key < r.end for r in ranges) for key in changed), f"seed {seed}"
             assert changed or {*machine.leases} == leases, f"seed {seed}: an operation without effect left a lease"
             assert not changed or result.status is Status.DONE or result.revision, f"seed {seed}"
