@@ -307,7 +307,8 @@ class Driver:
         session, search, leader = self._session, self._search, connection.leader
         if leader.status is not None and leader.status.serves_requests:
             session.etcd_api_enabled, session.state_version = True, leader.status.state_version
-        interval = _MEMBERS_INTERVAL_S if session.state_version >= STATE_VERSION else _UPGRADE_INTERVAL_S
+        is_outdated = session.etcd_api_enabled and session.state_version < STATE_VERSION
+        interval = _UPGRADE_INTERVAL_S if is_outdated else _MEMBERS_INTERVAL_S
         waited = session.waited(now)
         is_late = waited > _SLOW_S + min(max(leader.response_s, session.response_s), self._timeout / 4)
         if is_late and search.leader not in (None, leader):
