@@ -15,6 +15,7 @@ from raftkv.local import forks as launcher
 from raftkv.local import ports
 from raftkv.local.calls import call
 from raftkv.local.certificates import make_certificate
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from raftkv.wire.raft_pb2 import StatusReply
@@ -141,7 +142,8 @@ def test_cluster_does_not_serve_while_only_a_leader_of_an_earlier_term_is_left()
 
     def serves(*terms):
         """The first node leads its term."""
-        replies = [StatusReply(term=term, serving=not id, serves_requests=True) for id, term in enumerate(terms)]
+        ready = {"serves_requests": True, "state_version": STATE_VERSION}
+        replies = [StatusReply(term=term, serving=not id, **ready) for id, term in enumerate(terms)]
         cluster.nodes = [SimpleNamespace(is_running=True, status=lambda reply=reply: reply) for reply in replies]
         return cluster._serves()
 
