@@ -9,8 +9,33 @@ _TEST_DATA = ("tests/client/keys/test_everyday_data.py",)
 
 _QUEUES, _LOCKS = "state/coordination/queues.py", "state/coordination/locks.py"
 _TEST_WORKERS = ("tests/state/coordination",)
+_QUEUES, _OPERATIONS = "state/coordination/queues.py", "state/operations.py"
+
+
+def _simulated(name: str, module: str, place: str, old: str, new: str) -> Mutant:
+    return Mutant(f"everyday: {name}", (Patch(module, place, old, new),), seeds=(12, 28, 44, 60))
+
 
 EVERYDAY_DATA = [
+    _simulated("a returned job is deleted", _QUEUES, "return_job", "job and sets_aside:", "job:"),
+    _simulated(
+        "a taken job stays free",
+        _QUEUES,
+        "take_job",
+        'store.put(name + TAKEN + id, b"", lease, store.revision)',
+        "pass",
+    ),
+    _simulated(
+        "each waiter gets the lock",
+        "state/coordination/locks.py",
+        "lock",
+        "store.tickets.of(name)[0][1] == key",
+        "True",
+    ),
+    _simulated("a semaphore has a permit too many", "protocol/lock_keys.py", "Claim", "count < self", "count <= self"),
+    _simulated("a new counter gets no time to live", _OPERATIONS, "_increment", "store.lease_for_key(ttl)", "0"),
+    _simulated("a key lives too long", _OPERATIONS, "_set", "lease_for_key(ttl)", "lease_for_key(ttl and ttl + 5)"),
+    _simulated("a key expires early", _OPERATIONS, "_set", "lease_for_key(ttl)", "lease_for_key(min(ttl, 1))"),
     Mutant(
         "a repeated operation loses its value",
         (

@@ -31,6 +31,7 @@ from raftkv.state.store import KEY_OVERHEAD_BYTES
 from raftkv.state.text_commands import parse_text
 from raftkv.storage.interface import LogStorage
 from tests.simulation.calls import describe, describe_entry
+from tests.simulation.etcd.committed import REWRITTEN
 from tests.simulation.leader_checks import LeaderChecks
 from tests.simulation.observed_members import UnfinishedAdoption, UnfinishedPersist, View
 from tests.simulation.world import Violation
@@ -320,6 +321,8 @@ class Checks(LeaderChecks):
         entry."""
         for operation in _operations(entry):
             record = record_of(machine, operation.key) if operation.value else None
+            if operation.key.startswith(REWRITTEN):
+                continue
             if record is not None and record.value == operation.value and record.mod_revision > revision_before:
                 earlier = self._executed.setdefault(operation.value, entry.index)
                 if earlier != entry.index:

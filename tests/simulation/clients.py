@@ -111,7 +111,8 @@ class Client:
 
     def finish(self) -> None:
         """Begin no random operations any more, but write and read each key once."""
-        self._finale = [(Kind.SET, key) for key in self._run.keys] + [(Kind.GET, key) for key in self._run.keys]
+        kinds = [Kind.GET] if self._run.has_users else [Kind.SET, Kind.GET]
+        self._finale = [(kind, key) for kind in kinds for key in self._run.keys]
         self._member = self._any_member()
 
     def leave(self) -> None:

@@ -87,7 +87,9 @@ LASTING_EVERY, LASTING_FROM = 10, 217
 SICKNESS_EVERY, SICKNESS_FROM = 14, 219
 """Likewise for delays that grow and end after the faults (sickness.py), unless the seed has lasting ones."""
 PROGRAMS_EVERY: Final = 16
-"""One of so many seeds (12, 28, ...) has programs that use the client library's locks and elections."""
+"""One of so many seeds (12, 28, ...) has programs that use the client library's locks, queues and times to live."""
+USERS_EVERY, USERS_FROM = 2 * PROGRAMS_EVERY, 156
+"""Every other one of those has users, from this one on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +162,8 @@ class Plan:
     """Members 1 to `founders` exist from the start; the others are spares that may be added."""
     has_etcd_clients: bool
     programs: tuple[str, ...]
-    """The names of processes that use locks and elections."""
+    """The names of processes that use the client library."""
+    has_users: bool = False
     has_long_work: bool = False
     lasting: Lasting | None = None
     has_sickness: bool = False
@@ -220,6 +223,8 @@ def draw(seed: int) -> Plan:
     plan = _with_lasting_conditions(plan, random.Random(f"{seed}/lasting"))
     if seed >= SICKNESS_FROM and (seed - SICKNESS_FROM) % SICKNESS_EVERY == 0 and not plan.lasting:
         plan = replace(_with_usual_settings(plan), has_sickness=True)
+    if seed >= USERS_FROM and (seed - USERS_FROM) % USERS_EVERY == 0:  # `clients` have no user, and can't write
+        plan = replace(plan, has_users=True, clients=tuple(replace(client, reads=1.0) for client in plan.clients))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan
 

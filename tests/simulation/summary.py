@@ -100,6 +100,10 @@ EXPECTED: dict[str, tuple[str, ...]] = {
         *("leaders observed", "faults of programs: pause", "faults of programs: suspend", "faults of programs: crash"),
         *("faults of programs: jump of the wall clock", "faults of programs: lose the network"),
     ),
+    "jobs and times to live": (
+        *("jobs put", "jobs taken", "jobs returned", "jobs acknowledged", "permits taken", "increments with a ttl"),
+        *("writes with a ttl", "runs with users"),
+    ),
 }
 """Rows that are shown even when their count is 0, which is a failure after ENOUGH_SEEDS runs."""
 

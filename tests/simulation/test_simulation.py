@@ -34,7 +34,7 @@ def simulated(seed: int) -> Report:
     return traced(seed)[0]
 
 
-SEEDS = [3, 5, 8, 9, 213, 905, EXTRA_ROUNDS_BELOW + 2]
+SEEDS = [3, 5, 8, 9, 188, 213, 905, EXTRA_ROUNDS_BELOW + 2]
 if LONG:
     SEEDS = [*range(1, 41), *range(900, 930, 5), *range(EXTRA_ROUNDS_BELOW, EXTRA_ROUNDS_BELOW + 12)]
 

@@ -16,6 +16,8 @@ from tests.simulation.world import Violation, World
 from tests.support.machines import Record, record_of
 
 State = Mapping[bytes, Record]
+REWRITTEN = b"rewritten/"
+"""Keys with this prefix may get a value again. For others that shows a write that is applied twice."""
 
 
 class CommittedChanges(StateMachine):
@@ -33,8 +35,9 @@ class CommittedChanges(StateMachine):
         """Every revision that was the oldest one that can be read."""
         self.revisions_of: dict[bytes, list[int]] = {}
         """By the bytes of a request that has changed something."""
-        self.has_changed: Callable[[], None] = lambda: None
+        self.at_change: list[Callable[[], None]] = []
         """Called after each new revision."""
+        self.at_entry: list[Callable[[Entry], None]] = []
         self._world = world
         self._writes: dict[tuple[bytes, bytes], int] = {}
         """By key and value: the revision that wrote it."""
@@ -47,13 +50,15 @@ class CommittedChanges(StateMachine):
             self.renewed_leases |= dict.fromkeys(decode_renewals(entry.payload), self._world.now)
         if not self.compactions or self.compactions[-1] != self.history.compacted:
             self.compactions.append(self.history.compacted)
+        for check in self.at_entry:
+            check(entry)
         return results
 
-    def _execute(self, codes: bytes, operations: list[Fields]) -> list[Result]:
+    def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
         results = []
         for operation in operations:
             before = self.revision
-            results += super()._execute(bytes([operation[0]]), [operation])
+            results += super()._execute(bytes([operation[0]]), [operation], is_checked)
             self._compare()
             if self.revision > before and operation[0] == Code.REQUEST:
                 self.revisions_of.setdefault(operation[2], []).append(self.revision)
@@ -74,7 +79,8 @@ class CommittedChanges(StateMachine):
             self.states.append(records)
             self.changes.append(dict(sorted(changed.items())))
             self._check_changes(changed)
-            self.has_changed()
+            for check in self.at_change:
+                check()
         for lease in self._known_leases - self.leases.keys():
             self.ended_leases[lease] = self._world.now
         self._known_leases = set(self.leases)
@@ -87,7 +93,8 @@ class CommittedChanges(StateMachine):
                 raise Violation(f"{key!r} changes at revision {self.revision} to one of {record.mod_revision}")
             if record.lease and record.lease not in self.leases:
                 raise Violation(f"{key!r} belongs to lease {record.lease}, which there is not")
-            if record.value and self._writes.setdefault((key, record.value), self.revision) != self.revision:
+            is_unique = record.value and not key.startswith(REWRITTEN)
+            if is_unique and self._writes.setdefault((key, record.value), self.revision) != self.revision:
                 earlier = self._writes[key, record.value]
                 raise Violation(f"{record.value!r} is written at revision {earlier} and again at {self.revision}")
         for key, record in self.states[-1].items():

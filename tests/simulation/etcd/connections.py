@@ -7,7 +7,7 @@ side hears of it at a time of its own. So the links' cuts, clogs and losses conc
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Protocol
 
@@ -133,6 +133,7 @@ class ClientCall:
         self.is_broken = False
         """Nothing arrives any more, in either direction."""
         self.server: ServerCall | None = None
+        self.metadata: Sequence[tuple[str, str]] = ()
         self._connections = connections
         self._received = received
         self._ended = ended
@@ -203,6 +204,7 @@ class ServerCall:
     """A call as the services see it (rpc.call.Call)."""
 
     is_member = False
+    common_name = ""
     port = SHARED
 
     def __init__(self, client: ClientCall, path: str, requires_leader: bool) -> None:
@@ -218,6 +220,7 @@ class ServerCall:
     # ---- from the client ---------------------------------------------------------------------------------------------
 
     def begin(self, server: Server) -> None:
+        self.request.fields |= {name.encode(): value.encode() for name, value in self._client.metadata}
         try:
             self._receiver = server.begin(self.path, self)
         except RpcError as refusal:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -87,11 +87,17 @@ def virtual_time(world: World) -> Iterator[None]:
         log.removeHandler(complaint)
 
 
-def serve_etcd(connections: Connections, members: Mapping[int, Member], plan: Plan, max_history_changes: int) -> None:
-    """Have each process of these members serve etcd's API."""
+def serve_etcd(
+    connections: Connections,
+    members: Mapping[int, Member],
+    plan: Plan,
+    max_history_changes: int,
+    users: Sequence[Proposal] = (),
+) -> None:
+    """Have each process of these members serve etcd's API. Leaders propose `users` until authentication is on."""
     settings = replace(plan.settings, max_history_changes=max_history_changes, max_history_bytes=1 << 20)
     for member in members.values():
-        member.serve = lambda member: Service(member, connections, connections.world, settings)
+        member.serve = lambda member: Service(member, connections, settings, users)
 
 
 class _Server(Server):
@@ -107,15 +113,18 @@ class _Server(Server):
 class Service:
     """Of one process of a member."""
 
-    def __init__(self, member: Member, connections: Connections, world: World, settings: TermSettings) -> None:
+    def __init__(
+        self, member: Member, connections: Connections, settings: TermSettings, users: Sequence[Proposal]
+    ) -> None:
         assert member.replica is not None
         self.name = member.name
         self.is_over = False
         self._member = member
         self._replica = member.replica
         self._connections = connections
-        self._world = world
-        self._settings = settings
+        self._world = connections.world
+        self._settings, self._users = settings, users
+        self._users_term = 0
         self._rng = connections.rng
         self._is_hub_due = self._is_batching = False
         self._server = server = _Server(self, _LIMITS, member.config.election_timeout, self._later)
@@ -177,6 +186,15 @@ class Service:
     def _tick(self) -> None:
         self._server.sort()
         self.propose_settings()
+        if (
+            self._replica.raft.is_serving
+            and self.etcd_api_enabled
+            and not self.state.auth.enabled
+            and self._users_term != self.term
+        ):
+            self._users_term = self.term
+            for proposal in self._users:
+                self.submit(Write(proposal, BlockingCaller()))
         self._gate.tick()
         self._server.tick()
         if self._replica.raft.is_serving and self.term > self._connections.leadership[0]:

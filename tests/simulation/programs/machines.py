@@ -1,18 +1,22 @@
-"""The machines on which programs use locks and elections, and their faults."""
+"""The machines on which programs use the client library, and their faults."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
+from raftkv.state.auth.auth import Auth
 from tests.simulation.checks import Checks
-from tests.simulation.etcd.committed import CommittedChanges
+from tests.simulation.etcd.committed import REWRITTEN, CommittedChanges
 from tests.simulation.etcd.connections import Connections
 from tests.simulation.etcd.service import serve_etcd
 from tests.simulation.member import Member
 from tests.simulation.network import Network
 from tests.simulation.plan import Plan
+from tests.simulation.programs.everyday_rules import EXPIRING, EverydayRules
 from tests.simulation.programs.process import MachineClock, Process
-from tests.simulation.programs.rules import Rules
+from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, Rules
+from tests.simulation.programs.users import entries_with_users
 from tests.simulation.programs.worker import Worker
 from tests.simulation.world import World
 
@@ -24,13 +28,20 @@ _LONGEST_S = 10.0
 
 class Machine:
     def __init__(
-        self, name: str, connections: Connections, rules: Rules, members: Callable[[], Sequence[str]], pace: float
+        self,
+        name: str,
+        connections: Connections,
+        rules: Rules,
+        everyday_rules: EverydayRules,
+        auth: Callable[[], Auth] | None,
+        members: Callable[[], Sequence[str]],
+        pace: float,
     ) -> None:
-        """`pace`: seconds between two faults, on average; 0: there are none."""
+        """`auth`: see `Worker.run`. `pace`: seconds between two faults, on average; 0: there are none."""
         self.name = name
         self._connections = connections
         self._world = connections.world
-        self._rules = rules
+        self._rules, self._everyday_rules, self._auth = rules, everyday_rules, auth
         self._members = members
         self._pace = pace
         self._rng = rng = self._world.random(f"programs/{name}")
@@ -83,7 +94,8 @@ class Machine:
         rng = self._world.random(f"programs/{self.name}/{self._lives}")
         self._worker = Worker(self._world, self._rules, rng, self._members(), self._connections.step, self._lives)
         self._worker.is_finishing = self._is_finishing
-        self._process = Process(self.name, self._connections, self._clock, self._worker.run)
+        main = partial(self._worker.run, self._everyday_rules, self._auth)
+        self._process = Process(self.name, self._connections, self._clock, main)
 
     def _pause(self) -> None:
         """Stop the process, as SIGSTOP does."""
@@ -153,14 +165,18 @@ class Machines:
         rng = world.random("programs")
         connections = Connections(world, network, plan)
         checks.committed_changes = committed = CommittedChanges(world)
-        serve_etcd(connections, members, plan, rng.choice([8, 50, 1000]))
+        users = entries_with_users([*LOCKS, *ELECTIONS, FENCED, REWRITTEN, EXPIRING]) if plan.has_users else []
+        serve_etcd(connections, members, plan, rng.choice([8, 50, 1000]), users)
+        self._everyday_rules = everyday = EverydayRules(world, committed, plan)
+        auth = (lambda: committed.auth) if plan.has_users else None
+        world.count("jobs and times to live", "runs with users", plan.has_users)
         self._rules = rules = Rules(committed, trusts_clocks=not plan.drift_violated)
 
         def names() -> list[str]:
             return [f"n{member}" for member in sorted(checks.configuration.members)]
 
         pace = rng.choice([0.0, 2.0, 5.0, 20.0])
-        self._machines = [Machine(name, connections, rules, names, pace) for name in plan.programs]
+        self._machines = [Machine(name, connections, rules, everyday, auth, names, pace) for name in plan.programs]
 
     def finish(self) -> None:
         """End all faults. Each program takes each lock once more, and stops."""
@@ -174,4 +190,5 @@ class Machines:
     @property
     def waiting(self) -> list[str]:
         """What has to happen yet, after `finish`."""
-        return [machine.name for machine in self._machines if not machine.is_done] or self._rules.left
+        working = [machine.name for machine in self._machines if not machine.is_done]
+        return working + self._everyday_rules.left or self._rules.left

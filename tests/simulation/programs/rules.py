@@ -34,7 +34,7 @@ class Rules:
         """Of the latest holders."""
         self._leaders: dict[bytes, list[bytes | None]] = {name: [None] for name in ELECTIONS}
         """All values that leaders have had, in order; None where there was no leader."""
-        committed.has_changed = self._check
+        committed.at_change.append(self._check)
 
     @property
     def left(self) -> list[str]:

@@ -7,9 +7,8 @@ time, the present one, which has a clock and connections of its own.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -19,10 +18,8 @@ import raftkv.client.pipeline.driver
 import raftkv.client.search
 import raftkv.client.watches.stream
 import raftkv.protocol.member_call
-from raftkv.client.access.access import PLAIN
 from raftkv.client.waiting import NEVER, Mailbox
 from raftkv.client.worker import Worker
-from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from tests.simulation.world import World, replaced
@@ -68,8 +65,6 @@ def client_surroundings(world: World) -> Iterator[None]:
         (raftkv.client.search, "avoid", lambda _: None),  # a simulated name has one address
         (raftkv.client.pipeline.driver, "_TICK_S", _WORKER_TICK_S),
         *((module, "Stream", SimulatedStream) for module in modules if hasattr(module, "Stream")),
-        (PLAIN, "open", SimulatedStream),
-        (PLAIN, "call", partial(MemberCall, open_stream=SimulatedStream)),
     ]
     with replaced(changes):
         yield
@@ -131,6 +126,8 @@ class SimulatedStream:
         ended: Callable[[RpcError], object],
         connect_s: float = 0.0,
         silence_s: float | None = None,
+        tls: None = None,
+        metadata: Sequence[tuple[str, str]] = (),
     ) -> None:
         self._process = present()
         self._received = received
@@ -138,6 +135,7 @@ class SimulatedStream:
         self._is_silent = True
         self._is_over = False
         self._call = self._process.connections.connect(self._process, address, method, self._take, self._end)
+        self._call.metadata = metadata
         if silence_s is not None:
             self._process.after(silence_s, self._end_if_silent)
 

@@ -28,7 +28,8 @@ class Cluster:
     def commit(self, state, written=None):
         self.committed.states.append(state)
         self.committed.changes.append(written or {})
-        self.committed.has_changed()
+        for check in self.committed.at_change:
+            check()
 
 
 class Holder:

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from random import Random
 
+from raftkv.client.access.access import Access
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.pipeline.driver import Driver
+from raftkv.state.auth.auth import Auth
+from tests.simulation.programs.everyday_rules import EverydayRules
+from tests.simulation.programs.everyday_work import EverydayWork
 from tests.simulation.programs.process import Process
 from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, LONG_TTL_S, Rules
+from tests.simulation.programs.users import token_header
 from tests.simulation.world import World
 
 _TIMEOUT_S = 10.0
@@ -25,10 +30,11 @@ Take = Callable[..., Awaitable[bool]]
 
 
 class SimulatedClient(AsyncClient):
-    """An `AsyncClient` without TLS and users, which are not simulated."""
+    """An `AsyncClient` without TLS and logins, which are not simulated."""
 
-    def __init__(self, members: Iterable[str]) -> None:
-        self._cluster = Cluster(members, _TIMEOUT_S)
+    def __init__(self, members: Iterable[str], metadata: Sequence[tuple[str, str]]) -> None:
+        self._timeout = _TIMEOUT_S
+        self._cluster = Cluster(members, _TIMEOUT_S, Access(metadata=metadata))
         self._driver = Driver(self._cluster)
 
     def __del__(self) -> None:
@@ -56,13 +62,21 @@ class Worker:
     def is_done(self) -> bool:
         return self._has_ended and self._rules.is_latest(ELECTIONS[0], self._observed)
 
-    async def run(self, process: Process) -> None:
+    async def run(self, everyday_rules: EverydayRules, auth: Callable[[], Auth] | None, process: Process) -> None:
+        """`auth` returns the committed users, in a run that has some."""
         self._process = process
-        self._client = SimulatedClient(self._members)
-        observer = asyncio.create_task(self._observe(ELECTIONS[0]))
-        await asyncio.gather(*[self._work() for _ in range(self._rng.choice([1, 1, 2, 3]))])
-        self._has_ended = True
-        await observer
+        while auth and not auth().enabled:
+            await self._pause()
+        self._client = SimulatedClient(self._members, token_header(auth()) if auth else ())
+        everyday = EverydayWork(self._world, everyday_rules, self._rng, process, self._client, self._value)
+
+        async def work() -> None:
+            lockers = [self._work() for _ in range(self._rng.choice([1, 1, 2, 3]))]
+            await asyncio.gather(*lockers, *[everyday.produce(lambda: self.is_finishing) for _ in range(2)])
+            self._has_ended = True
+
+        consumers = [everyday.consume(lambda: self.is_finishing) for _ in range(self._rng.choice([1, 2, 3]))]
+        await asyncio.gather(work(), self._observe(ELECTIONS[0]), *consumers)
 
     async def _work(self) -> None:
         while not self.is_finishing:

@@ -1,0 +1,131 @@
+"""What the programs do besides: they put and do jobs, share a semaphore, count, and write keys that expire."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from random import Random
+
+from raftkv.client.async_client import AsyncClient
+from raftkv.client.coordination.queues import AsyncJob
+from raftkv.client.errors import Error, NotApplied
+from tests.simulation.programs.everyday_rules import (
+    COUNTER,
+    EXPIRING,
+    MAX_ATTEMPTS,
+    PERMITS,
+    PROLONGED,
+    QUEUE,
+    SEMAPHORE,
+    EverydayRules,
+)
+from tests.simulation.programs.process import Process
+from tests.simulation.world import Violation, World
+
+
+class EverydayWork:
+    def __init__(
+        self,
+        world: World,
+        rules: EverydayRules,
+        rng: Random,
+        process: Process,
+        client: AsyncClient,
+        new_value: Callable[[], bytes],
+    ) -> None:
+        self._world, self._rules, self._rng, self._process, self._client = world, rules, rng, process, client
+        self._new_value = new_value
+        self._queue = client.queue(QUEUE, (bytes, bytes), self._ttl(), max_attempts=MAX_ATTEMPTS)
+
+    async def produce(self, is_finishing: Callable[[], bool]) -> None:
+        calls = self._put, self._put, self._increment, self._write, self._prolong, self._use_permit
+        while not is_finishing():
+            await self._pause()
+            try:
+                await self._rng.choice(calls)()
+            except Error as error:
+                self._fail(error)
+
+    async def consume(self, is_finishing: Callable[[], bool]) -> None:
+        """Never ends. Finally it waits without a timeout, so the queue gets empty only if each job wakes a worker."""
+        while True:
+            try:
+                if job := await self._queue.take(None if is_finishing() else self._rng.choice([0, 0.1, 2.0, None])):
+                    await self._do(job)
+                else:
+                    await self._pause()
+            except Error as error:
+                self._fail(error)
+                await self._pause()
+
+    async def _put(self) -> None:
+        id = self._new_value()
+        try:
+            await self._queue.put(b"job " + id, self._rng.choice([0, 0, 0, 2]), id=id.decode())
+        except NotApplied:
+            self._rules.put(id, is_applied=False)
+            raise
+        self._rules.put(id, is_applied=True)
+        self._note("jobs put", id)
+        if self._rng.random() < 0.1:
+            self._rules.cancelling.add(id)
+            if await self._queue.cancel(id.decode()):
+                self._rules.removed(id)
+            self._rules.cancelling.remove(id)
+
+    async def _do(self, job: AsyncJob[bytes]) -> None:
+        id, token = job.id.encode(), job.token
+        self._note("jobs taken", id)
+        self._rules.taken(job)
+        with self._rules.holding(self._process, job):
+            await self._pause()
+        if self._rng.random() < 0.3:
+            await job.release(self._rng.choice([0, 0, 1]), count_attempt=self._rng.random() < 0.7)
+            self._note("jobs returned", id)
+        else:
+            self._rules.acknowledging.add((id, token))
+            await job.ack()
+            self._rules.removed(id)
+            self._note("jobs acknowledged", id)
+
+    async def _use_permit(self) -> None:
+        async with self._client.semaphore(SEMAPHORE, PERMITS, self._ttl()) as permit:
+            self._note("permits taken", b"%d" % permit.token)
+            with self._rules.holding(self._process, permit):
+                for _ in range(self._rng.choice([0, 2, 6])):
+                    await self._pause()
+
+    async def _increment(self) -> None:
+        self._rules.increments["possible"] += 1
+        try:
+            count = await self._client.incr(COUNTER, ttl=self._ttl())
+        except NotApplied:
+            self._rules.increments["possible"] -= 1
+            raise
+        self._rules.incremented()
+        self._note("increments with a ttl", b"%d" % count)
+
+    async def _write(self) -> None:
+        write = self._rng.choice([self._client.set, self._client.put, self._client.set_if_absent])
+        key, ttl = EXPIRING + b"%d" % self._rng.randrange(4), self._ttl()
+        await write(key, b"%d %.6f %s" % (ttl, self._world.now, self._new_value()), ttl=ttl)
+        self._note("writes with a ttl", key)
+
+    async def _prolong(self) -> None:
+        if not await self._client.expire(PROLONGED, self._ttl()):
+            await self._client.set(PROLONGED, self._new_value(), ttl=self._ttl())
+
+    def _ttl(self) -> int:
+        return self._rng.choice([1, 2, 5])
+
+    async def _pause(self) -> None:
+        await asyncio.sleep(self._process.connections.step * 2 * self._rng.random())
+
+    def _fail(self, error: Error) -> None:
+        if error.code == "PERMISSION_DENIED":
+            raise Violation(f"{self._process.name} has the rights, and is refused: {error}")
+        self._note("failed calls", f"{type(error).__name__}: {error}".encode())
+
+    def _note(self, row: str, detail: bytes) -> None:
+        self._world.count("jobs and times to live", row)
+        self._world.tell(self._process.name, f"{row}: {detail.decode()}")
