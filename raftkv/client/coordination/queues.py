@@ -7,6 +7,7 @@ workers wait at the leader (server/waits.py). protocol/queue_keys.py describes t
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import time
 from contextlib import suppress
@@ -47,6 +48,8 @@ _LOG: Final = logging.getLogger(__name__)
 _MAX_ID_BYTES: Final = 1024
 _CLEARED_AT_ONCE: Final = 200
 _NO_JOB: Final = TakenJob(b"", b"", 0, False)
+_NUMBERS: Final = itertools.count(1 << 44)
+"""The ids that a process draws ascend, since the jobs of one transaction are taken in the order of their ids."""
 
 
 @dataclass(frozen=True)
@@ -81,7 +84,7 @@ def _id_bytes(id: str) -> bytes:
 
 def _checked_id(id: str | None) -> str:
     if id is None:
-        return uuid4().hex
+        return f"{next(_NUMBERS):x}{uuid4().hex[12:]}"
     check_type("id", id, str)
     if not 0 < len(data := as_bytes("id", id)) <= _MAX_ID_BYTES:
         raise WrongValue(f"the id of a job must have 1 to {_MAX_ID_BYTES} bytes, not {len(data)}; {NOT_DONE}")

@@ -407,3 +407,9 @@ def test_failed_job_whose_id_is_not_utf8_can_be_retried_and_cancelled(client, na
     client.set(name.encode() + b"/.failed/\xff", "1")
     [id] = queue.failed
     assert (queue.retry(id), queue.cancel(id), client.keys(name)) == (True, True, [])
+
+
+def test_jobs_of_one_transaction_keep_their_order(client, name):
+    queue = client.queue(name)
+    client.transaction(then=[queue.putting(number) for number in range(12)])
+    assert [queue.take(0).value for _ in range(12)] == [*range(12)]
