@@ -153,7 +153,9 @@ class RemoteStore:
             raise
         if leases:
             carried_out = request.success if response.succeeded else request.failure
-            await self._revoke_unused(leases - {put.lease for put in puts_in(carried_out)}, deadline)
+            pairs = zip(carried_out, response.responses, strict=True)
+            written = [op for op, each in pairs if each.response_txn.succeeded or not each.HasField("response_txn")]
+            await self._revoke_unused(leases - {put.lease for put in puts_in(written)}, deadline)
         return response
 
     async def _attach_leases(self, puts: Sequence[tuple[rpc.PutRequest, Seconds]], deadline: float) -> set[int]:

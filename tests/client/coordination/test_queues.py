@@ -29,6 +29,7 @@ from raftkv.client.coordination import holding
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.stop import _POLL_S
 from raftkv.protocol.operations import Code
+from tests.client.real_nodes import leases
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster
 
@@ -413,3 +414,12 @@ def test_jobs_of_one_transaction_keep_their_order(client, name):
     queue = client.queue(name)
     client.transaction(then=[queue.putting(number) for number in range(12)])
     assert [queue.take(0).value for _ in range(12)] == [*range(12)]
+
+
+def test_delayed_job_that_a_transaction_puts_again_leaves_no_lease(client, name):
+    job = client.queue(name).putting("job", 600, id="once")
+    client.transaction(then=job)
+    before = leases(client)
+    client.transaction(then=job)
+    assert leases(client) <= before
+    assert client.queue(name).stats().delayed == 1
