@@ -435,9 +435,12 @@ class LeaseRenewer:
         clients from a lock for the rest of its TTL, which does not run during the outage."""
         while True:
             try:
-                if undo is not None:
-                    with suppress(NotHeld):
+                try:
+                    if undo is not None:
                         await undo()
+                except Error as error:
+                    if self.store.outage.is_transient(error):
+                        raise
                 await self.store.revoke(id)
                 return
             except Error as error:

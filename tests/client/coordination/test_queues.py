@@ -423,3 +423,10 @@ def test_delayed_job_that_a_transaction_puts_again_leaves_no_lease(client, name)
     client.transaction(then=job)
     assert leases(client) <= before
     assert client.queue(name).stats().delayed == 1
+
+
+def test_job_whose_release_is_refused_is_free_before_its_lease_would_end(client, name):
+    queue = client.queue(name, ttl=600)
+    queue.put("job")
+    queue.take().release(delay=1e12)
+    assert queue.take(30).attempts == 2
