@@ -236,7 +236,7 @@ class AsyncHolding(AsyncReleasing):
                 try:
                     if await ticket.reach_front(waits):
                         self._hold(ticket, owner)
-                    elif not waits:
+                    elif not (waits or ticket.lease.lost.is_set()):  # a reused lease may have been revoked
                         break
                 except Error as error:
                     if not for_ever:

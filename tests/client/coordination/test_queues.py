@@ -29,7 +29,7 @@ from raftkv.client.coordination import holding
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.stop import _POLL_S
 from raftkv.protocol.operations import Code
-from tests.client.real_nodes import leases
+from tests.client.real_nodes import call_lease, leases
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster
 
@@ -430,3 +430,12 @@ def test_job_whose_release_is_refused_is_free_before_its_lease_would_end(client,
     queue.put("job")
     queue.take().release(delay=1e12)
     assert queue.take(30).attempts == 2
+
+
+def test_free_lock_is_taken_without_waiting_after_the_unused_lease_of_a_job_was_revoked(client, name):
+    queue = client.queue(name)
+    id = queue.put("job")
+    with queue.take():
+        lease = client.entry(f"{name}/.taken/{id}").lease
+    call_lease(client, "LeaseRevoke", ID=lease)
+    assert client.lock(f"{name}-lock").acquire(blocking=False)
