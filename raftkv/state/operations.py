@@ -2,7 +2,8 @@
 
 Their rows in protocol/operations.py say all but their effects. An effect takes the store, the operation's key, value
 and tail, and then its numbers. It checks everything before it changes anything, and raises RpcError or returns a
-result. All its changes share one new revision. The rules of effects.py hold here too.
+result. All its changes share one new revision, unless it admits several holders of a shared lock. The rules of
+effects.py hold here too.
 """
 
 from __future__ import annotations

@@ -97,10 +97,11 @@ def next_holder(store: Store, name: bytes) -> tuple[bytes, bytes, Claim] | None:
 
 
 def _admit_waiters(store: Store, name: bytes) -> None:
-    """Make holders of the first waiters, in the current revision."""
+    """Make holders of the first waiters, from the current revision on. Each gets its own, for its fencing token."""
     count = 0
     while (found := next_holder(store, name)) is not None:
         key, record, claim = found
+        store.revision += count > 0
         store.put(key_of(name + HOLDERS, lease_of(record)), claim.kind, lease_of(record), store.revision)
         store.delete(key, record, store.revision)
         count += 1

@@ -38,13 +38,13 @@ def test_new_lease_must_not_exist_and_an_old_one_must(machine):
     assert machine.do(Code.LOCK, lease=2, ttl=0) == Result(Status.FAILED, errors.LEASE_NOT_FOUND.number)
 
 
-def test_release_admits_the_next_waiters_in_the_same_revision(machine):
+def test_release_admits_the_next_waiters_at_once(machine):
     claims = [b"write 1", b"read 1", b"read 1", b"write 1", b"read 1"]
     first, *_ = [machine.do(Code.LOCK_SHARED, claim, lease=lease, waits=1) for lease, claim in enumerate(claims, 1)]
     before = machine.revision
     assert holders(machine) == [1]
     machine.do(Code.UNLOCK_SHARED, lease=1, revision=first.value)
-    assert (holders(machine), machine.revision) == ([2, 3], before + 1)
+    assert (holders(machine), machine.revision) == ([2, 3], before + 2)
     assert machine.do(Code.LOCK_SHARED, b"read 1", lease=6) == Result(Status.NOT_DONE), "a reader passed a writer"
 
 
@@ -61,3 +61,14 @@ def test_reserve_has_a_limit():
     assert machine.do(Code.LOCK, value, lease=1).status is Status.DONE
     assert machine.do(Code.LOCK, value, lease=2, waits=1) == Result(Status.FAILED, errors.NO_SPACE.number)
     assert [*machine.leases] == [1]
+
+
+def test_readers_that_one_release_admits_get_ascending_tokens():
+    machine, readers = Workplace(), (4, 3, 2)
+    written = machine.do(Code.LOCK_SHARED, b"write 1", lease=1).value
+    for lease in readers:
+        machine.do(Code.LOCK_SHARED, b"read 1", lease=lease, waits=1)
+    machine.do(Code.UNLOCK_SHARED, lease=1, revision=written)
+    results = [machine.do(Code.LOCK_SHARED, b"read 1", lease=lease) for lease in readers]
+    assert {result.status for result in results} == {Status.DONE}
+    assert written < results[0].value < results[1].value < results[2].value == machine.revision + 1
