@@ -16,6 +16,7 @@ from raftkv.state.pauses import in_pieces
 from raftkv.state.record import create_revision_of, version_of
 
 _REVISION_BYTES: Final = 8
+_PIECE: Final = 500
 _SLACK: Final = 64
 """A heap is rebuilt when it has so many items more than twice the number of jobs."""
 
@@ -62,6 +63,8 @@ class JobIndex:
             if record := self._if_free(name, queue, queue.heap[0]):
                 return queue.heap[0][_REVISION_BYTES:], record
             heappop(queue.heap)
+            if not len(queue.heap) % _PIECE:  # half of a long queue may have been cancelled
+                self._pause()
         return None
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.protocol.operations import Code, Status, encode_operations
+from raftkv.protocol.operations import Code, Operation, Status, encode_operations
 from raftkv.raft.types import EntryKind
 from raftkv.state.record import create_revision_of
 from raftkv.state.revision_times import age_ms, with_time
@@ -112,3 +112,12 @@ def test_times_of_revisions_stay_few_and_ages_about_right():
         times = with_time(times, second, second * 1000)
     assert len(times) <= 2000
     assert all(age <= age_ms(times, now - age, now * 1000) / 1000 <= age * 1.1 for age in range(1, now, 7))
+
+
+def test_take_behind_many_cancelled_jobs_lets_heartbeats_pass(machine, monkeypatch):
+    ids, pauses = [b"%d" % number for number in range(3000)], []
+    machine.put_jobs(*ids)
+    machine.run(*[Operation(Code.DELETE, NAME + b"/.jobs/" + id) for id in ids[:1500]])
+    monkeypatch.setattr(machine.jobs, "_pause", lambda: pauses.append(None))
+    assert machine.take(1)[0].id == b"1500"
+    assert pauses
