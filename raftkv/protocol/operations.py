@@ -146,9 +146,9 @@ def encode_numbers(*numbers: int) -> bytes:
     return NUMBERS[len(numbers)].pack(*numbers)
 
 
-def _timed(usage: str, returns: Returns, needs: Needs, is_update: bool = False) -> Row:
+def _timed(usage: str, returns: Returns, needs: Needs, limits_key: bool = True) -> Row:
     """An operation on a key that gets a lease of `ttl` seconds."""
-    return Row(usage, Encoding.NUMBERS, returns, needs, version=8, limits_key=not is_update, numbers="ttl")
+    return Row(usage, Encoding.NUMBERS, returns, needs, version=8, limits_key=limits_key, numbers="ttl")
 
 
 def _of_worker(usage: str, returns: Returns, numbers: str, prefixes: str) -> Row:
@@ -170,9 +170,9 @@ OPERATIONS: Final[dict[int, Row]] = {
     ),
     Code.SET_WITH_TTL: _timed("SET key value", Returns.NOTHING, Needs.WRITE),
     Code.PUT_WITH_TTL: _timed("PUT key value", Returns.NUMBER, Needs.WRITE),
-    Code.SET_IF_ABSENT_WITH_TTL: _timed("SETNX key value", Returns.CONDITION, Needs.READ_WRITE),
-    Code.INCREMENT_WITH_TTL: _timed("INCR key amount", Returns.NUMBER, Needs.READ_WRITE),
-    Code.EXPIRE: _timed("EXPIRE key", Returns.CONDITION, Needs.READ_WRITE, is_update=True),
+    Code.SET_IF_ABSENT_WITH_TTL: _timed("SETNX key value", Returns.CONDITION, Needs.READ_WRITE, limits_key=False),
+    Code.INCREMENT_WITH_TTL: _timed("INCR key amount", Returns.NUMBER, Needs.READ_WRITE, limits_key=False),
+    Code.EXPIRE: _timed("EXPIRE key", Returns.CONDITION, Needs.READ_WRITE, limits_key=False),
     Code.LOCK: _of_worker("LOCK name value", Returns.REVISION, "lease ttl waits", "/"),
     Code.UNLOCK: _of_worker("UNLOCK name", Returns.CONDITION, "lease revision", "/"),
     Code.LOCK_SHARED: _of_worker("LOCK-SHARED name claim", Returns.REVISION, "lease ttl waits", "/queue/ /holders/"),

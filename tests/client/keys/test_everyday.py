@@ -136,3 +136,9 @@ def test_calls_that_do_not_wait_take_a_ttl_and_need_no_entry_for_the_lease(clien
     assert [call.result() for call in calls][200:] == [*range(1, 201)]
     assert max(each.commit_index for each in client.status()) - before <= len(calls)
     assert all(0 < client.ttl(f"{key}/{each}") <= 600 for each in ("set/0", "set/199", "counter"))
+
+
+def test_calls_that_were_transactions_in_earlier_releases_take_long_keys(client, key):
+    long = key + "x" * 2000
+    assert client.set_if_absent(long, "1", ttl=600)
+    assert (client.incr(long, ttl=600), client.expire(long, None)) == (2, True)
