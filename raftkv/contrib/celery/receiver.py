@@ -21,6 +21,8 @@ from raftkv.contrib.common import LOG, PAUSE_S, is_outage
 T = TypeVar("T")
 
 _MOST_TAKES: Final = 32
+_LINGER_S: Final = 0.01
+"""The acknowledgements of tasks that end more often than this are sent together. Each commit costs more than a task."""
 _SETTLE_S: Final = 10.0
 """The longest wait for acknowledgements that are under way."""
 
@@ -46,6 +48,12 @@ class Receiver:
         self._queues: dict[str, AsyncQueue[str]] = {}
         self._held: dict[str, Delivery] = {}
         self._settling: set[asyncio.Task[None]] = set()
+        self._ended_tasks: deque[tuple[str, bool, bool]] = deque()
+        """The arguments of `settle`."""
+        self._is_flush_due = False
+        self._flushed_at = 0.0
+        self.ahead = 0
+        """How many jobs to take beyond the prefetch count, so that quick tasks do not run out between two commits."""
         self._waiting: list[asyncio.Future[None]] = []
         self._process = os.getpid()
         self.failure: BaseException | None = None
@@ -83,7 +91,11 @@ class Receiver:
 
     def settle(self, tag: str, is_done: bool, count_attempt: bool = True) -> None:
         """Acknowledge a delivery, or return it to its queue."""
-        self._loop.call_soon_threadsafe(self._settle, tag, is_done, count_attempt)
+        self._ended_tasks.append((tag, is_done, count_attempt))
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            delay = self._flushed_at + _LINGER_S - time.monotonic()
+            self._loop.call_soon_threadsafe(self._loop.call_later, delay, self._flush)
 
     def made_room(self) -> None:
         self._loop.call_soon_threadsafe(self._wake)
@@ -100,8 +112,7 @@ class Receiver:
 
     def close(self) -> None:
         async def finish() -> None:
-            if self._settling:
-                await asyncio.wait(self._settling, timeout=_SETTLE_S)
+            await self._await_settled()
             await self._client.close()
             if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
                 for task in tasks:
@@ -136,8 +147,7 @@ class Receiver:
 
     async def get(self, name: str) -> Delivery | None:
         """Take a job without waiting. One that was just requeued is found."""
-        if self._settling:
-            await asyncio.wait(self._settling, timeout=_SETTLE_S)
+        await self._await_settled()
         return await self.take(name, 0)
 
     async def consume(self, name: str, inbox: deque[Delivery], room: Callable[[], float]) -> None:
@@ -199,12 +209,22 @@ class Receiver:
             if not (waiter := self._waiting.pop()).done():
                 waiter.set_result(None)
 
-    def _settle(self, tag: str, is_done: bool, count_attempt: bool) -> None:
-        if (delivery := self._held.pop(tag, None)) and delivery.job:
-            task = asyncio.create_task(self._send(delivery.job, is_done, count_attempt))
-            self._settling.add(task)
-            task.add_done_callback(self._settling.discard)
+    def _flush(self) -> None:
+        self._is_flush_due, self._flushed_at, done = False, time.monotonic(), 0
+        while self._ended_tasks:
+            tag, is_done, count_attempt = self._ended_tasks.popleft()
+            if (delivery := self._held.pop(tag, None)) and delivery.job:
+                task = asyncio.create_task(self._send(delivery.job, is_done, count_attempt))
+                self._settling.add(task)
+                task.add_done_callback(self._settling.discard)
+                done += is_done
+        self.ahead = 3 * max(done - 1, 0)
         self._wake()
+
+    async def _await_settled(self) -> None:
+        self._flush()
+        if self._settling:
+            await asyncio.wait(self._settling, timeout=_SETTLE_S)
 
     async def _send(self, job: AsyncJob[str], is_done: bool, count_attempt: bool) -> None:
         try:

@@ -30,7 +30,7 @@ from raftkv.contrib.common import shared_client
 _ALIVE: Final = b"/alive"
 _MOST_UNDELIVERED: Final = 64
 _UNDELIVERED_S: Final = 1.0
-"""A worker with several queues may get more jobs than it has room for. It gives them back after this time."""
+"""A worker with several queues or quick tasks may get more jobs than it has room for. It gives them back after this time."""
 
 
 class Channel(virtual.Channel):
@@ -178,7 +178,7 @@ class Channel(virtual.Channel):
         return self._prefetch - len(self._unacked) if self._prefetch and not self._no_ack[queue] else math.inf
 
     def _room_to_take(self, queue: str) -> float:
-        return min(self._room(queue), _MOST_UNDELIVERED) - len(self._inbox)
+        return min(self._room(queue) + self._transport.receiver.ahead, _MOST_UNDELIVERED) - len(self._inbox)
 
     def _hand_over(self, delivery: Delivery, no_ack: bool) -> None:
         if no_ack:
