@@ -70,6 +70,8 @@ async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
     if call.code == CALL:
         return (await (old.count_jobs() if call.key == b"Queues" else old.ask())).SerializeToString()
     numbers, old.tail = OPERATIONS[call.code].decode_numbers(call.expected) if call.code > 0 else ({}, b"")
+    if wake := store.forget(numbers.get("waits", 0)):
+        wake(0)  # no operation begins a wait here
     return await _OPERATIONS[call.code](old, **numbers)
 
 

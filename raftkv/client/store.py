@@ -296,11 +296,19 @@ class RemoteStore:
             wire.WaitResponse.FromString(await self._call("Wait", wire.WaitRequest(name=name), NOT_DONE)).revision
         )
 
+    def expect(self, wakeup: Wakeup) -> int:
+        """Return the token for a wait. Its `Wakeup` sets `wakeup`, and so does the end of the stream."""
+        self._driver.waits[token := next(self._tokens)] = partial(call_soon, wakeup.outcome.get_loop(), wakeup.set)
+        return token
+
+    def forget(self, token: int) -> Callable[[int], None] | None:
+        """Expect no `Wakeup` with this token any more. Returns the function that would have got it."""
+        return self._driver.waits.pop(token, None)
+
     async def wait(self, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
         """Wait at the leader, and return the revision of the `Wakeup`. `is_behind` is set if that takes a wait. 0 means
         that the caller has to ask again."""
-        request.token, driver = next(self._tokens), self._driver
-        driver.waits[request.token] = partial(call_soon, asyncio.get_running_loop(), wakeup.set)
+        request.token, driver = self.expect(wakeup), self._driver
         try:
             data = await self._call("Wait", request, NOT_DONE)
             if revision := wire.WaitResponse.FromString(data).revision:

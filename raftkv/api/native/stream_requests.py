@@ -22,7 +22,7 @@ from raftkv.api.native.context import ClientContext
 from raftkv.api.native.key_lists import encode_with_keys
 from raftkv.api.native.replies import LARGE, measure, reply_with_results, reply_with_values, take_large, with_responses
 from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
-from raftkv.api.native.stream_waits import StreamWaits
+from raftkv.api.native.stream_waits import LOCKS, StreamWaits
 from raftkv.api.native.write_order import WriteOrder
 from raftkv.protocol.operations import (
     Code,
@@ -141,8 +141,13 @@ class StreamRequests(NativeRequests):
         batch, refused = self.check_batch(batch, is_forwarded)
         codes = codes_of(batch)
         has_numbers, has_requests = has_any(codes, _RETURN_NUMBERS), _REQUEST in codes and not is_forwarded
+        waits = self._stream_waits() if has_any(codes, LOCKS) else None
 
         def finish(results: Sequence[Result]) -> None:
+            if batch and self._waits is not None:
+                self._server.waits.follow(self._server.host.state)  # first, since a lock is unused until then
+            if waits is not None:
+                waits.applied(batch, results)
             results = self._order.end(results, revision, opens_session)
             if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
                 reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)
@@ -205,6 +210,10 @@ class StreamRequests(NativeRequests):
         else:
             run_steps(server.leases.remaining(request.time_to_live), respond)
 
+    def _stream_waits(self) -> StreamWaits:
+        self._waits = self._waits or StreamWaits(self.context, self._call, self.stream)
+        return self._waits
+
     def _require_member(self) -> None:
         call = self._call
         if not call.port.is_for_members or (not call.is_member and self._server.callers.needs_proof()):
@@ -217,8 +226,7 @@ class StreamRequests(NativeRequests):
             raise _NOT_LEADER.new()
         request_type, method_of = CALLS.get(request.call, _UNKNOWN_CALL)
         if request.call == "Wait":
-            waits = self._waits = self._waits or StreamWaits(self.context, self._call, self.stream)
-            request_type, method_of = wire.WaitRequest, lambda _: waits.wait
+            request_type, method_of = wire.WaitRequest, lambda _: self._stream_waits().wait
         try:
             message = request_type.FromString(request.message)
         except DecodeError:

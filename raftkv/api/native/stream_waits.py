@@ -1,17 +1,27 @@
-"""Serves the call "Wait" of one stream: its client waits for jobs and locks (server/waits.py)."""
+"""Lets the client of one stream wait for jobs and locks (server/waits.py).
+
+The call "Wait" begins a wait. So does an operation that leaves a ticket behind others, which saves the client a call:
+its number `waits` is the token.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
+from typing import Final
 
 from raftkv.api.native.client_stream import ClientStream
 from raftkv.api.native.context import ClientContext
+from raftkv.protocol.operations import OPERATIONS, Code, Result, Status, codes_where, decode_fields
 from raftkv.rpc.call import Call, at_end
+from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.methods import Respond
 from raftkv.server.waits import Waiter
 from raftkv.state.machine import StateMachine
 from raftkv.wire import raft_pb2 as wire
+
+LOCKS: Final = codes_where(lambda row: "waits" in row.numbers.split())
 
 
 class StreamWaits:
@@ -25,21 +35,41 @@ class StreamWaits:
         at_end(call, lambda: self._server.backend.run_locked(lambda _: self._end([*self._waiters])))
 
     def wait(self, request: wire.WaitRequest, caller: Caller, respond: Respond) -> None:
-        def begin(machine: StateMachine) -> wire.WaitResponse:
-            self._end([*request.ended, request.token])
-            response = wire.WaitResponse(min_lease_ttl=self._server.leases.min_ttl)
-            if request.name:
-                waiter = Waiter(request.name, request.lease, request.is_shared, partial(self._wake, request.token))
-                response.revision = self._server.waits.ask(machine, waiter, takes_turns=bool(request.token))
-                if request.token and not response.revision and not self._stream.is_over:
-                    self._waiters[request.token] = waiter, self._budget.reserve(len(request.name), self._account)
-                    self._server.waits.add(machine, waiter)
-            return response
+        def begin(_: StateMachine) -> wire.WaitResponse:
+            self._end([*request.ended])
+            revision = self._begin(request.token, request.name, request.lease, request.is_shared) if request.name else 0
+            return wire.WaitResponse(revision=revision, min_lease_ttl=self._server.leases.min_ttl)
 
         self._server.backend.read_as_leader(begin, respond)
 
+    def applied(self, batch: bytes, results: Sequence[Result]) -> None:
+        """Begin the waits of a batch. Call this with the replica's lock."""
+        behind = [at for at, result in enumerate(results) if result.status is Status.NOT_DONE and result.value]
+        operations = decode_fields(batch)[-1] if behind else []
+        for code, name, _, expected, _ in (operations[at] for at in behind if operations[at][0] in LOCKS):
+            numbers = OPERATIONS[code].decode_numbers(expected)[0]
+            if (token := numbers["waits"]) > 0:
+                try:
+                    if revision := self._begin(token, name, numbers["lease"], code == Code.LOCK_SHARED):
+                        self._notify(token, revision)
+                except RpcError:  # the budget is used up, which a call will tell the client
+                    self._notify(token, 0)
+
+    def _begin(self, token: int, name: bytes, lease: int, is_shared: bool) -> int:
+        """Returns the revision of a `Wakeup` if there is no need to wait."""
+        self._end([token])
+        machine, waiter = self._server.host.state, Waiter(name, lease, is_shared, partial(self._wake, token))
+        revision = self._server.waits.ask(machine, waiter, takes_turns=bool(token))
+        if token and not revision and not self._stream.is_over:
+            self._waiters[token] = waiter, self._budget.reserve(len(name), self._account)
+            self._server.waits.add(machine, waiter)
+        return revision
+
     def _wake(self, token: int, revision: int) -> None:
         self._budget.release(self._waiters.pop(token)[1], self._account)
+        self._notify(token, revision)
+
+    def _notify(self, token: int, revision: int) -> None:
         self._stream.notify(wire.ClientReply(wakeups=[wire.Wakeup(token=token, revision=revision)]))
 
     def _end(self, tokens: list[int]) -> None:

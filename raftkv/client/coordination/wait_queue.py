@@ -51,20 +51,38 @@ class Ticket:
     async def reach_front(self, waits: bool = True) -> bool:
         """Enter the queue, and wait until this ticket holds the lock. Returns False if the lease ends first, or,
         without `waits`, if another client holds it."""
-        code, revision = Code.LOCK_SHARED if self._is_shared else Code.LOCK, TRY_NOW
+        revision = TRY_NOW
         while revision <= 0:
             if revision == TRY_NOW:
-                applied = await self._attach(code, self._value, waits)
-                if not applied.revision:
+                if (entered := await self._enter(waits)) is None:
                     return False
-                revision = applied.revision if applied.is_done else 0
-                self.has_key = True
+                revision = entered
             elif not self.lease.is_alive:
                 return False
             else:
                 revision = await self._wait(self.lease.id)
         self.key, self.revision = key_of(self._name + HOLDERS * self._is_shared, self.lease.id), revision
         return self.lease.is_alive
+
+    async def _enter(self, waits: bool) -> int | None:
+        """Write the ticket, which begins a wait if it is behind others. Returns the revision of a `Wakeup`, or None if
+        there is no ticket. The leader ends the wait when the ticket is deleted."""
+        self.lease.waits.append(wakeup := Wakeup())
+        token = self._store.expect(wakeup) if waits else 0
+        try:
+            applied = await self._attach(Code.LOCK_SHARED if self._is_shared else Code.LOCK, self._value, token)
+            if not applied.revision:
+                return None
+            self.has_key = True
+            if applied.is_done or not token:
+                return applied.revision if applied.is_done else 0
+            if not wakeup.outcome.done():
+                self.is_behind.set()
+                self._store.outage.end()
+            return await wakeup.outcome
+        finally:
+            self._store.forget(token)
+            self.lease.waits.remove(wakeup)
 
     async def _attach(self, code: int, value: bytes, number: int) -> Applied:
         had_key, self.has_key = self.has_key, True

@@ -104,10 +104,10 @@ _OVERTAKEN: Final = "users or roles had just changed, and the client did not ret
 _EXPIRED: Final = "ABORTED", "the session has expired"
 _DONE, _NOT_DONE = int(Status.DONE), int(Status.NOT_DONE)  # ints compare three times as fast as members of an Enum
 _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row.version > OLDEST_VERSION}
+"""The calls that not every cluster serves -> the version of the state machine that they need."""
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
 _NEW_METHODS: Final = b"Wait", b"Queues"
 """A leader of 1.0.0 tells only root that it lacks them. To other users it says that they have no permission."""
-"""The calls that not every cluster serves -> the version of the state machine that they need."""
 _NO_RESULT: Final = OperationResult()
 
 

@@ -30,7 +30,8 @@ from raftkv.contrib.common import shared_client
 _ALIVE: Final = b"/alive"
 _MOST_UNDELIVERED: Final = 64
 _UNDELIVERED_S: Final = 1.0
-"""A worker with several queues or quick tasks may get more jobs than it has room for. It gives them back after this time."""
+"""A worker with several queues or quick tasks may get more jobs than it has room for. It gives them back after this
+time."""
 
 
 class Channel(virtual.Channel):

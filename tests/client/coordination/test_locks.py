@@ -365,12 +365,12 @@ async def test_release_is_one_write_and_wakes_one_of_many_waiters(addresses, kin
         async def count(call):
             calls.append(call.code)
             result = await finish(call)
-            responses.append(call.key)
+            responses.append(call.code)
             return result
 
         client._store.finish = count
         tasks = [asyncio.create_task(lock.acquire()) for lock in locks]
-        while responses.count(b"Wait") < len(locks):
+        while responses.count(Code.LOCK if kind == "lock" else Code.LOCK_SHARED) < len(locks):
             await asyncio.sleep(0.01)
         for _ in range(3):
             calls.clear()
