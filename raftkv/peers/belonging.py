@@ -412,6 +412,8 @@ def check_peer(membership: Membership, peer: int, address: str, status: wire.Sta
     ours, theirs = membership.cluster_id, status.cluster_id
     if peer in membership.learners:
         return  # a copy may have run at that address before the member was added
+    if status.id and not _has_had_leader(status):
+        return  # such as a backup that was restored on one member of three, which would leave no cluster at all
     if _is_successor_at(address, status, ours):
         why = "which force-new-cluster or a restore has made later, of the same data"
     elif address in membership.former_peers and _goes_on_without(membership, address, status):
@@ -419,6 +421,11 @@ def check_peer(membership: Membership, peer: int, address: str, status: wire.Sta
     else:
         return
     raise Superseded(f"cluster {ours.hex()[:8]} gives way to cluster {theirs.hex()[:8]} at {address}, {why}")
+
+
+def _has_had_leader(status: wire.StatusReply) -> bool:
+    """The first leader records the members' incarnations."""
+    return bool(status.leader_id) or any(is_another_incarnation(member.disk, b"") for member in status.members)
 
 
 def _is_successor_at(address: str, status: wire.StatusReply, cluster_id: bytes) -> bool:

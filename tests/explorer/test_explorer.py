@@ -98,6 +98,16 @@ def test_logs_lead_back_from_a_restore_on_a_machine_that_was_removed(moves):
     checks.recover(play("etcd", moves))
 
 
+@pytest.mark.parametrize("program", ["etcd", "node"])
+def test_restore_stops_the_old_members_only_once_it_has_had_a_leader(program):
+    site = play(program, "restore a")
+    assert leading(site) in ("b", "c")
+    assert any("two clusters" in line for line in site["b"].process.cluster.errors)
+    for move in "stop c", "restore b", "stop b", "start c":
+        checks.step(site, move)
+    assert site["c"].directory.superseded
+
+
 def test_copy_at_the_address_of_an_added_member_stops_nobody():
     site = play("node", "remove a, restore a, add a")
     assert leading(site) in ("b", "c")
