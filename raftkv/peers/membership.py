@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.peers.conversion import MalformedMessage, WireRequest
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.cluster_ids import origin_of
-from raftkv.raft.types import Configuration, is_another_incarnation
+from raftkv.raft.types import LOST_INCARNATION, Configuration, is_another_incarnation
 from raftkv.rpc.tls.client import Connector
 from raftkv.rpc.transports import BUILTIN
 from raftkv.version import __version__
@@ -148,7 +148,7 @@ class Membership:
                     "after a restore, check that all members were restored with --together or the same --cluster-id "
                     "(with etcdutl: from the same file, with the same cluster and token)"
                 )
-            self._require_same_restore(claimed, header)
+            self._require_same_restore(claimed, header, isinstance(request, wire.RequestVoteRequest))
         elif header.members_digest and self.digest and header.members_digest != self.digest:
             raise MisdirectedRequest(f"{self._here} {self._list_of_founders()}")
         elif tokens_differ(header.token, self.token):
@@ -183,12 +183,19 @@ class Membership:
             'lasts, see "Two clusters" in the manual'
         )
 
-    def _require_same_restore(self, sender: int, header: wire.Identity) -> None:
+    def _require_same_restore(self, sender: int, header: wire.Identity, is_vote: bool) -> None:
         """Two restores of one file may have the same cluster id. A restored directory is the first one of its member,
-        so a log that names another one is not its cluster's. A repair would silently undo the later restore."""
-        if self.is_restored and is_another_incarnation(header.recipient_incarnation, self.incarnation):
+        so a log that names another one is not its cluster's. A repair would silently undo the later restore.
+
+        A vacant vote names no other directory: one that has served, and then lost entries, has to be repaired."""
+        ours, theirs = header.recipient_incarnation, self.incarnations.get(sender, b"")
+        if ours == LOST_INCARNATION and self.incarnations.get(self.me) in (self.incarnation, LOST_INCARNATION):
+            ours = b""
+        if theirs == LOST_INCARNATION and is_vote:
+            theirs = b""
+        if self.is_restored and is_another_incarnation(ours, self.incarnation):
             restored = self.me
-        elif header.is_restored and is_another_incarnation(self.incarnations.get(sender, b""), header.incarnation):
+        elif header.is_restored and is_another_incarnation(theirs, header.incarnation):
             restored = sender
         else:
             return

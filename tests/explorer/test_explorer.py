@@ -1,5 +1,7 @@
 """A short form of scripts/explore.py, and the proof that it finds the faults of version 1.0.0."""
 
+from copy import deepcopy
+
 import pytest
 
 from tests.explorer import checks
@@ -130,3 +132,18 @@ def test_same_restore_twice_machine_by_machine_gives_the_backups_data():
     assert written
     assert not any(written & machine.directory.writes() for machine in site.machines)
     assert all(each.raft.leader_id for each in site.running)
+
+
+def test_restored_member_that_is_put_back_to_an_older_copy_is_repaired():
+    site = play("node", "stop a b c, restore a, restore b, restore c")
+    leader = site.leaders[0]
+    machine = next(each for each in site.machines if each is not leader.machine)
+    checks.step(site, f"stop {machine.name}")
+    older = deepcopy(machine.directory)
+    for verb in "start", "stop":
+        checks.step(site, f"{verb} {machine.name}")
+    machine.directory = older
+    checks.step(site, f"start {machine.name}")
+    assert leader.raft.configuration.incarnation_of(machine.id) == machine.process.raft.incarnation
+    assert machine.directory.writes() == leader.machine.directory.writes()
+    assert not machine.log
