@@ -145,12 +145,15 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
     """`stored` is None if there is no directory; `is_empty`: it has no entries. Raises CannotJoin."""
     member, founders = command.member, command.founders
     if stored is None or stored.member_id != member:
-        return _join(None, True, command, peers) if founders is None else _place_of_founder(command, founders, peers)
+        if founders is None:
+            return _join(None, True, command, peers)
+        return _place_of_founder(command, founders, _ask_founders(command, founders, peers), peers)
     if founders is None or not stored.members:
         return _join(stored, is_empty, command, peers)
     if is_empty:
+        statuses = _ask_founders(command, founders, peers)
         with suppress(CannotJoin):  # it can wait for a leader, or to be added
-            place = _place_of_founder(command, founders, peers)
+            place = _place_of_founder(command, founders, statuses, peers)
             if place.founders is None and _is_another_place(stored, place.cluster_id, place.joined):
                 return place
     action = Action.FOUND if is_empty and not stored.cluster_id else Action.SERVE
@@ -166,17 +169,30 @@ def identity_at(place: Place, command: CommandLine, stored: Identity) -> Identit
     return replace(stored, token=place.token if place.is_current else command.token or known)
 
 
-def _place_of_founder(command: CommandLine, founders: Mapping[int, str], peers: Peers) -> Place:
-    """The directory may have been lost, so the cluster may run already."""
+def _ask_founders(command: CommandLine, founders: Mapping[int, str], peers: Peers) -> list[wire.StatusReply]:
+    """The directory may have been lost, so the cluster may run already. Raises CannotJoin if its leader has another
+    member at this node's address: with the id of the command line, the node would be `Misplaced` after each start."""
+    address = founders[command.member]
+    others = [other for other in founders.values() if other != address]
+    responses = peers.statuses(others).values() if others else ()
+    statuses = [each for each in responses if each.cluster_id and not tokens_differ(command.token, each.token)]
+    newest = _newest(statuses)
+    entry = _entry_at(address, newest)
+    if newest.leader_id and entry is not None and entry.id != command.member and entry.joined <= newest.commit_index:
+        raise CannotJoin(
+            f"cannot join the cluster: its member at {address} has the id {entry.id}, not {command.member}; start this "
+            f"node as node {entry.id}, with --join and the addresses of members"
+        )
+    return statuses
+
+
+def _place_of_founder(
+    command: CommandLine, founders: Mapping[int, str], statuses: Iterable[wire.StatusReply], peers: Peers
+) -> Place:
     member = command.member
     address, digest = founders[member], digest_of(founders)
     others = [other for other in founders.values() if other != address]
-    ours = [
-        status
-        for status in (peers.statuses(others).values() if others else ())
-        if status.cluster_id and not tokens_differ(command.token, status.token)
-        if status.members_digest == digest or has_member(status, member, address)
-    ]
+    ours = [status for status in statuses if status.members_digest == digest or has_member(status, member, address)]
     if not ours:
         return Place(address, founders=founders, action=Action.FOUND)
     status = _newest(ours)

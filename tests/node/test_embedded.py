@@ -212,6 +212,20 @@ def test_empty_founder_waits_beside_a_cluster_that_lacks_it_and_joins_once_it_is
             client.remove_member(2)
 
 
+def test_empty_founder_stops_and_names_the_id_that_the_cluster_has_for_its_address(tmp_path):
+    addresses = free_addresses(2)
+    with RaftNode(1, addresses[0], tmp_path / "1") as alone:
+        (client := alone.client(60)).set("k", "v")
+        empty = RaftNode(2, addresses, tmp_path / "2")
+        client.add_member(4, addresses[1])
+        wait_until(lambda: empty.error, "node 2 stops")
+        with pytest.raises(OSError, match="start this node as node 4"):
+            empty.close()
+        with RaftNode(4, addresses[1], tmp_path / "2", join=client) as joined:
+            assert joined.client(60).get("k") == b"v"
+            client.remove_member(4)
+
+
 def test_join_that_fails_leaves_the_members_as_they_were(tmp_path):
     first, second = free_addresses(2)
     with RaftNode(1, first, tmp_path / "1") as founder:
