@@ -222,7 +222,8 @@ def _make_member(
             say(f"waits for the same command of member {first} at {members[first]}")
             cluster_id = id_exchange.fetch(members[first], member, write)
         else:
-            write(cluster_id := arguments.cluster_id or new_cluster_id(fingerprint, members, state.cluster_id))
+            new_id = new_cluster_id(fingerprint, members, state.cluster_id, found.configuration)
+            write(cluster_id := arguments.cluster_id or new_id)
         for warning in found.warnings:
             say(f"warning: {warning}")
         if listener is not None:
@@ -273,7 +274,7 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
     members = parse_members([f"{member}={address}"])
     if not arguments.is_confirmed:
         raise Failed(f"{_what_may_be_lost(old, survivor)}; if that is so, add {CONFIRMATION}")
-    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id)
+    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, survivor.configuration)
     state = bumped(survivor.state, arguments.bump_revision)
     make_directory(new, state, survivor.term, member, members, cluster_id, survivor.former_peers(members))
     keys = shown_keys(len(survivor.state.records))

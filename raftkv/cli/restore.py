@@ -33,7 +33,7 @@ from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.node.config import NodeConfig
 from raftkv.node.settings import full_settings
-from raftkv.peers.belonging import former_peers
+from raftkv.peers.belonging import former_peers, is_copy
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.cluster_ids import is_made_for, successor_id
 from raftkv.raft.configuration import Configurations, encode_configuration
@@ -222,11 +222,14 @@ def bumped(state: FrozenState, bump: int) -> FrozenState:
 # ---- the new cluster's id --------------------------------------------------------------------------------------------
 
 
-def new_cluster_id(fingerprint: bytes, members: Mapping[int, str], former_id: bytes = b"") -> bytes:
+def new_cluster_id(
+    fingerprint: bytes, members: Mapping[int, str], former_id: bytes = b"", former: Configuration = NO_MEMBERS
+) -> bytes:
     """Return a new id for a cluster of these members. `fingerprint` identifies the state that they begin with: it
     consists of the backup's fingerprint and the number given with --bump-revision. b"": there is no backup.
-    `former_id` is that of the cluster whose data they get, if it is known."""
-    return successor_id(former_id, os.urandom(16), int(time.time()), _contents(fingerprint, members))
+    `former_id` and `former` are those of the cluster whose data they get, if they are known."""
+    contents = _contents(fingerprint, members)
+    return successor_id(former_id, os.urandom(16), int(time.time()), contents, is_copy(former, members))
 
 
 def check_cluster_id(cluster_id: bytes, fingerprint: bytes, members: Mapping[int, str]) -> None:

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, Protocol
 
 from raftkv.peers.membership import Membership, digest_of, entry_of, has_member, tokens_differ
 from raftkv.protocol.addresses import canonical
-from raftkv.protocol.cluster_ids import origin_of, succeeds
+from raftkv.protocol.cluster_ids import is_later_copy, origin_of, succeeds
 from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import LOST_INCARNATION, NO_INCARNATION, Configuration, is_another_incarnation
 from raftkv.storage.interface import Identity
@@ -410,6 +410,12 @@ def decide_force(stored: Identity, configuration: Configuration, is_repeated: bo
     return not (is_repeated and has_peer)
 
 
+def is_copy(former: Configuration, members: Mapping[int, str]) -> bool:
+    """Whether a cluster of `members` has none of the addresses of the configuration `former`, whose data it gets."""
+    addresses = {canonical(address) for address in former.addresses.values()}
+    return bool(addresses) and addresses.isdisjoint(map(canonical, members.values()))
+
+
 def former_peers(former: Configuration, members: Mapping[int, str], earlier: Iterable[str] = ()) -> tuple[str, ...]:
     """`Identity.former_peers` for a cluster of `members` that is made of the data of one with the configuration
     `former`. A cluster at other addresses is a copy, and has nothing to do with the original."""
@@ -428,6 +434,8 @@ def check_peer(membership: Membership, peer: int, address: str, status: wire.Sta
     ours, theirs = membership.cluster_id, status.cluster_id
     if peer in membership.learners:
         return  # a copy may have run at that address before the member was added
+    if peer not in membership.addresses and is_later_copy(theirs, ours):
+        return  # a former peer's machine is free for other uses, such as the test of a backup
     if status.id and not _has_had_leader(status):
         return  # such as a backup that was restored on one member of three, which would leave no cluster at all
     if _is_successor_at(address, status, ours):

@@ -3,7 +3,7 @@
 A cluster's id has 16 bytes; those of a founded cluster are random. One that is made from the data of another one keeps
 four of them, its *origin*, and has a *generation*, which is higher than that of the former cluster:
 
-    checksum (3) | random (1) | origin (4) | generation (4) | random (1) | mark (3)
+    checksum (3) | random (1) | origin (4) | generation (4) | is a copy (1) | mark (3)
 
 The generation is the time of the restore in seconds, so that of two restores of one backup the later one counts. The
 mark is a hash of the bytes before it, and tells a generation from random bytes. The checksum is for cli/restore.py. So
@@ -17,6 +17,7 @@ from typing import Final
 
 _ORIGIN: Final = slice(4, 8)
 _GENERATION: Final = slice(8, 12)
+_IS_COPY: Final = 12
 _HASH_BYTES: Final = 3
 TWO_CLUSTERS_ADVICE: Final = (
     "both keep their data, and they can't be merged: stop the clients, save a backup of each cluster, then keep one of "
@@ -40,12 +41,14 @@ def with_origin(random_bytes: bytes, former_id: bytes) -> bytes:
     return random_bytes[: _ORIGIN.start] + origin + random_bytes[_ORIGIN.stop :]
 
 
-def successor_id(former_id: bytes, random_bytes: bytes, seconds: int, contents: bytes) -> bytes:
+def successor_id(former_id: bytes, random_bytes: bytes, seconds: int, contents: bytes, is_copy: bool = False) -> bytes:
     """The id of a cluster that is made of the data of `former_id`, which may be unknown. It takes 16 random bytes, and
-    the time since 1970. `contents` says what the cluster begins with."""
+    the time since 1970. `contents` says what the cluster begins with. `is_copy`: it has none of the former
+    one's addresses."""
     generation = min(max(seconds, _generation_of(former_id) + 1), 0xFFFFFFFF)
     drawn = with_origin(random_bytes, former_id)
-    return _sealed(drawn[: _GENERATION.start] + generation.to_bytes(4, "big") + drawn[_GENERATION.stop :], contents)
+    middle = generation.to_bytes(4, "big") + bytes([is_copy])
+    return _sealed(drawn[: _GENERATION.start] + middle + drawn[-_HASH_BYTES:], contents)
 
 
 def is_made_for(cluster_id: bytes, contents: bytes) -> bool:
@@ -57,6 +60,11 @@ def succeeds(one: bytes, other: bytes) -> bool:
     """Whether the cluster `one` was made later than `other`, of data with the same origin."""
     is_kin = bool(_generation_of(one)) and origin_of(one) == origin_of(other)
     return is_kin and (_generation_of(one), one) > (_generation_of(other), other)
+
+
+def is_later_copy(one: bytes, other: bytes) -> bool:
+    """Whether `one` succeeds `other`, and was made at other addresses than those that its data had."""
+    return succeeds(one, other) and one[_IS_COPY] == 1
 
 
 def _generation_of(cluster_id: bytes) -> int:

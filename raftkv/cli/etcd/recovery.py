@@ -115,7 +115,7 @@ def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str
     member = survivor.identity.member_id
     members = {member: own_address or survivor.address}
     former = survivor.former_peers(members)
-    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id)
+    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, survivor.configuration)
     replaced = directory.replace(
         lambda path: make_directory(path, survivor.state, survivor.term, member, members, cluster_id, former)
     )
