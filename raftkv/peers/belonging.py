@@ -533,8 +533,13 @@ class EmptyMember:
         """`status` is that from the peer's address; None: no response. Raises Misplaced."""
         self._without_data.discard(peer)
         since = self._empty_since.pop(peer, now)
-        if status is None or not status.id:
+        if status is None:
             return stored
+        if not status.id:  # a refusal by TLS: a cluster runs there, and has no member on this host
+            if status.cluster_id:
+                self._holders.setdefault(peer, b"")
+                self._warn_of(membership, peer, status)
+            return self._with_holders(stored)
         is_ours = status.id == peer and is_related(membership, status)
         own = entry_of(stored.member_id, status) if is_ours else None
         # Entries that nobody has committed may be those of a first leader that has failed. They must not hold up the
@@ -561,6 +566,9 @@ class EmptyMember:
             stored = self._drop_id_if_all_are_empty(stored)
         else:
             self._without_data.clear()  # the others may have got data from this peer since they responded
+        return self._with_holders(stored)
+
+    def _with_holders(self, stored: Identity) -> Identity:
         founders = frozenset() if stored.cluster_id else frozenset(self._holders.keys() & stored.members.keys())
         return replace(stored, founders_with_data=founders)
 

@@ -1,11 +1,14 @@
-"""A forced member watches the addresses of its former peers."""
+"""A member that runs alone, and what runs at the addresses of its former peers."""
 
 import pytest
 
 from raftkv import RaftNode
 from raftkv.cli import admin
 from raftkv.peers.cluster_identity import ClusterIdentity
+from tests.support.certificates import Authority
 from tests.support.compiled import plain_only
+from tests.support.platforms import needs_loopback_addresses
+from tests.support.ports import free_port
 from tests.support.processes import free_addresses, wait_until
 
 
@@ -32,3 +35,27 @@ def test_copy_on_the_machine_of_a_former_peer_stops_nobody(tmp_path, monkeypatch
     with RaftNode(1, second, copy), RaftNode(1, first, forced) as node:
         wait_until(lambda: any(leaders) or node.error, "the forced member has seen the copy")
         assert node.client(60).compare_and_set("k", "v", "w")
+
+
+@needs_loopback_addresses
+def test_empty_founders_wait_beside_a_cluster_whose_tls_refuses_their_hosts(tmp_path, caplog):
+    authority, hosts = Authority(tmp_path), {id: f"127.0.0.{id}" for id in (1, 2, 3)}
+    addresses = [f"{host}:{free_port()}" for host in hosts.values()]
+
+    def start(id, founders):
+        cert, key = authority.issue(f"node-{id}", (hosts[id],))
+        settings = {"TLS_CERT": str(cert), "TLS_KEY": str(key), "TLS_CA": str(authority.ca)}
+        return RaftNode(id, founders, tmp_path / str(id), settings)
+
+    with start(1, addresses[0]) as alone:
+        (client := alone.client(60, ca=authority.ca)).set("k", "v")
+        with start(2, addresses) as second, start(3, addresses) as third:
+            wait_until(
+                lambda: second.is_leader or third.is_leader or caplog.text.count("founds no cluster") == 2,
+                "both have decided",
+            )
+            assert not second.is_leader
+            assert not third.is_leader
+            for id in 2, 3:
+                client.add_member(id, addresses[id - 1])
+            wait_until(lambda: not any(member.is_learner for member in client.members()), "both have a vote")
