@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from celery import Celery
 
@@ -20,15 +21,16 @@ def note(number: int) -> None:
     os.write(_RUNS, f"{number} {os.getpgrp()} {time.monotonic()}\n".encode())
 
 
-def send(count: int) -> None:
-    """Send the tasks one after the other, and print when that has begun and ended."""
+def send(start: int, end: int, threads: int) -> None:
+    """Send the tasks, each thread one after the other, and print when that has begun and ended."""
     with app.connection_for_write() as connection:
         connection.ensure_connection()
     began = time.monotonic()
-    for number in range(count):
-        note.delay(number)
+    with ThreadPoolExecutor(threads) as pool:
+        shares = [range(start + offset, end, threads) for offset in range(threads)]
+        list(pool.map(lambda share: [note.delay(number) for number in share], shares))
     print(began, time.monotonic())
 
 
 if __name__ == "__main__":
-    send(int(sys.argv[1]))
+    send(*map(int, sys.argv[1:]))

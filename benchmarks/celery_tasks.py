@@ -26,6 +26,8 @@ from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 
 Process = subprocess.Popen[str]
 _KILLS = 8
+_THREADS = 10
+"""As many as Celery's pool has connections."""
 
 
 class Application(ExitStack):
@@ -38,6 +40,7 @@ class Application(ExitStack):
         (self._directory / "runs").touch()
         self._file = self.enter_context((self._directory / "runs").open())
         self._rest = ""
+        self.sent = 0
         self.runs: dict[int, list[tuple[int, float]]] = defaultdict(list)
         """The number of a task -> the worker and the time of each of its runs."""
 
@@ -47,8 +50,9 @@ class Application(ExitStack):
         self.callback(kill, process)
         return process
 
-    def sender(self, count: int) -> Process:
-        return self._start("benchmarks.celery_app", str(count))
+    def sender(self, count: int, threads: int = 1) -> Process:
+        self.sent += count
+        return self._start("benchmarks.celery_app", *map(str, (self.sent - count, self.sent, threads)))
 
     def worker(self) -> Process:
         log = Path(tempfile.mkdtemp(dir=self._directory)) / "log"
@@ -100,17 +104,21 @@ def redis(*options: str) -> Iterator[tuple[str, None]]:
             server.kill()
 
 
-def rates(broker: str, count: int) -> tuple[float, float, float]:
-    """Tasks a second: sent without a worker, run from a full queue, and sent and run at the same time."""
+def rates(broker: str, count: int) -> list[float]:
+    """Tasks a second: sent without a worker, by one thread and by several; run from a full queue; and sent and run at
+    the same time, likewise."""
     with Application(broker) as app:
-        began, ended = map(float, app.sender(count).communicate()[0].split())
+        sendings = [app.sender(count, threads).communicate()[0].split() for threads in (1, _THREADS)]
+        found = [count / (float(ended) - float(began)) for began, ended in sendings]
         app.worker()
-        app.wait_for(count)
+        app.wait_for(app.sent)
         times = app.times()
-        app.runs.clear()
-        again = float(app.sender(count).communicate()[0].split()[0])
-        app.wait_for(count)
-        return count / (ended - began), count / (times[-1] - times[0]), count / (app.times()[-1] - again)
+        found.append(len(times) / (times[-1] - times[0]))
+        for threads in (1, _THREADS):
+            began = app.sender(count, threads).communicate()[0].split()[0]
+            app.wait_for(app.sent)
+            found.append(count / (app.times()[-1] - float(began)))
+        return found
 
 
 def compare(count: int, rounds: int) -> None:
@@ -124,9 +132,10 @@ def compare(count: int, rounds: int) -> None:
         for name, running in brokers.items():
             with running() as (url, _):
                 results[name].append(rates(url, count))
-    print(
-        "| tasks a second | sent by one thread | run from a full queue | sent and run at once |\n|---|---:|---:|---:|"
-    )
+    several = f"by {_THREADS}"
+    columns = "sent by one thread", several, "run from a full queue", "sent by one thread and run", several
+    print("| tasks a second |", *(f"{column} |" for column in columns))
+    print("|---|" + "---:|" * len(columns))
     for name, rows in results.items():
         print(f"| {name} |", *(f"{statistics.median(column):,.0f} |" for column in zip(*rows, strict=True)))
 

@@ -1,6 +1,7 @@
 """Celery with raftkv as its broker and result backend."""
 
 import time
+from contextlib import suppress
 from uuid import uuid4
 
 import pytest
@@ -116,6 +117,27 @@ def test_task_that_ends_in_an_outage_keeps_its_result_and_runs_once(url, nodes, 
     wait_until(lambda: jobs(client, prefix).count() == 0, "all is acknowledged")
     assert gate.runs == 1
     assert app.control.ping(timeout=30, limit=1)
+
+
+def test_consumer_that_gets_slow_returns_what_it_has_taken_beyond_its_prefetch_count(connection, client, prefix):
+    queue, received = Queue("quick"), []
+    for number in range(200):
+        connection.Producer().publish(number, routing_key="quick", declare=[queue])
+
+    def handle(number, message):
+        received.append(number)
+        if len(received) <= 100:
+            message.ack()
+
+    def has_only_its_share():
+        with suppress(TimeoutError):
+            connection.drain_events(timeout=0.1)
+        return len(received) == 104 and jobs(client, prefix, "quick").stats().waiting == 96
+
+    with connection.Consumer(queue, callbacks=[handle], prefetch_count=4):
+        while len(received) < 104:
+            connection.drain_events(timeout=30)
+        wait_until(has_only_its_share, "the other jobs are free for other workers")
 
 
 @slow_test

@@ -52,8 +52,7 @@ class Receiver:
         """The arguments of `settle`."""
         self._is_flush_due = False
         self._flushed_at = 0.0
-        self.ahead = 0
-        """How many jobs to take beyond the prefetch count, so that quick tasks do not run out between two commits."""
+        self._ahead = 0
         self._waiting: list[asyncio.Future[None]] = []
         self._process = os.getpid()
         self.failure: BaseException | None = None
@@ -70,6 +69,11 @@ class Receiver:
     def is_inherited(self) -> bool:
         """Whether this is a forked child, which lacks the thread."""
         return self._process != os.getpid()
+
+    @property
+    def ahead(self) -> int:
+        """How many jobs to take beyond the prefetch count, so that quick tasks do not run out between two commits."""
+        return self._ahead if time.monotonic() < self._flushed_at + 10 * _LINGER_S else 0
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
@@ -218,7 +222,7 @@ class Receiver:
                 self._settling.add(task)
                 task.add_done_callback(self._settling.discard)
                 done += is_done
-        self.ahead = 3 * max(done - 1, 0)
+        self._ahead = 3 * max(done - 1, 0)
         self._wake()
 
     async def _await_settled(self) -> None:
