@@ -76,15 +76,15 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         if self.get_moving_window(key, limit, expiry)[1] + amount > limit:
             return False
-        prefix = self._key(key) + b"#hit/"
-        hit = Put(prefix + uuid4().hex.encode(), f"{time.time()} {amount}", ttl=expiry)
-        if _moving_window(self._client.transaction(then=[hit, Get(prefix=prefix)]).entries, expiry)[1] <= limit:
+        prefix, now = self._key(key) + b"#hit/", time.time()  # not after the write, which may outlast the window
+        hit = Put(prefix + uuid4().hex.encode(), f"{now} {amount}", ttl=expiry)
+        if _moving_window(self._client.transaction(then=[hit, Get(prefix=prefix)]).entries, expiry, now)[1] <= limit:
             return True
         self._client.delete(hit.key)
         return False
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
-        return _moving_window(self._client.range(prefix=self._key(key) + b"#hit/"), expiry)
+        return _moving_window(self._client.range(prefix=self._key(key) + b"#hit/"), expiry, time.time())
 
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         now = time.time()
@@ -112,9 +112,8 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         return previous, left if previous else 0.0, current, left + expiry
 
 
-def _moving_window(entries: Iterable[Entry], expiry: int) -> tuple[float, int]:
+def _moving_window(entries: Iterable[Entry], expiry: int, now: float) -> tuple[float, int]:
     """The time of the oldest hit in the window, and the sum of the hits. A key may outlive its hit a little."""
-    now = time.time()
     hits = [(float(at), int(amount)) for at, amount in (entry.value.split() for entry in entries)]
     hits = [hit for hit in hits if hit[0] > now - expiry]
     return min((at for at, _ in hits), default=now), sum(amount for _, amount in hits)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
+from threading import Barrier
 from types import SimpleNamespace
 from uuid import uuid4
 
@@ -12,6 +13,7 @@ from limits.errors import StorageError
 from limits.storage import storage_from_string
 
 import raftkv.contrib.limits  # noqa: F401
+from raftkv import Client
 from tests.support.processes import free_addresses, wait_until
 
 each_strategy = pytest.mark.parametrize("strategy", strategies.STRATEGIES)
@@ -64,6 +66,20 @@ def test_fixed_window_ends_on_time_although_its_keys_are_still_there(url, option
     end = limiter.get_window_stats(limit).reset_time
     monkeypatch.setattr("raftkv.contrib.limits.time", SimpleNamespace(time=lambda: end))
     assert [limiter.test(limit), limiter.hit(limit), limiter.hit(limit)] == [True, True, False]
+
+
+def test_moving_window_is_exact_for_hits_that_wait_longer_than_it_lasts(url, options, monkeypatch):
+    limit, limiter = parse("2/hour"), strategies.MovingWindowRateLimiter(storage_from_string(url, **options))
+    all_sent, delay, transaction = Barrier(5, lambda: delay.append(3601)), [], Client.transaction
+
+    def slow_transaction(*arguments, **options):
+        all_sent.wait(60)
+        return transaction(*arguments, **options)
+
+    monkeypatch.setattr(Client, "transaction", slow_transaction)
+    monkeypatch.setattr("raftkv.contrib.limits.time", SimpleNamespace(time=lambda: time.time() + sum(delay)))
+    with ThreadPoolExecutor(5) as threads:
+        assert sum(threads.map(limiter.hit, [limit] * 5)) == 2
 
 
 def test_storage_without_a_cluster_fails_as_limits_expects():
