@@ -9,7 +9,7 @@ from typing import Any, Final
 from celery.backends.base import KeyValueStoreBackend
 
 from raftkv import Absent, Client, Delete, Get, Put
-from raftkv.contrib.celery.calls import call
+from raftkv.contrib.celery.calls import call, patiently
 from raftkv.contrib.common import is_outage, shared_client
 
 _POLL_S: Final = 0.05
@@ -18,6 +18,10 @@ _POLL_S: Final = 0.05
 
 class Backend(KeyValueStoreBackend):
     supports_autoexpire = supports_native_join = supports_result_compression = implements_incr = True
+
+    # A worker's main process calls these too. After an error it would reconnect, and give back the tasks that it runs.
+    mark_as_failure = patiently()(KeyValueStoreBackend.mark_as_failure)
+    mark_as_revoked = patiently()(KeyValueStoreBackend.mark_as_revoked)
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
