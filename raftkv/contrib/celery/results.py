@@ -65,7 +65,8 @@ class Backend(KeyValueStoreBackend):
         return meta
 
     # Celery's own counter would count a part of a chord twice if its worker dies before the acknowledgement. Here each
-    # part has a key, and the first write of this key also writes the counter, whose version is the count.
+    # part has a key, and the first write of this key also writes the counter, whose version is the count. Its
+    # value is the id of that part, so that only the last one sends the body.
 
     @property
     def _chord_ttl(self) -> float | None:
@@ -80,15 +81,28 @@ class Backend(KeyValueStoreBackend):
         if not request.group:
             return
         chord, ttl = self._prefix + self.get_key_for_chord(request.group), self._chord_ttl
-        part, count, size = chord + b"/part/" + str(request.id).encode(), chord + b"/count", chord + b"/size"
+        id = str(request.id).encode()
+        part, count, size = chord + b"/part/" + id, chord + b"/count", chord + b"/size"
         if ttl != (self.expires or None):
             self.expire(self.get_key_for_task(request.id), ttl)
         reads = [Get(count), Get(size)]
-        writes = [Put(part, "", ttl=ttl), Put(count, "", ttl=ttl)]
+        writes = [Put(part, "", ttl=ttl), Put(count, id, ttl=ttl)]
         counts, sizes = call(self._client.transaction, Absent(part), [*writes, *reads], reads).reads
-        if counts and sizes and counts[0].version == int(sizes[0].value):
+        if counts and sizes and counts[0].version == int(sizes[0].value) and counts[0].value == id:
             request.chord["chord_size"] = counts[0].version
             super().on_chord_part_return(request, state, result, **options)
+        elif ttl and (left := call(self._client.ttl, size)) is not None and left < ttl / 2:
+            self._prolong_chord(request.group, ttl)
+
+    def _prolong_chord(self, group_id: str, ttl: float) -> None:
+        """As with Redis, a chord whose parts keep ending does not expire. The size comes last: it shows the need."""
+        chord = self.get_key_for_chord(group_id)
+        parts = self._prefix + chord + b"/part/"
+        for id in (key.removeprefix(parts) for key in call(self._client.keys, parts)):
+            self.expire(self.get_key_for_task(id), ttl)
+            self.expire(chord + b"/part/" + id, ttl)
+        for key in (self.get_key_for_group(group_id), chord + b"/size"):
+            self.expire(key, ttl)
 
     def _delete_group(self, group_id: str) -> None:
         """The count goes in the same step. Else a last part that runs again would miss the group, and fail the body."""
