@@ -2,6 +2,7 @@
 
 import time
 from contextlib import suppress
+from functools import partial
 from uuid import uuid4
 
 import pytest
@@ -11,7 +12,7 @@ from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
 from benchmarks.celery_tasks import run_with_kills
-from raftkv import OutcomeUnknown
+from raftkv import Client, NotApplied, OutcomeUnknown
 from raftkv import Queue as WorkQueue
 from raftkv.testing import RaftCluster
 from tests.contrib.programs.celery_app import TTL, make_app
@@ -158,6 +159,58 @@ def test_password_appears_nowhere_with_users_and_tls(worker, prefix):
         assert "s3cret" not in f"{shown}{running.output()}"
 
 
+@slow_test
+def test_task_that_expires_in_an_outage_lets_no_other_run_twice(url, nodes, prefix, app, worker, client, tmp_path):
+    running, gate = worker("--without-heartbeat", RAFTKV_URL=f"{url}?timeout=1"), Gate(tmp_path / "gate")
+    result = app.tasks["wait"].delay(gate.name)
+    wait_until(lambda: gate.runs, "the task runs")
+    expired = app.tasks["total"].apply_async([[1]], countdown=4, expires=3.9)
+    wait_until(lambda: expired.id in running.output(), "the worker has both tasks")
+    for node in nodes.nodes:
+        node.kill()
+    wait_until(lambda: "Discarding revoked" in running.output(), "the task has expired")
+    until = time.monotonic() + 2
+    wait_until(lambda: time.monotonic() > until, "a call has timed out")
+    nodes.start()
+    nodes.leader()
+    wait_until(lambda: expired.state == "REVOKED", "its state is stored")
+    assert app.tasks["total"].delay([1, 2]).get(30) == 3
+    gate.open()
+    wait_until(lambda: jobs(client, prefix).count() == 0, "all is acknowledged")
+    assert (result.get(30), gate.runs) == ("passed", 1)
+
+
+@slow_test
+def test_worker_starts_on_a_full_store_and_empties_its_queue(worker, prefix, tmp_path):
+    with RaftCluster(1, {"ELECTION_TIMEOUT": 1, "MAX_STATE_BYTES": 1 << 20}) as cluster:
+        url, gate = f"raftkv://{cluster.addresses[0]}", Gate(tmp_path / "gate", is_open=True)
+        with make_app(url, prefix) as app, Client(url) as client:
+            app.tasks["wait"].apply_async([gate.name], expires=-1)
+            app.tasks["wait"].delay(gate.name)
+            for size in reversed(range(20)):
+                with suppress(NotApplied):
+                    while True:
+                        client.set(uuid4().hex, "x" * 2**size)
+            with pytest.raises(OperationalError, match="space exceeded"):
+                app.control.ping()
+            running = worker(RAFTKV_URL=url)
+            wait_until(lambda: jobs(client, prefix).count() == 0, "all is acknowledged")
+            assert (gate.runs, running.process.poll()) == (1, None)
+            app.pool.force_close_all()
+
+
+def test_consumer_leaves_most_tasks_with_a_countdown_in_the_queue(app, connection, client, prefix, monkeypatch):
+    monkeypatch.setattr("raftkv.contrib.celery.receiver._MOST_HELD", 2)
+    for countdown in (3600, 3600, 3600, 3600, 5):
+        last = app.tasks["total"].apply_async([[1]], countdown=countdown)
+    got = []
+    with connection.Consumer([Queue("celery", Exchange("celery"), "celery")], on_message=got.append):
+        while last.id not in [message.headers["id"] for message in got]:
+            connection.drain_events(timeout=30)
+        wait_until(lambda: jobs(client, prefix).stats().delayed == 2, "the others wait in the queue")
+    assert [message.delivery_info["redelivered"] for message in got] == [False] * 3
+
+
 def test_delay_raises_celerys_error_if_there_is_no_cluster(prefix):
     with make_app(f"raftkv://{free_addresses(1)[0]}?timeout=0.1", prefix) as app:
         app.conf.broker_connection_timeout = 0.1
@@ -165,19 +218,52 @@ def test_delay_raises_celerys_error_if_there_is_no_cluster(prefix):
             app.tasks["total"].apply_async([[1]], retry=False)
 
 
-def test_part_of_a_chord_that_runs_twice_counts_once(app, client, prefix):
+def send_chord(app, client, prefix, size):
+    """Returns a function for each part, which does what a worker does at its end."""
     total = app.tasks["total"]
-    parts, body = [total.s([n]) for n in (1, 2)], total.s()
-    header = group(parts)
-    chord(header, body)()
+    body = total.s()
+    chord(group([total.s([n]) for n in range(size)]), body)()
     [saved] = client.keys(f"{prefix}results/celery-taskset-meta-")
     id = saved.decode().partition("meta-")[2]
-    first, second = app.GroupResult.restore(id, app=app).results
+    parts = app.GroupResult.restore(id, app=app).results
+    return [partial(app.backend.mark_as_done, p.id, 1, Context(id=p.id, group=id, chord=dict(body))) for p in parts]
+
+
+def test_part_of_a_chord_that_runs_twice_counts_once(app, client, prefix):
+    first, second = send_chord(app, client, prefix, 2)
     counts = []
-    for part in (first, first, second, second):
-        app.backend.mark_as_done(part.id, 1, Context(id=part.id, group=id, chord=dict(body)))
+    for finish in (first, first, second, second):
+        finish()
         counts.append(jobs(client, prefix).count())
     assert counts == [2, 2, 3, 3]
+
+
+def test_part_of_a_chord_that_runs_again_beside_the_last_sends_no_second_body(app, client, prefix, monkeypatch):
+    first, second = send_chord(app, client, prefix, 2)
+    first()
+
+    def run_first_again(key):
+        monkeypatch.undo()
+        count = app.backend.incr(key)
+        first()
+        return count
+
+    monkeypatch.setattr(app.backend, "incr", run_first_again)
+    second()
+    assert jobs(client, prefix).count() == 3
+
+
+def test_chord_that_makes_progress_outlasts_the_time_of_results(app, client, prefix):
+    app.conf.result_expires = 1000
+    first, second, third = send_chord(app, client, prefix, 3)
+    first()
+    keys = [key for key in client.keys(f"{prefix}results/") if not key.endswith(b"/count")]
+    for key in keys:
+        client.expire(key, 400)
+    second()
+    assert min(map(client.ttl, keys)) > 500
+    third()
+    assert jobs(client, prefix).count() == 4
 
 
 def test_publish_that_is_retried_after_an_unknown_outcome_is_queued_once(connection, client, prefix, monkeypatch):

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Final, TypeVar
 
 from kombu.utils import json
@@ -23,6 +24,8 @@ T = TypeVar("T")
 _MOST_TAKES: Final = 32
 _LINGER_S: Final = 0.01
 """The acknowledgements of tasks that end more often than this are sent together. Each commit costs more than a task."""
+_MOST_HELD: Final = 256
+"""Celery takes all tasks with a countdown, but can't renew thousands of leases in time. Further ones are put off."""
 _SETTLE_S: Final = 10.0
 """The longest wait for acknowledgements that are under way."""
 
@@ -39,6 +42,12 @@ class Delivery:
     def tag(self) -> str:
         return str(self.payload["properties"]["delivery_tag"])
 
+    @property
+    def countdown(self) -> float:
+        with suppress(LookupError, TypeError, ValueError):
+            return datetime.fromisoformat(self.payload["headers"]["eta"]).timestamp() - time.time()
+        return 0
+
 
 class Receiver:
     """The connection's thread calls the plain methods, and hands the coroutines to `run` or `start`."""
@@ -48,7 +57,7 @@ class Receiver:
         self._queues: dict[str, AsyncQueue[str]] = {}
         self._held: dict[str, Delivery] = {}
         self._settling: set[asyncio.Task[None]] = set()
-        self._ended_tasks: deque[tuple[str, bool, bool]] = deque()
+        self._ended_tasks: deque[tuple[str, bool, bool, float]] = deque()
         """The arguments of `settle`."""
         self._is_flush_due = False
         self._flushed_at = 0.0
@@ -93,13 +102,13 @@ class Receiver:
         task = self.run(begin())
         return lambda: self.run(stop())
 
-    def settle(self, tag: str, is_done: bool, count_attempt: bool = True) -> None:
+    def settle(self, tag: str, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
         """Acknowledge a delivery, or return it to its queue."""
-        self._ended_tasks.append((tag, is_done, count_attempt))
+        self._ended_tasks.append((tag, is_done, count_attempt, delay))
         if not self._is_flush_due:
             self._is_flush_due = True
-            delay = self._flushed_at + _LINGER_S - time.monotonic()
-            self._loop.call_soon_threadsafe(self._loop.call_later, delay, self._flush)
+            linger = self._flushed_at + _LINGER_S - time.monotonic()
+            self._loop.call_soon_threadsafe(self._loop.call_later, linger, self._flush)
 
     def made_room(self) -> None:
         self._loop.call_soon_threadsafe(self._wake)
@@ -165,10 +174,14 @@ class Receiver:
                 if timeout is None:  # this call outlasts outages
                     raise
                 return False
-            if delivery is not None:
+            if delivery is None:
+                return False
+            if len(self._held) > _MOST_HELD and (delay := delivery.countdown // 2) > 0:  # half: delays may end late
+                self.settle(delivery.tag, False, False, delay)
+            else:
                 inbox.append(delivery)
                 self.ring()
-            return delivery is not None
+            return True
 
         most = 0
         while True:
@@ -216,9 +229,9 @@ class Receiver:
     def _flush(self) -> None:
         self._is_flush_due, self._flushed_at, done = False, time.monotonic(), 0
         while self._ended_tasks:
-            tag, is_done, count_attempt = self._ended_tasks.popleft()
+            tag, is_done, count_attempt, delay = self._ended_tasks.popleft()
             if (delivery := self._held.pop(tag, None)) and delivery.job:
-                task = asyncio.create_task(self._send(delivery.job, is_done, count_attempt))
+                task = asyncio.create_task(self._send(delivery.job, is_done, count_attempt, delay))
                 self._settling.add(task)
                 task.add_done_callback(self._settling.discard)
                 done += is_done
@@ -230,9 +243,9 @@ class Receiver:
         if self._settling:
             await asyncio.wait(self._settling, timeout=_SETTLE_S)
 
-    async def _send(self, job: AsyncJob[str], is_done: bool, count_attempt: bool) -> None:
+    async def _send(self, job: AsyncJob[str], is_done: bool, count_attempt: bool, delay: float) -> None:
         try:
-            await (job.ack() if is_done else job.release(count_attempt=count_attempt))
+            await (job.ack() if is_done else job.release(delay, count_attempt=count_attempt))
         except Error as error:
             if is_done:
                 LOG.warning("raftkv: a task that is done may run again: %s", error)
