@@ -211,6 +211,12 @@ def test_consumer_leaves_most_tasks_with_a_countdown_in_the_queue(app, connectio
     assert [message.delivery_info["redelivered"] for message in got] == [False] * 3
 
 
+@pytest.mark.parametrize("character", "/?#")
+def test_password_that_celery_could_not_hide_is_refused(url, prefix, character):
+    with pytest.raises(ValueError, match="%2F"):
+        make_app(url.replace("://", f"://ann:s3cret{character}word@"), prefix).backend.as_uri()
+
+
 def test_delay_raises_celerys_error_if_there_is_no_cluster(prefix):
     with make_app(f"raftkv://{free_addresses(1)[0]}?timeout=0.1", prefix) as app:
         app.conf.broker_connection_timeout = 0.1

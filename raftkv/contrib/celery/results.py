@@ -25,6 +25,8 @@ class Backend(KeyValueStoreBackend):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        if re.search(r"://.*[/?#].*@", self.url or ""):  # `celery report` and `inspect conf` would show the password
+            raise ValueError("in the user and password of the URL, write / as %2F, ? as %3F, and # as %23")
         self._prefix: bytes = self.app.conf.result_backend_transport_options.get("key_prefix", "celery/").encode()
         self._prefix += b"results/"
 
