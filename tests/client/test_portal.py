@@ -233,7 +233,7 @@ def test_call_in_a_futures_callback_is_refused_at_once(client):
 
 def test_call_in_the_loops_own_thread_is_refused_at_once(client, portal):
     async def call():
-        client.ttl("key")
+        client.transaction(then=Get("key"))
 
     with pytest.raises(NotApplied, match="a callback must not wait for a call"):
         portal.run(call())
@@ -243,16 +243,16 @@ def test_transactions_work_again_after_the_system_gave_no_threads(client):
     client.set("key", "1")
     failure = mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread"))
     with failure, pytest.raises(NotApplied, match="can't start new thread; nothing was done"):
-        client.ttl("key")
-    assert client.ttl("key") is None
+        client.transaction(then=Get("key"))
+    assert client.transaction(then=Get("key"))
 
 
 def test_transactions_work_again_after_the_system_had_no_file_descriptor(client):
     client.set("key", "1")
     failure = mock.patch("asyncio.SelectorEventLoop", side_effect=OSError(errno.EMFILE, "Too many open files"))
     with failure, pytest.raises(NotApplied, match="Too many open files; nothing was done"):
-        client.ttl("key")
-    assert client.ttl("key") is None
+        client.transaction(then=Get("key"))
+    assert client.transaction(then=Get("key"))
 
 
 def test_exit_in_a_coroutine_leaves_the_loop_to_the_others(client, portal):
@@ -284,7 +284,7 @@ def test_close_ends_the_calls_of_other_threads(cluster):
     assert outcomes.get(timeout=10) == "CANCELLED"
     thread.join(10)
     with pytest.raises(NotApplied, match="the client is closed"):
-        client.ttl("key")
+        client.transaction(then=Get("key"))
 
 
 @pytest.mark.parametrize("closer", ["a callback", "another thread"])
@@ -351,7 +351,7 @@ def test_close_ends_a_thread_that_has_only_just_been_started(cluster):
 
     def call():
         try:
-            client.ttl("key")
+            client.transaction(then=Get("key"))
         except NotApplied as error:
             outcomes.put(error.code)
 
