@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
+from raftkv.protocol.lock_keys import HOLDERS
 from raftkv.protocol.operations import Code, Fields, Result
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.etcd.leases import decode_renewals
@@ -63,6 +64,14 @@ class CommittedChanges(StateMachine):
             if self.revision > before and operation[0] == Code.REQUEST:
                 self.revisions_of.setdefault(operation[2], []).append(self.revision)
         return results
+
+    def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1) -> None:
+        if HOLDERS in key and revision == self.revision == len(self.states) + 1:
+            # An operation that admits several holders gives each a revision of its own.
+            self.revision -= 1
+            self._compare()
+            self.revision += 1
+        super().put(key, value, lease, revision, step)
 
     def _compare(self) -> None:
         """Note what the last operation has changed."""
