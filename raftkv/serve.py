@@ -21,9 +21,9 @@ from raftkv.cli.arguments import Parser, default_directory, path, program_name
 from raftkv.cli.program import Failed, exit_status
 from raftkv.cli.startup import handle_stop_signals
 from raftkv.client import arguments as client_arguments
+from raftkv.config import load_config
 from raftkv.local.forks import Launcher, Program
 from raftkv.local.process import NodeProcess, Process
-from raftkv.node.config import load_config
 
 _MAX_NODES: Final = 9
 _POLL_S: Final = 0.05

@@ -7,11 +7,11 @@ import pytest
 import yaml
 
 from raftkv.cli.daemon.arguments import AUTO, parse_arguments
-from raftkv.node.config import load_config
+from raftkv.config import load_config
 from raftkv.node.discovery import find_id
 from raftkv.node.ports import plan_ports
-from raftkv.node.units import parse_bytes
 from raftkv.protocol.addresses import parse_members
+from raftkv.protocol.units import parse_bytes
 from tests.support.processes import ROOT
 
 DEPLOY = ROOT / "deploy"

@@ -16,8 +16,8 @@ import pytest
 import raftkv
 from raftkv import AsyncClient, Client, Delete
 from raftkv.client.users import Users
-from raftkv.node.config import NodeConfig, load_config
-from raftkv.node.config.fields import expected as expected_words
+from raftkv.config import NodeConfig, load_config
+from raftkv.config.fields import expected as expected_words
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
 from tests.support.settings import STEADY
@@ -122,7 +122,7 @@ def in_words(value: float, unit: str) -> str:
 
 @pytest.mark.parametrize("field", dataclasses.fields(NodeConfig), ids=lambda field: field.name)
 def test_config_ini_gives_the_range_of_each_key(field):
-    """tests/node/config/test_node_config.py checks its defaults."""
+    """tests/config/test_node_config.py checks its defaults."""
     text = (ROOT / "config.ini").read_text(encoding="utf-8")
     [comment] = re.findall(rf"((?:^# .*\n)+){field.name.upper()} =", text, re.MULTILINE)
     words, kind = " ".join(comment.replace("# ", "").split()), field.metadata["kind"]

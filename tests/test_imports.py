@@ -20,7 +20,7 @@ PACKAGE = Path(__file__).resolve().parent.parent / "raftkv"
 LAYERS = {
     "": (
         *("contrib", "playground", "testing", "local", "cli", "node", "api", "server", "doctor", "client", "peers"),
-        *("view", "replica"),
+        *("config", "view", "replica"),
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
     "api": ("http", "standard", "native", "etcd"),
@@ -146,9 +146,9 @@ def test_every_folder_is_a_layer() -> None:
 
 
 def test_upward_import_is_named() -> None:
-    source = "from raftkv.node.config import NodeConfig\nfrom raftkv.raft.types import Entry"
-    assert violations(source, "peers") == ["raftkv.node.config.NodeConfig"]
-    assert violations("from ..node.config import NodeConfig", "state") == ["raftkv.node.config.NodeConfig"]
+    source = "from raftkv.node.embedded import RaftNode\nfrom raftkv.raft.types import Entry"
+    assert violations(source, "peers") == ["raftkv.node.embedded.RaftNode"]
+    assert violations("from ..node.embedded import RaftNode", "state") == ["raftkv.node.embedded.RaftNode"]
     assert violations("import raftkv.wire", "rpc") == ["raftkv.wire"]
 
 

@@ -25,7 +25,7 @@ import grpc
 
 from benchmarks.sizes.harness import fill, observed, three_nodes
 from raftkv import Client, Error
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _PREFIX: Final = b"large/"

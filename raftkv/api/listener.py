@@ -79,7 +79,7 @@ class ListenerLimits:
     """The most streams of clients."""
     max_message_bytes: int
     """The largest request."""
-    max_connections_per_address: int = 5000
+    max_connections_per_address: int
     share_per_address: float = 1.0
     """The part of the connections, streams, waiting calls and incomplete requests that one address may have."""
     transport: str = BUILTIN

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from raftkv.compiling import IS_COMPILED
-from raftkv.node.paths import parse_path
-from raftkv.node.units import parse_seconds
+from raftkv.protocol.paths import parse_path
+from raftkv.protocol.units import parse_seconds
 from raftkv.version import __version__
 
 ADMIN: Final = "python -m raftkv.admin"

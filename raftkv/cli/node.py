@@ -33,7 +33,7 @@ from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog
 from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, missing_package
-from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
+from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_id
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, locate

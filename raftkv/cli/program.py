@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
-from raftkv.node.config import ConfigError
+from raftkv.config import ConfigError
 from raftkv.protocol.addresses import AddressError
 
 

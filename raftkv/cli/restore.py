@@ -31,7 +31,7 @@ from raftkv.api.etcd.database.bolt_file import PAGE_BYTES, Database, is_database
 from raftkv.api.etcd.database.reading import NOT_A_SNAPSHOT, Progress, read_database
 from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.node.settings import full_settings
 from raftkv.peers.belonging import former_peers, is_copy
 from raftkv.protocol.addresses import canonical

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
 PAUSE_S: Final = 1.0
 """The pause between two status calls to a member. The times in the two responses show how fast its clock runs."""
-_DEFAULTS: Final = {"ELECTION_TIMEOUT": 0.5, "HEARTBEAT_INTERVAL": 0.1, "LEASE_DURATION": 0.4, "CLOCK_DRIFT": 0.01}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +68,10 @@ class ExaminedMember:
         return self.reply.examination.settings
 
     def setting(self, key: str) -> float:
-        return float(self.settings.get(key, _DEFAULTS[key]))
+        """The value of any setting that is a number."""
+        from raftkv.config import NodeConfig  # here, so that other commands of the client start without it
+
+        return float(self.settings.get(key) or getattr(NodeConfig(), key.lower()))
 
 
 @dataclass(frozen=True, slots=True)

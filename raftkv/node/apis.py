@@ -19,7 +19,7 @@ from raftkv.api.native.service import NativeApi
 from raftkv.api.peer_calls import PeerApi, PeerCalls
 from raftkv.api.standard.health import register_health
 from raftkv.api.standard.reflection import register_reflection
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.node.measurements import certificate_files
 from raftkv.protocol.endpoints import split_list
 from raftkv.server.member_calls import call_member

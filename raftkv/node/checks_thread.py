@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
+from raftkv.config import NodeConfig
 from raftkv.node import clock
-from raftkv.node.config import NodeConfig
 from raftkv.node.snapshot_thread import pause_after
 from raftkv.peers.hash_exchange import HashSender
 from raftkv.replica.comparison import TICK, Comparison, HashJob, HashReply, HashRequest

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.client.errors import Error
+from raftkv.config import unusual
+from raftkv.config.sources import parse_config
 from raftkv.node import node
-from raftkv.node.config import unusual
-from raftkv.node.config.sources import parse_config
 from raftkv.node.log_queue import QueuedLogger
 from raftkv.node.opening import Start, build_node, locate, reserved
 from raftkv.node.tls import check_members_can_connect, server_tls

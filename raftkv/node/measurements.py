@@ -11,8 +11,8 @@ from pathlib import Path
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, values
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
+from raftkv.config import NodeConfig
 from raftkv.node.checks_thread import ChecksThread
-from raftkv.node.config import NodeConfig
 from raftkv.peers.sender import PeerSender
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.raft.core import Raft

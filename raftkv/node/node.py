@@ -27,10 +27,10 @@ from raftkv.api.http.exposition import Metric
 from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.compiling import mypyc_attr
+from raftkv.config import NodeConfig
 from raftkv.node import clock, measurements
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
-from raftkv.node.config import NodeConfig
 from raftkv.node.measurements import RoundDelays, examine
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.ports import own_profile

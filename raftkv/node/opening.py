@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv.api.listener import Listener
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.node.joining import RemotePeers
 from raftkv.node.node import Fail, NodeRuntime
 from raftkv.node.ports import plan_ports

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftkv.node.config import ConfigError, NodeConfig
+from raftkv.config import ConfigError, NodeConfig
 from raftkv.protocol.addresses import canonical, is_loopback
 from raftkv.protocol.endpoints import Endpoint, parse_endpoints, split_list
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port

@@ -1,4 +1,4 @@
-"""Derives the configuration of each part of a node from the settings that `raftkv.node.config` reads."""
+"""Derives the configuration of each part of a node from the settings that `raftkv.config` reads."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv.api.listener import ListenerLimits
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.peers.sender import SendingLimits
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.endpoints import parse_endpoints

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from raftkv.node.config import ConfigError, NodeConfig
+from raftkv.config import ConfigError, NodeConfig
 from raftkv.node.settings import member_rules
 from raftkv.protocol.endpoints import parse_endpoints, split_list
 from raftkv.rpc.sockets.ports import SHARED, Port

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES, check_request
+from raftkv.protocol.checks import check_request
 from raftkv.protocol.operations import (
     OPERATIONS,
     Code,
@@ -18,10 +18,9 @@ from raftkv.protocol.operations import (
     find_refused,
 )
 from raftkv.protocol.requests import decode_request
-from raftkv.protocol.versions import ETCD_VERSION
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError, no_effect
-from raftkv.server.member_rules import DEFAULT_RULES, MemberRules
+from raftkv.server.member_rules import MemberRules
 
 ONLY_MEMBERS: Final = no_effect(
     StatusCode.PERMISSION_DENIED, "only members may ask for this, with the certificate of a member"
@@ -31,7 +30,7 @@ _REQUEST: Final = int(Code.REQUEST)
 
 @dataclass(frozen=True, slots=True)
 class ServiceLimits(SizeLimits):
-    """The limits for clients' requests. Sizes are in bytes, times in seconds. The methods raise RpcError."""
+    """The limits for clients' requests, from `NodeConfig`. Sizes are in bytes, times in seconds."""
 
     max_batch_bytes: int
     max_batch_operations: int
@@ -41,23 +40,23 @@ class ServiceLimits(SizeLimits):
     """The most bytes of responses that may wait to be sent."""
     call_timeout: float
     """The timeout of a client's call that has no deadline."""
-    share_per_address: float = 1.0
+    share_per_address: float
     """The part of `max_waiting_bytes` and `max_unsent_bytes` that one address may use."""
-    bcrypt_cost: int = 10
-    token_ttl: float = 300.0
-    cert_login: bool = True
-    history_retention: float = 600.0
+    bcrypt_cost: int
+    token_ttl: float
+    cert_login: bool
+    history_retention: float
     """How long an old revision stays readable; 0: until a limit of the history is reached."""
-    min_history_bytes: int = 32 << 20
+    min_history_bytes: int
     """The newest part of the history of this size is kept beyond `history_retention`."""
-    compaction_revisions: int = 0
-    watch_progress_interval: float = 5.0
-    max_request_bytes: int = MAX_REQUEST_BYTES
+    compaction_revisions: int
+    watch_progress_interval: float
+    max_request_bytes: int
     """The largest write of etcd's API."""
-    max_txn_ops: int = MAX_OPERATIONS
-    members: MemberRules = DEFAULT_RULES
-    etcd_version: str = ETCD_VERSION
-    nospace_alarm: bool = False
+    max_txn_ops: int
+    members: MemberRules
+    etcd_version: str
+    nospace_alarm: bool
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises

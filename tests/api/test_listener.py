@@ -37,7 +37,7 @@ WRITE = wire.ServeClientRequest(request="SET k v")
 
 
 def new_server() -> Listener:
-    return Listener(ListenerLimits(1, 1, 1, max_message_bytes=1000), 2, lambda error: None)
+    return Listener(ListenerLimits(1, 1, 1, 1000, 5000), 2, lambda error: None)
 
 
 def close(server: Listener) -> None:

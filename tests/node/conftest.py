@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from tests.support.nodes import QUICK, STEADY, Members
 
 _MEMORY = Path("/dev/shm")

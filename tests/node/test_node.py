@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.node.node import NodeRuntime, recover
 from raftkv.node.settings import listener_limits
 from raftkv.peers.conversion import request_to_wire

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv import Client, RaftNode
 from raftkv.cli.daemon.health import check_health
-from raftkv.node.config import ConfigError, NodeConfig
+from raftkv.config import ConfigError, NodeConfig
 from raftkv.node.ports import own_profile, plan_ports
 from raftkv.node.tls import missing_tls, server_tls
 from raftkv.peers.membership import CLUSTER_HEADER, JOINING, MEMBER_HEADER

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.api.listener import ListenerLimits
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.node.settings import (
     core_config,
     full_settings,
@@ -20,7 +20,6 @@ from raftkv.node.settings import (
 from raftkv.peers.sender import SendingLimits
 from raftkv.raft.types import Config
 from raftkv.replica.snapshots import SnapshotPolicy
-from raftkv.server.limits import ServiceLimits
 from raftkv.state.term_settings import TermSettings, decode_settings
 
 CLUSTER = b"c" * 16
@@ -82,7 +81,8 @@ def test_leases_can_be_switched_off():
 
 
 def test_service_gets_its_limits():
-    assert service_limits(SET) == ServiceLimits(
+    assert service_limits(SET) == replace(
+        service_limits(NodeConfig()),
         max_key_bytes=101,
         max_value_bytes=1002,
         max_batch_bytes=10_003,

@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from raftkv.__main__ import main as raftkv
-from raftkv.node.config import ConfigError, load_config
+from raftkv.config import ConfigError, load_config
 from raftkv.node.tls import check_members_can_connect, check_own_certificate, missing_tls, server_tls
 from raftkv.rpc.tls.contexts import certificates_of
 from raftkv.rpc.tls.files import PemFile, Reloading, TlsError

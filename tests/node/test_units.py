@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.node.units import parse_bytes, parse_seconds, show_seconds
+from raftkv.protocol.units import parse_bytes, parse_seconds, show_seconds
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.peers.conversion import (
     MAX_LEASE_MS,
     MAX_REMAINING_LEASE_MS,

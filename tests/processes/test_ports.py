@@ -11,7 +11,7 @@ import pytest
 
 from raftkv import Client, NotApplied
 from raftkv.cli.daemon.health import check_health
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.testing.cluster import write_config
 from tests.support.certificates import Authority
 from tests.support.long_tests import long_test

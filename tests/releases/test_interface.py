@@ -17,7 +17,7 @@ import pytest
 
 import raftkv
 import raftkv.testing
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.wire import raft_pb2 as wire
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.node.config.sources import load_config, parse_config
+from raftkv.config.sources import load_config, parse_config
 from raftkv.protocol.operations import Code, Operation
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
 from raftkv.server.retention import Retention

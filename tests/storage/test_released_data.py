@@ -26,7 +26,7 @@ from random import Random
 
 import pytest
 
-from raftkv.node.config import load_config
+from raftkv.config import load_config
 from raftkv.peers.membership import hash_token
 from raftkv.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.raft.configuration import decode_configuration

@@ -19,6 +19,8 @@ from raftkv.api.native.service import NativeApi
 from raftkv.api.peer_calls import PeerApi, PeerCalls
 from raftkv.api.standard.health import register_health
 from raftkv.api.standard.reflection import register_reflection
+from raftkv.config import NodeConfig
+from raftkv.node.settings import service_limits
 from raftkv.peers.conversion import Request
 from raftkv.peers.membership import Membership
 from raftkv.peers.snapshot_protocol import IncomingSnapshot
@@ -51,7 +53,9 @@ from raftkv.wire import raft_pb2 as wire
 from tests.support.memory_storage import MemoryStorage
 from tests.support.processes import free_port
 
-LIMITS = ServiceLimits(
+LIMITS = replace(
+    service_limits(NodeConfig()),
+    share_per_address=1.0,
     max_key_bytes=10,
     max_value_bytes=20,
     max_batch_bytes=200,
@@ -78,6 +82,7 @@ def offline_listener(note_bug: Callable[[BaseException], None], run: Callable[[C
 
 
 SERVER_LIMITS = {"client_threads": 4, "max_waiting_calls": 100, "max_streams": 10, "max_message_bytes": 1 << 20}
+SERVER_LIMITS["max_connections_per_address"] = 5000
 
 
 class FakeHost:

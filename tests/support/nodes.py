@@ -11,7 +11,7 @@ import grpc
 
 from raftkv.api.http.exposition import values
 from raftkv.api.listener import Listener
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import listener_for
 from raftkv.raft.member import Follower, PreCandidate

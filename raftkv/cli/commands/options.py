@@ -10,7 +10,7 @@ from typing import Any
 
 from raftkv.cli.arguments import Parser, WrongUsage
 from raftkv.cli.words import UsageError, shown
-from raftkv.node.units import parse_seconds
+from raftkv.protocol.units import parse_seconds
 
 Options = Mapping[str, Callable[[str], Any] | None]
 """Name of the option -> function that parses its value, and may raise ValueError; None if the option has no value."""

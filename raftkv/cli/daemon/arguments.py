@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftkv.cli.arguments import Parser, WrongUsage, from_variable, member_id, path, version
-from raftkv.node.config import list_settings
+from raftkv.config import list_settings
 from raftkv.protocol.addresses import AddressError, parse_members
 
 AUTO: Final = -1

@@ -6,7 +6,7 @@ import http.client
 import socket
 from contextlib import closing
 
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.protocol.endpoints import Endpoint, parse_endpoints, split_list
 from raftkv.rpc.connection import PROBES
 

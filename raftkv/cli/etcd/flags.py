@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from raftkv.node.units import parse_seconds
+from raftkv.protocol.units import parse_seconds
 
 
 @dataclass(frozen=True, slots=True)

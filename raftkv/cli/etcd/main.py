@@ -24,7 +24,7 @@ from raftkv.cli.etcd.log import EtcdLog, announce, open_outputs
 from raftkv.cli.etcd.members import DEFAULT_NAME, Peer
 from raftkv.cli.etcd.sources import Flags, read_flags
 from raftkv.cli.program import Failed, print_result
-from raftkv.node.config import ConfigError, NodeConfig
+from raftkv.config import ConfigError, NodeConfig
 from raftkv.node.joining import RemotePeers
 from raftkv.node.node import NodeRuntime
 from raftkv.node.tls import server_tls

@@ -15,9 +15,9 @@ from raftkv.cli.etcd import security
 from raftkv.cli.etcd.flags import REFUSED, ROWS, WITHOUT_EFFECT, duration
 from raftkv.cli.etcd.members import DEFAULT_NAME, DEFAULT_PEER_URL, HOW_TO_RETURN, Peer, address_in
 from raftkv.cli.etcd.sources import Flags
-from raftkv.node.config import ConfigError, NodeConfig, load_config
-from raftkv.node.config.node_config import FIELDS
-from raftkv.node.config.sources import PREFIX
+from raftkv.config import ConfigError, NodeConfig, load_config
+from raftkv.config.node_config import FIELDS
+from raftkv.config.sources import PREFIX
 from raftkv.peers.belonging import REMOVED, NotAMember
 from raftkv.protocol.checks import ENCODING_BYTES
 

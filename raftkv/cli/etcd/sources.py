@@ -13,7 +13,7 @@ from typing import Final
 from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.etcd.flags import NUMBERS, ROWS, SWITCHES, flag_of, plain_name
 from raftkv.cli.etcd.members import DEFAULT_NAME
-from raftkv.node.units import parse_whole
+from raftkv.protocol.units import parse_whole
 
 _ASKING: Final = ("h", "help", "version")
 _TRUTH: Final = {

@@ -23,7 +23,6 @@ from raftkv.rpc.errors import RpcError
 from raftkv.server.failures import INVALID_TOKEN
 from raftkv.state.auth.auth import Auth
 
-TTL_S: Final = 300
 _MADE_AT: Final = struct.Struct(">d")
 _SIGNATURE_BYTES: Final = 16
 
@@ -41,7 +40,7 @@ class _KnownToken:
 class Tokens:
     """Safe from any thread."""
 
-    def __init__(self, auth: Callable[[], Auth], now: Callable[[], float] = time.time, ttl: float = TTL_S) -> None:
+    def __init__(self, auth: Callable[[], Auth], ttl: float, now: Callable[[], float] = time.time) -> None:
         """`auth` returns this member's current users."""
         self._auth = auth
         self._now = now

@@ -14,7 +14,7 @@ import grpc
 from bcrypt import gensalt, hashpw
 from google.protobuf.message import Message
 
-from raftkv.node.config.node_config import NodeConfig
+from raftkv.config.node_config import NodeConfig
 from raftkv.node.node import NodeRuntime
 from raftkv.protocol.operations import Status, encode_operations
 from raftkv.protocol.requests import RequestKind, request_operation

@@ -3,19 +3,21 @@
 import time
 from unittest.mock import Mock
 
+from raftkv.config import NodeConfig
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access import token_exchange
-from raftkv.server.access.tokens import TTL_S
 from raftkv.wire import raft_pb2 as wire
 from tests.api.access.members import members_with_users, outcome_of, token_of
 from tests.support.processes import wait_until
+
+TTL_S = int(NodeConfig().token_ttl)
 
 
 def old_token_in_use(node, user):
     """A token that was made more than TTL_S seconds ago, and has been used at this node since."""
     tokens, now = node.server.tokens, time.time()
-    with_past = type(tokens)(lambda: node.state.auth, lambda: now - TTL_S - 10)
+    with_past = type(tokens)(lambda: node.state.auth, TTL_S, lambda: now - TTL_S - 10)
     token = with_past.make(user, node.state.auth)
     tokens._now = lambda: now - 100
     assert tokens.user_of(token) == user

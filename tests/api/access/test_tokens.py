@@ -4,9 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.server.access.tokens import TTL_S, Tokens
+from raftkv.server.access.tokens import Tokens
 from raftkv.server.failures import INVALID_TOKEN
 from raftkv.state.auth.auth import Auth, User
+
+TTL_S = 300
 
 
 class Member:
@@ -15,7 +17,7 @@ class Member:
     def __init__(self):
         self.auth = Auth(True, 5, b"k" * 32, {"ann": User(b"hash"), "bob": User(b"other")})
         self.now = 1e9
-        self.tokens = Tokens(lambda: self.auth, lambda: self.now)
+        self.tokens = Tokens(lambda: self.auth, TTL_S, lambda: self.now)
 
     def token(self):
         return self.tokens.make("ann", self.auth)

@@ -28,7 +28,6 @@ from raftkv.protocol.operations import (
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, Unknown, Write
-from raftkv.server.limits import ServiceLimits
 from raftkv.state import store
 from raftkv.state.auth.auth import Auth
 from raftkv.state.term_settings import encode_settings
@@ -360,7 +359,14 @@ def test_waiting_bytes_are_limited_and_no_write_follows_a_refused_one() -> None:
 
 # ---- limits ----------------------------------------------------------------------------------------------------------
 
-LARGE = ServiceLimits(10, 5 << 20, 16 << 20, 100, 64 << 20, 256 << 20, call_timeout=5.0)
+LARGE = replace(
+    LIMITS,
+    max_value_bytes=5 << 20,
+    max_batch_bytes=16 << 20,
+    max_batch_operations=100,
+    max_waiting_bytes=64 << 20,
+    max_unsent_bytes=256 << 20,
+)
 
 
 @pytest.mark.parametrize("has_lease", [True, False])

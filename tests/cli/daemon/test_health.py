@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.cli import node as node_program
 from raftkv.cli.daemon.health import check_health
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.rpc.connection import PROBES
 from tests.support.certificates import Authority
 from tests.support.platforms import needs_loopback_addresses

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.config import NodeConfig
 from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import ClockReading, ExaminedCluster, ExaminedMember
 from raftkv.wire.raft_pb2 import Examination, Member, StatusReply
@@ -55,6 +56,12 @@ def findings(seen):
 
 def silent(member, error="connection refused"):
     return replace(member, reply=StatusReply(), error=error, clocks=())
+
+
+def test_a_check_can_read_any_number_among_the_settings():
+    one, two, _ = cluster()
+    two.reply.examination.settings["PEER_TIMEOUT"] = "7.5"
+    assert [member.setting("PEER_TIMEOUT") for member in (one, two)] == [NodeConfig().peer_timeout, 7.5]
 
 
 def test_nothing_is_wrong_with_a_healthy_cluster():

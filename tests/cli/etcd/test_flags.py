@@ -11,7 +11,7 @@ import pytest
 from raftkv.__main__ import main as raftkv_main
 from raftkv.cli.etcd import main as program
 from raftkv.cli.etcd.flags import REFUSED, ROWS, WITHOUT_EFFECT, plain_name
-from raftkv.node.config import NodeConfig
+from raftkv.config import NodeConfig
 from raftkv.node.tls import server_tls
 from raftkv.storage import Storage
 from tests.etcd.comparison import ETCD

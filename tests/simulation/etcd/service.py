@@ -20,6 +20,8 @@ from raftkv.api.etcd import watch_stream as stream
 from raftkv.api.etcd.service import EtcdApi
 from raftkv.api.guard import Guard
 from raftkv.api.native.service import NativeApi
+from raftkv.config import NodeConfig
+from raftkv.node.settings import service_limits
 from raftkv.peers.membership import Membership
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Input, Write
@@ -29,7 +31,6 @@ from raftkv.rpc.call import Receiver
 from raftkv.rpc.errors import RpcError
 from raftkv.server import leader_link
 from raftkv.server.host import BlockingCaller, Counts
-from raftkv.server.limits import ServiceLimits
 from raftkv.server.server import TICK_S, Server
 from raftkv.server.watches import hub
 from raftkv.state.machine import StateMachine
@@ -47,7 +48,9 @@ T = TypeVar("T")
 
 LOOK_S = 0.5
 """Between two looks at the leases."""
-_LIMITS = ServiceLimits(
+_LIMITS = replace(
+    service_limits(NodeConfig()),
+    share_per_address=1.0,
     max_key_bytes=1000,
     max_value_bytes=10_000,
     max_batch_bytes=100_000,

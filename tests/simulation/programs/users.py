@@ -30,4 +30,4 @@ def entries_with_users(prefixes: list[bytes]) -> list[Proposal]:
 
 
 def token_header(auth: Auth) -> list[tuple[str, str]]:
-    return [("token", Tokens(lambda: auth).make(_USER, auth))]
+    return [("token", Tokens(lambda: auth, ttl=300).make(_USER, auth))]

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.node.config.fields import (
+from raftkv.config.fields import (
     GIB,
     MIB,
     TIB,

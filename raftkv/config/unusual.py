@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.node.config.fields import MIB, other_unit
-from raftkv.node.config.node_config import FIELDS, NodeConfig
-from raftkv.node.units import show_seconds
+from raftkv.config.fields import MIB, other_unit
+from raftkv.config.node_config import FIELDS, NodeConfig
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE, has_pure_python_protobuf
+from raftkv.protocol.units import show_seconds
 
 _USUAL: Final = {
     "lease_duration": (0.02, 10, "after a leader has failed, writes may have to wait for that long"),

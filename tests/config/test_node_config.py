@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.node.config import ConfigError, NodeConfig, load_config, unusual
+from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.protocol.operations import Batch, Code, Operation, encode_batch
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 EVERY_KEY = {f.name.upper(): f.default for f in dataclasses.fields(NodeConfig)}
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.node.config import ConfigError, NodeConfig, list_settings, load_config
-from raftkv.node.config import fields as kinds
-from raftkv.node.config.sources import _OF_KUBERNETES, ARGUMENTS, OTHER_VARIABLES, PREFIX
+from raftkv.config import ConfigError, NodeConfig, list_settings, load_config
+from raftkv.config import fields as kinds
+from raftkv.config.sources import _OF_KUBERNETES, ARGUMENTS, OTHER_VARIABLES, PREFIX
 from tests.support.processes import ROOT
 
 

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.node.paths import parse_path
-from raftkv.node.units import parse_bytes, parse_seconds, parse_whole
 from raftkv.protocol.addresses import AddressError, check_address
 from raftkv.protocol.endpoints import parse_endpoints, split_list
+from raftkv.protocol.paths import parse_path
+from raftkv.protocol.units import parse_bytes, parse_seconds, parse_whole
 
 MIB: Final = 1 << 20
 GIB: Final = 1 << 30

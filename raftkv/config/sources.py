@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
-from raftkv.node.config import fields
-from raftkv.node.config.fields import ConfigError
-from raftkv.node.config.node_config import FIELDS, NodeConfig
+from raftkv.config import fields
+from raftkv.config.fields import ConfigError
+from raftkv.config.node_config import FIELDS, NodeConfig
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 
 DEFAULT_FILE: Final = Path("config.ini")
