@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
@@ -72,9 +73,9 @@ class Lessor:
         self._deadlines: dict[object, float] = {}
         """`LeaseRecord.grant` -> deadline. The lease's id can't be the key, since a client may grant a new lease
         under the id of one that has just ended."""
-        self._due: list[tuple[float, int]] = []
-        """A heap with the id of each lease and a time not after its deadline. So a check looks only at the leases that
-        are new or may have expired. Only the thread of the checks uses it."""
+        self._due: list[tuple[float, list[int]]] = []
+        """A heap of times, each with the ids of leases that don't end before it. So a check looks only at the leases
+        that are new or may have expired. Only the thread of the checks uses it."""
 
     def keep_alive(self, lease: LeaseRecord, term: int) -> bool:
         """Renew a lease. The caller has confirmed that this member leads `term`. Returns False if the lease has
@@ -128,9 +129,9 @@ class Lessor:
             self._checked_term, self._checked_at, self._grace_until = table.term, now, now
             for lease in new.values():
                 known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
-        for id, lease in new.items():
-            deadline = self._deadlines[lease.grant] = known.get(lease.grant, now + lease.ttl)
-            heappush(self._due, (deadline, id))
+        for lease in new.values():
+            self._deadlines[lease.grant] = known.get(lease.grant, now + lease.ttl)
+        self._push(new)
         if now - self._checked_at > _STALL_S:
             # Up to the check before, so that leases also end if one stall follows the other.
             self._expired_until, self._grace_until = self._checked_at, now + self._grace
@@ -139,15 +140,22 @@ class Lessor:
         self._checked_at = now
         return self._pop_due(table.leases)
 
+    def _push(self, leases: Mapping[int, LeaseRecord]) -> None:
+        """The leases that one check finds share a deadline if they have the same TTL, as keys often have."""
+        by_deadline: defaultdict[float, list[int]] = defaultdict(list)
+        for id, lease in leases.items():
+            by_deadline[self._deadlines[lease.grant]].append(id)
+        for item in by_deadline.items():
+            heappush(self._due, item)
+
     def _pop_due(self, leases: Mapping[int, LeaseRecord]) -> dict[int, LeaseRecord]:
         """Return the leases that have expired. They stay in the heap until they are revoked, since that may fail."""
         due: dict[int, LeaseRecord] = {}
         while self._due and self._due[0][0] <= self._expired_until:
-            id = heappop(self._due)[1]
-            if (lease := leases.get(id)) and lease.grant in self._deadlines:  # else the next table has it as new
-                due[id] = lease
-        for id, lease in due.items():
-            heappush(self._due, (self._deadlines[lease.grant], id))
+            for id in heappop(self._due)[1]:
+                if (lease := leases.get(id)) and lease.grant in self._deadlines:  # else the next table has it as new
+                    due[id] = lease
+        self._push(due)
         return {id: lease for id, lease in due.items() if self._deadlines[lease.grant] <= self._expired_until}
 
 
