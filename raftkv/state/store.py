@@ -334,7 +334,7 @@ class Store:
         self._records.delete(key)
         self.state_bytes -= _size(key, old)
         self._key_count -= 1
-        if lease := lease_of(old):
+        if (lease := lease_of(old)) in self.leases:
             self.leases.detach(lease, key)
         self.history.add(key, deletion_at(revision), old)
         self.index.changed.append(key)

@@ -74,7 +74,7 @@ def execute_request(store: Store, operation: Fields, is_checked: bool = False) -
             store.put(key, value, lease, store.revision + 1)
             store.revision += 1
             return Result(_DONE, store.revision)
-        request_type, carry_out = _KINDS[RequestKind(key[0])]
+        request_type, carry_out = _KINDS[key[0]]
         before = store.revision
         request = request_type.FromString(value)
         if is_checked and expected and isinstance(request, rpc.LeaseRevokeRequest):
@@ -178,9 +178,13 @@ def lease_revoke(store: Store, request: rpc.LeaseRevokeRequest) -> rpc.LeaseRevo
     if lease is None:
         raise errors.LEASE_NOT_FOUND.new()
     store.activity.revoked_leases += 1
-    store.activity.deletes += len(lease.keys)
-    if store.delete_all(sorted_in_pieces(lease.keys, store.pause), store.revision + 1):
-        store.revision += 1
+    if len(lease.keys) == 1:  # as for each key with a time to live; this takes half as long
+        [key] = lease.keys
+        store.delete(key, store.find(key) or b"", store.revision + 1)
+    else:
+        store.activity.deletes += len(lease.keys)
+        store.delete_all(sorted_in_pieces(lease.keys, store.pause), store.revision + 1)
+    store.revision += bool(lease.keys)
     return rpc.LeaseRevokeResponse()
 
 
@@ -196,7 +200,7 @@ def alarm(store: Store, request: rpc.AlarmRequest) -> rpc.AlarmResponse:
     return rpc.AlarmResponse(alarms=[rpc.AlarmMember(memberID=request.memberID, alarm=request.alarm)])
 
 
-_KINDS: Final[dict[RequestKind, tuple[type[Any], Callable[[Store, Any], Message | LargeResponse]]]] = {
+_KINDS: Final[dict[int, tuple[type[Any], Callable[[Store, Any], Message | LargeResponse]]]] = {
     RequestKind.PUT: (rpc.PutRequest, put),
     RequestKind.DELETE_RANGE: (rpc.DeleteRangeRequest, delete_range),
     RequestKind.TXN: (rpc.TxnRequest, txn),
