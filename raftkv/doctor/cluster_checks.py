@@ -14,6 +14,7 @@ from raftkv.doctor.view import ExaminedCluster, ExaminedMember
 _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
 _CLOCK_DIFFERENCE_S: Final = 1.0
+_REPLACE: Final = ' If it is gone for good, see "Replace a member" in the manual.'
 
 
 def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
@@ -23,7 +24,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         name, problem = "no_majority", "no member responds"
         if any(member.advice for member in view.silent):
             name, problem = "refused", "the members and this program do not accept each other"
-        yield Finding(CRITICAL, name, f"{problem}: {tried}", _advice_on(view.silent))
+        yield Finding(CRITICAL, name, f"{problem}: {tried}", _advice_on(view.silent, ""))
         return
     voters = view.voters
     silent = [member for member in view.silent if member.id in voters]
@@ -33,7 +34,9 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         reasons = [f"{_names(silent)} {'does' if len(silent) == 1 else 'do'} not respond"] if silent else []
         reasons += [f"{member.name} has lost its vote" for member in wiped]
         problem = f"the cluster serves nothing: {needed} of {len(voters)} members are needed, and {', '.join(reasons)}"
-        advice = _advice_on(silent) if silent else "Start each of these members with its old data directory."
+        advice = "Start each of these members with its old data directory."
+        if silent:
+            advice = _advice_on(silent, "" if wiped else f" If it is gone for good, {_last_resort(view)}.")
         if wiped:
             waits = f"The cluster waits for {_names(silent)}, which may have the only copy of a write. " * bool(silent)
             advice = f"{waits}{advice} If that data is lost too: {_last_resort(view)}."
@@ -61,16 +64,13 @@ def _last_resort(view: ExaminedCluster) -> str:
     return f'keep the data of {" or ".join(holders)} with force-new-cluster, as "Loss of a majority" in the manual says'
 
 
-def _advice_on(silent: Sequence[ExaminedMember]) -> str:
-    """What to do about members that do not respond."""
+def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str:
+    """What to do about members that do not respond. Only a cluster with a majority can replace one."""
     errors = {member.error for member in silent}
     if advice := next((member.advice for member in silent if member.advice), ""):
         return sentence(advice)
     if errors == {CONNECTION_REFUSED}:
-        return (
-            "Start the node (a new member with --join); the last line of its log says why it has stopped. If it is "
-            'gone for good, see "Replace a member" in the manual.'
-        )
+        return f"Start the node (a new member with --join); the last line of its log says why it has stopped.{if_gone}"
     if any(member.error == UNRESOLVED.format(host=member.address.rpartition(":")[0]) for member in silent):
         return "Correct the name in DNS or /etc/hosts, or give the member another address (ADD id=address)."
     if OTHER_CLUSTER in errors:

@@ -92,6 +92,8 @@ def test_majority_is_missing():
     one, two, three = cluster()
     one.reply.role, one.reply.serving = "follower", False
     assert findings([one, silent(two), silent(three)]) == [("critical", "no_majority", [2, 3])]
+    advice = report_on(ExaminedCluster([one, silent(two), silent(three)])).text()
+    assert ("Loss of a majority" in advice, "Replace a member" in advice) == (True, False)
 
 
 def test_one_member_is_missing():
