@@ -26,7 +26,7 @@ from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import CHANGE_BYTES, History
 from raftkv.state.hooks import NO_HOOKS, Hooks
 from raftkv.state.key_index import KeyIndex
-from raftkv.state.pauses import in_pieces
+from raftkv.state.pauses import in_pieces, let_others_run
 from raftkv.state.record import (
     FLAGS_AT,
     LEASE_AT,
@@ -197,7 +197,8 @@ class Store:
         self.jobs, self.tickets = JobIndex(self.find, self.pause), TicketIndex()
         for part in records.parts:
             if leases or IN_QUEUES in b"".join(part):
-                for some in in_pieces(list(part), self.pause):
+                # Not `self.pause`: the algorithm takes no input while a snapshot is being installed.
+                for some in in_pieces(list(part), let_others_run):
                     for key in some:
                         self._update_indexes(key, None, part[key])
 

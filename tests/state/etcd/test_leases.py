@@ -130,3 +130,13 @@ def test_snapshot_has_the_renewals_and_the_leases_that_end_with_their_keys():
     _, state = decode(File(b"".join(encode(machine.freeze(), b""))))
     assert state.has_renewals
     assert state.leases == {OF_KEYS: LeaseRecord(60, set(), 100, ends_with_keys=True), OWN: LeaseRecord(60, set(), 700)}
+
+
+def test_restoring_leased_keys_sends_no_heartbeats():
+    """A snapshot is installed between `ready` and `advance`, when the algorithm takes no input."""
+    leader, follower, pauses = Machine(), Machine(), []
+    leader.leases[7] = LeaseRecord(60)
+    leader.put(b"k", b"v", 7, 1)
+    follower.pause = lambda: pauses.append(True)
+    follower.restore(leader.freeze())
+    assert (len(follower), pauses) == (1, [])
