@@ -174,8 +174,7 @@ def _ask_founders(command: CommandLine, founders: Mapping[int, str], peers: Peer
     member at this node's address: with the id of the command line, the node would be `Misplaced` after each start."""
     address = founders[command.member]
     others = [other for other in founders.values() if other != address]
-    responses = peers.statuses(others).values() if others else ()
-    statuses = [each for each in responses if each.cluster_id and not tokens_differ(command.token, each.token)]
+    statuses = [each for each in _ask_around(address, others, command.token, peers) if each.cluster_id]
     newest = _newest(statuses)
     entry = _entry_at(address, newest)
     if newest.leader_id and entry is not None and entry.id != command.member and entry.joined <= newest.commit_index:
@@ -184,6 +183,20 @@ def _ask_founders(command: CommandLine, founders: Mapping[int, str], peers: Peer
             f"node as node {entry.id}, with --join and the addresses of members"
         )
     return statuses
+
+
+def _ask_around(own: str, others: Collection[str], token: bytes, peers: Peers) -> list[wire.StatusReply]:
+    """The statuses from which an empty node may take its place. A cluster whose member runs at the address `own` has no
+    place for it there: the node must fail to listen, and not store that member's id."""
+    responses = peers.statuses(others) if others else {}
+    occupants = {
+        status.cluster_id
+        for address, status in responses.items()
+        if canonical(address) == canonical(own) and has_member(status, status.id, own)
+    }
+    return [
+        each for each in responses.values() if each.cluster_id not in occupants and not tokens_differ(token, each.token)
+    ]
 
 
 def _place_of_founder(
@@ -356,8 +369,7 @@ def identify_again(
 
 
 def _id_in_cluster(own: str, others: Collection[str], token: bytes, peers: Peers) -> int:
-    statuses = peers.statuses(others).values() if others else ()
-    newest = _newest([status for status in statuses if not tokens_differ(token, status.token)])
+    newest = _newest(_ask_around(own, others, token, peers))
     entry = _entry_at(own, newest)
     return entry.id if entry is not None and newest.commit_index else 0
 
