@@ -13,6 +13,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftkv.peers.link import LinkEstimate, SilenceTimeout
+from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.stream import Ended
 from raftkv.rpc.transports import TimedStream
@@ -38,8 +39,8 @@ class ControlStream:
         connected: Callable[[], None],
         broken: Callable[[RpcError, bool], None],
     ) -> None:
-        """`connected` is called when a new connection has proved to work, and `broken` when such a one ends: with its
-        status, and whether a request is lost."""
+        """`connected` is called when a new connection has proved to work, and `broken` when such a one ends or TLS
+        refuses a new one: with its status, and whether that counts as a failed request."""
         self._open = open_stream
         self._timeout = SilenceTimeout(timeout)
         self._estimate = estimate
@@ -117,5 +118,7 @@ class ControlStream:
             has_worked, has_lost_requests = self.is_connected, self._pending > 0
             self._is_open = self.is_connected = False
             self._pinged_at, self._pending = None, 0
-        if has_worked:
-            self._broken(status, has_lost_requests)
+        # A member that waits for its first leader sends only pings, and its log has to say why none gets through.
+        is_denied = status.code is StatusCode.PERMISSION_DENIED
+        if has_worked or is_denied:
+            self._broken(status, has_lost_requests or is_denied)

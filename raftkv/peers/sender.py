@@ -359,16 +359,16 @@ class PeerSender:
 
     def _control_connected(self) -> None:
         """End the pause after a failure. A follower would otherwise keep it until its next election."""
-        if self._heartbeats.failure == _UNREACHABLE:
+        if self._heartbeats.failure.startswith(_UNREACHABLE):
             self._recover(self._heartbeats)
 
-    def _control_broken(self, status: RpcError, has_lost_requests: bool) -> None:
+    def _control_broken(self, status: RpcError, has_failed: bool) -> None:
         # If the peer's machine has failed, an idle stream would not notice that before it is needed.
         idle_since = self._clock() - self._limits.timeout
         for appends in self._streams():
             if appends.sent_at < idle_since and not appends.pending:
                 appends.cancel()
-        if has_lost_requests:
+        if has_failed:
             self._interrupted(self._heartbeats, status, self._heartbeats.interruptions)
 
     def _on_call_reply(self, call: _Call, reply_type: type[WireReply], data: bytes) -> None:
