@@ -135,8 +135,9 @@ def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str],
         check_type("an address", address, str)
         if is_url(address) and len(addresses) == 1:
             return parse_url(address)
-        if is_url(address) or "@" in address.partition("://")[2]:  # not quoted: it may have a password
-            raise WrongValue("give a single URL, as in raftkv://user:password@host1:50051,host2:50051")
+        if is_url(address) or "@" in address:  # not quoted: it may have a password
+            raise WrongValue("give a single URL that begins with raftkv://, as in raftkv://user:password@host:50051")
+    for address in addresses:
         try:
             scheme, _, place = address.rpartition("://")
             checked += parse_members([place if scheme.lower() in _SCHEMES else address]).values()

@@ -53,6 +53,8 @@ def test_client_logs_in_with_a_url_from_an_argument_or_the_environment(monkeypat
         (f"raftkv://ann:{SECRET}@host:1?password_file=file", "leave one out"),
         (f"raftkv://{SECRET}@host:1", "password is missing"),
         (f"redis://ann:{SECRET}@host:1", "single URL"),
+        (f"raftkv:/ann:{SECRET}@host:1", "begins with raftkv://"),
+        (f"ann:{SECRET},@host:1", "begins with raftkv://"),
         ([f"raftkv://ann:{SECRET}@host:1", "host:2"], "single URL"),
     ],
 )
