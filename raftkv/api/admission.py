@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.api.ports import OF_MEMBERS
 from raftkv.rpc.call import DISCARD, AnyCall, Receiver, at_end, fail_call
-from raftkv.rpc.connection import Method
+from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.counting.tally import Tally
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.messages import HEAD_BYTES
@@ -94,7 +94,7 @@ class Gate:
         for path, tally in methods.tallies.items():
             method = methods.find(path)
             if method is not None and KINDS.get(path) not in (Kind.PROBE, Kind.PEER):
-                methods.add(path, Method(_GatedMethod(self, path, method, tally).begin, method.loop, method.is_long))
+                methods.add(path, RpcMethod(_GatedMethod(self, path, method, tally).begin, method.loop, method.is_long))
 
     def tick(self) -> None:
         """End the streams that can't be served any more. Called several times a second."""
@@ -108,7 +108,7 @@ class Gate:
 
 
 class _GatedMethod:
-    def __init__(self, gate: Gate, path: str, method: Method, tally: Tally) -> None:
+    def __init__(self, gate: Gate, path: str, method: RpcMethod, tally: Tally) -> None:
         self.gate = gate
         self.kind = KINDS.get(path)
         self.is_local = _IS_LOCAL.get(path)

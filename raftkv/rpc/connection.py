@@ -50,7 +50,7 @@ _BEGINNINGS: Final = (*_HTTP1, MEMBER, *_PROBE_REQUESTS)
 
 
 @dataclass(frozen=True, slots=True)
-class Method:
+class RpcMethod:
     """The handler for calls to one path."""
 
     begin: Callable[[Call], Receiver]
@@ -71,9 +71,9 @@ class ConnectionHost(Protocol):
     pinged: dict[ServerConnection, None]
     """Connections with a delayed response to a ping. The server sends these responses every 0.1 s."""
 
-    def find(self, path: str) -> Method | None: ...
+    def find(self, path: str) -> RpcMethod | None: ...
 
-    def find_page(self, path: str) -> Method | None:
+    def find_page(self, path: str) -> RpcMethod | None:
         """Return the handler for a request of HTTP/2 that is not gRPC; None if only gRPC is allowed at this path."""
 
     def refusal_at(self, audience: Audience, request: RequestHeaders) -> str:
@@ -129,10 +129,10 @@ class _Refusing:
         self.note_bug, self.admit, self.forget = host.note_bug, host.admit, host.forget
         self._reason = reason
 
-    def find(self, path: str) -> Method:
-        return Method(self._refuse, self.default_loop)
+    def find(self, path: str) -> RpcMethod:
+        return RpcMethod(self._refuse, self.default_loop)
 
-    def find_page(self, path: str) -> Method:
+    def find_page(self, path: str) -> RpcMethod:
         return self.find(path)
 
     def refusal_at(self, audience: Audience, request: RequestHeaders) -> str:
@@ -461,7 +461,7 @@ class ServerConnection(Http2Connection):
                 self._go_on(partial(self._dispatch, events))
                 return
 
-    def _find(self, request: RequestHeaders) -> Method | None:
+    def _find(self, request: RequestHeaders) -> RpcMethod | None:
         host = self._host
         if not request.is_grpc:
             return host.find_page(request.path)
@@ -479,7 +479,7 @@ class ServerConnection(Http2Connection):
         for call in [*self.http2.streams.values()]:
             call.end()
 
-    def _begin(self, call: Call, method: Method | None) -> Receiver:
+    def _begin(self, call: Call, method: RpcMethod | None) -> Receiver:
         refusal = call.request.refusal
         if refusal:
             call.head = b""

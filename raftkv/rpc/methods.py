@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError, Message
 from raftkv.compiling import mypyc_attr
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import AnyCall, Call, Receiver, at_end, fail_call
-from raftkv.rpc.connection import Method
+from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.counting.calls import Calls, Handler
 from raftkv.rpc.counting.tally import Tally
 from raftkv.rpc.errors import RpcError, no_effect
@@ -42,17 +42,17 @@ class Methods:
         """`note_bug` gets the exceptions that methods raise, except RpcError and DecodeError. `tallies` are those of
         another `Methods` object with the same methods, if the calls of both are to be counted together."""
         self._note_bug = note_bug
-        self._methods: dict[str, Method] = {}
+        self._methods: dict[str, RpcMethod] = {}
         self.find = self._methods.get
         self.tallies: dict[str, Tally] = {} if tallies is None else tallies
         """Path of a method -> the counts of its calls."""
 
-    def add(self, path: str, method: Method) -> None:
+    def add(self, path: str, method: RpcMethod) -> None:
         """Register a method of another `Methods` object."""
         self._methods[path] = method
 
     def bidirectional(self, path: str, begin: Callable[[Call], Receiver], loop: Loop | None = None) -> None:
-        """Register a bidirectional method. `begin` may raise RpcError. For `loop` see `Method`."""
+        """Register a bidirectional method. `begin` may raise RpcError. For `loop` see `RpcMethod`."""
         self._add(path, begin, loop, "bidi_stream")
 
     def _add(self, path: str, begin: Callable[[Call], Receiver], loop: Loop | None, kind: str) -> None:
@@ -62,7 +62,7 @@ class Methods:
             tally.count(call)
             return begin(call)
 
-        self._methods[path] = Method(count, loop, is_long=True)
+        self._methods[path] = RpcMethod(count, loop, is_long=True)
 
     def _tally(self, path: str, kind: str) -> Tally:
         return self.tallies.setdefault(path, Tally(kind))
@@ -81,7 +81,7 @@ class Methods:
         `Call.respond`. Without `run`, it runs on the loop. `calls` limits the number of concurrent calls. `kind`
         is for metrics: `handler` may also send several messages."""
         method = _Unary(request_type, handler, run, calls, self._tally(path, kind), self.settle)
-        self._methods[path] = Method(method.begin, loop, is_long=calls is not None and calls.are_long)
+        self._methods[path] = RpcMethod(method.begin, loop, is_long=calls is not None and calls.are_long)
 
     def streaming(
         self,

@@ -22,7 +22,7 @@ from weakref import WeakValueDictionary
 
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call, Receiver
-from raftkv.rpc.connection import Http1Refusal, Method, ServerConnection
+from raftkv.rpc.connection import Http1Refusal, RpcMethod, ServerConnection
 from raftkv.rpc.counting.limits import Arriving, Deadlines, Limits
 from raftkv.rpc.headers import RequestHeaders
 from raftkv.rpc.loop import Loop
@@ -56,7 +56,7 @@ to other nodes."""
 class Server:
     def __init__(
         self,
-        find: Callable[[str], Method | None],
+        find: Callable[[str], RpcMethod | None],
         fail: Callable[[BaseException], None],
         note_bug: Callable[[BaseException], None],
         max_message_bytes: int,
@@ -111,13 +111,13 @@ class Server:
         self.default_loop = None if run_queued is None else self.add_loop("clients", run_queued, max_connections)
         """The loop for clients' connections. It also gets connections that have sent much data without a call, or have
         called an unknown method."""
-        self._pages = None if speak_http2 is None else Method(speak_http2, self.default_loop)
+        self._pages = None if speak_http2 is None else RpcMethod(speak_http2, self.default_loop)
         """Handles the requests of HTTP/2 that are not gRPC."""
         self._checked_at = 0.0
         self._is_pausing = True
         """Whether no connections are accepted at the moment."""
 
-    def find_page(self, path: str) -> Method | None:
+    def find_page(self, path: str) -> RpcMethod | None:
         return self._pages if self.find(path) is None else None
 
     def add_loop(self, name: str, work: Callable[[], None] = lambda: None, max_connections: int | None = None) -> Loop:

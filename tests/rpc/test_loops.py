@@ -14,7 +14,7 @@ import pytest
 
 from raftkv.rpc import frames, messages
 from raftkv.rpc.call import Call
-from raftkv.rpc.connection import Method
+from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.frames import END_STREAM, frame
 from raftkv.rpc.loop import _LONGEST_READING_S, Loop
 from tests.support.bare_rpc import HUGE, Bare, Serving, message, serving
@@ -26,7 +26,7 @@ def second_loop(rpc: Serving, max_connections: int | None = None) -> Iterator[Lo
     """A loop that reads connections whose first call is of the method Slow."""
     loop = Loop("second", lambda: None, rpc.bugs.append, max_connections=max_connections)
     find = rpc.server.find
-    rpc.server.find = lambda path: Method(Named, loop) if path == "/Test/Slow" else find(path)
+    rpc.server.find = lambda path: RpcMethod(Named, loop) if path == "/Test/Slow" else find(path)
     loop.start()
     yield loop
     rpc.server.go_away()

@@ -16,7 +16,7 @@ import hpack
 
 from raftkv.rpc import frames, messages
 from raftkv.rpc.call import Call, Receiver
-from raftkv.rpc.connection import Method, ServerConnection
+from raftkv.rpc.connection import RpcMethod, ServerConnection
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
 from raftkv.rpc.server import Server
 from raftkv.rpc.tls.server import ServerTls
@@ -202,9 +202,9 @@ class Serving:
         self.address = f"127.0.0.1:{self.port}"
         self.server.start()
 
-    def _find(self, path: str) -> Method | None:
+    def _find(self, path: str) -> RpcMethod | None:
         begin = self.methods.get(path.rpartition("/")[2])
-        return None if begin is None else Method(begin)
+        return None if begin is None else RpcMethod(begin)
 
     def _note(self, call: Call) -> Noted:
         noted = Noted(call)

@@ -22,7 +22,7 @@ from google.protobuf.message_factory import GetMessageClass
 from raftkv.api.http.session import HttpCaller, HttpRequest, Response
 from raftkv.rpc import StatusCode, headers
 from raftkv.rpc.call import Call, fail_call
-from raftkv.rpc.connection import Method
+from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.accounts import Account
 from raftkv.server.host import RunInBackground
@@ -97,7 +97,7 @@ leadership."""
 
 
 class Gateway:
-    def __init__(self, find: Callable[[str], Method | None], run_in_background: RunInBackground) -> None:
+    def __init__(self, find: Callable[[str], RpcMethod | None], run_in_background: RunInBackground) -> None:
         """`find` returns the gRPC method of a path."""
         self.find = find
         self._run_in_background = run_in_background
@@ -119,7 +119,7 @@ class Gateway:
                 self._run_in_background(lambda: _carry_out(method, call, request.body, description))
 
 
-def _carry_out(method: Method, call: _JsonCall, body: bytes, description: MethodDescriptor) -> None:
+def _carry_out(method: RpcMethod, call: _JsonCall, body: bytes, description: MethodDescriptor) -> None:
     try:
         messages = _messages_in(body, description)
         receiver = method.begin(cast(Call, call))

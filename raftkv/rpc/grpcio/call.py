@@ -20,7 +20,7 @@ import grpc
 
 from raftkv.rpc import StatusCode, frames
 from raftkv.rpc.call import DISCARD, Call, Receiver, fail_call
-from raftkv.rpc.connection import Method
+from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.headers import RequestHeaders
 from raftkv.rpc.loop import Loop
@@ -69,7 +69,7 @@ class GrpcioCall:
 
     # ---- in grpcio's thread ------------------------------------------------------------------------------------------
 
-    async def run(self, method: Method) -> None:
+    async def run(self, method: RpcMethod) -> None:
         """Carry the call from its beginning to its end."""
         self._submit(partial(self._begin, method))
         reading = asyncio.create_task(self._read())
@@ -109,7 +109,7 @@ class GrpcioCall:
 
     # ---- in the method's loop ----------------------------------------------------------------------------------------
 
-    def _begin(self, method: Method) -> None:
+    def _begin(self, method: RpcMethod) -> None:
         try:
             self.receiver = method.begin(cast(Call, self))
         except RpcError as error:

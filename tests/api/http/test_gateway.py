@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.api.http.gateway import Gateway
 from raftkv.api.http.session import HttpRequest
-from raftkv.rpc.connection import Method
+from raftkv.rpc.connection import RpcMethod
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
@@ -18,7 +18,7 @@ class Server:
         self.requests = []
         self.statuses = []
         self.session = self
-        self._gateway = Gateway(lambda path: Method(self.begin), self.background.append)
+        self._gateway = Gateway(lambda path: RpcMethod(self.begin), self.background.append)
 
     def begin(self, call):
         self.call = call
