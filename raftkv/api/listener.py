@@ -257,9 +257,9 @@ class Listener:
             self.bugs += 1
 
 
-def _server_type(limits: ListenerLimits) -> Callable[..., rpc.Server]:
+def _server_type(limits: ListenerLimits) -> Callable[..., rpc.RpcServer]:
     if limits.transport == BUILTIN:
-        return rpc.Server
+        return rpc.RpcServer
     from raftkv.rpc.grpcio.server import GrpcioServer  # here, because importing grpcio takes 0.1 s
 
     return partial(GrpcioServer, http_address=limits.http_address)

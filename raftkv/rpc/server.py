@@ -53,7 +53,7 @@ _ENDED_AT_ONCE: Final = 16
 to other nodes."""
 
 
-class Server:
+class RpcServer:
     def __init__(
         self,
         find: Callable[[str], RpcMethod | None],

@@ -22,7 +22,7 @@ from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Reply, Reque
 from raftkv.rpc import stream
 from raftkv.rpc.call import Call
 from raftkv.rpc.connection import RpcMethod
-from raftkv.rpc.server import Server
+from raftkv.rpc.server import RpcServer
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import fake_node
 from tests.support.processes import free_port, wait_until
@@ -170,7 +170,7 @@ def test_first_call_reaches_a_restarted_peer(bench: Bench) -> None:
     """Or a leader that was elected before the peer started could not hand over to it."""
     bench.sender.send(VOTE)
     bench.wait_for_failures(1)
-    server = Server(lambda _: RpcMethod(OtherProcess), bench.bugs.append, bench.bugs.append, 1 << 20, 1000, 1000)
+    server = RpcServer(lambda _: RpcMethod(OtherProcess), bench.bugs.append, bench.bugs.append, 1 << 20, 1000, 1000)
     server.listen(bench.address)
     server.start()
     bench.ahead = 2.0

@@ -18,7 +18,7 @@ from raftkv.rpc import frames, messages
 from raftkv.rpc.call import Call, Receiver
 from raftkv.rpc.connection import RpcMethod, ServerConnection
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
-from raftkv.rpc.server import Server
+from raftkv.rpc.server import RpcServer
 from raftkv.rpc.tls.server import ServerTls
 from tests.support.processes import wait_until
 
@@ -195,7 +195,7 @@ class Serving:
         self.calls: SimpleQueue[Noted] = SimpleQueue()
         """Of Noted."""
         self.methods: dict[str, Callable[[Call], Receiver]] = {"Noted": self._note, "Single": Single, "Echo": Echo}
-        self.server = Server(
+        self.server = RpcServer(
             self._find, self.bugs.append, self.bugs.append, max_message_bytes, max_calls, 1000, None, tls
         )
         self.port = self.server.listen("127.0.0.1:0")

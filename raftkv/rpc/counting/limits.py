@@ -40,7 +40,7 @@ class Arriving:
 
 
 class TimedCall(Protocol):
-    """The part of a `Call` that `Deadlines` and `Server` use."""
+    """The part of a `Call` that `Deadlines` and `RpcServer` use."""
 
     deadline: float | None
     step: int

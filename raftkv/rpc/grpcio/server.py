@@ -1,4 +1,4 @@
-"""A gRPC server on grpcio, with the interface of `raftkv.rpc.server.Server`.
+"""A gRPC server on grpcio, with the interface of `raftkv.rpc.server.RpcServer`.
 
 grpcio has the port to itself, and speaks only gRPC there. The inherited built-in server contributes its loops, and
 listens only if it is given a second port, for HTTP.
@@ -19,7 +19,7 @@ import grpc
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.grpcio.call import GrpcioCall
-from raftkv.rpc.server import SILENCE_S, Server
+from raftkv.rpc.server import SILENCE_S, RpcServer
 from raftkv.rpc.sockets.accounts import Account
 from raftkv.rpc.sockets.listening import CannotListen, bind, show_host
 from raftkv.rpc.sockets.ports import SHARED, Port
@@ -48,9 +48,9 @@ def _submit(work: Coroutine[Any, Any, T]) -> Future[T]:
     return asyncio.run_coroutine_threadsafe(work, _events)
 
 
-class GrpcioServer(Server):
+class GrpcioServer(RpcServer):
     def __init__(self, *arguments: Any, http_address: str = "") -> None:
-        """The arguments are those of `Server`. `http_address` is where the built-in server listens; empty: nowhere."""
+        """The arguments are those of `RpcServer`. `http_address` is where the built-in server listens; empty: nowhere."""
         super().__init__(*arguments)
         self._http_address = http_address
         self._server: grpc.aio.Server | None = None
