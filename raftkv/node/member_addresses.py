@@ -16,7 +16,7 @@ from raftkv.client.errors import NotApplied
 from raftkv.node.joining import RemotePeers
 from raftkv.peers.membership import Membership
 from raftkv.peers.status_poll import describe_members
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 
 _VALID_S: Final = 10.0
 """How long the word of other members counts. It has to expire, since a member may be removed."""
@@ -28,7 +28,7 @@ class MemberAddresses:
     """Safe from any thread. Only one thread may call `refresh`."""
 
     def __init__(
-        self, membership: Callable[[], Membership], status: Callable[[], Status], introduced: Sequence[str]
+        self, membership: Callable[[], Membership], status: Callable[[], ReplicaStatus], introduced: Sequence[str]
     ) -> None:
         """`introduced` has the addresses that the node has learned when it joined."""
         self._membership = membership

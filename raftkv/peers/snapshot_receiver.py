@@ -25,7 +25,7 @@ from raftkv.peers.snapshot_protocol import (
 )
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply, Reply
 from raftkv.replica.inputs import Input, SnapshotReceived
-from raftkv.replica.replica import Status as ReplicaStatus
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.state.snapshot_format import decode

@@ -56,7 +56,7 @@ from raftkv.storage.interface import LogStorage
 
 
 @dataclass(frozen=True, slots=True)
-class Status:
+class ReplicaStatus:
     role: str
     term: int
     leader_id: int
@@ -169,12 +169,12 @@ class Replica:
     def snapshots(self) -> Snapshots:
         return self._snapshots
 
-    def status(self) -> Status:
+    def status(self) -> ReplicaStatus:
         """Safe from any thread. Without the lock, the values may come from slightly different moments."""
         raft = self.raft
         role = raft.role
         lease_wait = max(role.serve_from - raft.now, 0.0) if isinstance(role, Leader) else 0.0
-        return Status(
+        return ReplicaStatus(
             role=ROLE_NAMES[type(role)],
             term=raft.current_term,
             leader_id=raft.leader_id,

@@ -11,7 +11,7 @@ from raftkv.peers.membership import Membership
 from raftkv.protocol.operations import Operation
 from raftkv.replica.comparison import HashRequest
 from raftkv.replica.inputs import Caller, Input, Outcome
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.call import AnyCall
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
@@ -91,7 +91,7 @@ class Host(Protocol):
         """Read under the leader's lease, without the replica's lock. None: this is not possible now, so submit a
         `Query`."""
 
-    def status(self) -> Status: ...
+    def status(self) -> ReplicaStatus: ...
 
     def count(self) -> Counts: ...
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Final
 
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.errors import RpcError
 from raftkv.server.failures import NO_CONNECTION, NO_LEADER, NOT_CAUGHT_UP, NOT_FOR_LEARNERS, SERVER_STOPPED
 
@@ -88,7 +88,7 @@ although the member has had no time to hear of a leader."""
 class Admission:
     """Tracks this member's state, and looks calls up in the table. Safe from any thread."""
 
-    def __init__(self, status: Callable[[], Status], election_timeout: float, start_s: float) -> None:
+    def __init__(self, status: Callable[[], ReplicaStatus], election_timeout: float, start_s: float) -> None:
         """`start_s`: how long a member that has just started may take to hear of a leader."""
         self._status = status
         self._election_timeout = election_timeout
@@ -111,7 +111,7 @@ class Admission:
     def state(self) -> State:
         return self._state_of(self._status())
 
-    def _state_of(self, status: Status) -> State:
+    def _state_of(self, status: ReplicaStatus) -> State:
         if self._last_state is not None:
             return self._last_state
         if status.is_removed:
@@ -149,7 +149,7 @@ class Admission:
             return NO_LEADER
         return NOT_CAUGHT_UP if verdict is Rule.WAIT else None
 
-    def _expects_leader(self, status: Status) -> bool:
+    def _expects_leader(self, status: ReplicaStatus) -> bool:
         if not self._led_term:
             return self._leaderless_s < self._start_s
         # Thanks to PreVote, a partitioned member keeps its term. In a transfer of the leadership, the term grows.

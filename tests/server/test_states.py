@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.server.failures import NO_CONNECTION, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED
 from raftkv.server.states import Admission, Kind, Rule, State
 
-SERVING = Status("follower", 3, 1, 1, 1, 1, False)
-NEW = Status("follower", 0, 0, 0, 0, 0, False, has_caught_up=False)
+SERVING = ReplicaStatus("follower", 3, 1, 1, 1, 1, False)
+NEW = ReplicaStatus("follower", 0, 0, 0, 0, 0, False, has_caught_up=False)
 
 
 class Member:

@@ -54,7 +54,7 @@ from raftkv.replica.inputs import (
     Unreachable,
     Write,
 )
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.state.hooks import Hooks
@@ -361,7 +361,7 @@ class Member:
         assert self._storage is not None
         return self._storage.identity
 
-    def status(self) -> Status:
+    def status(self) -> ReplicaStatus:
         assert self.replica is not None
         return self.replica.status()
 

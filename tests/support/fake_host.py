@@ -37,7 +37,7 @@ from raftkv.raft.messages import (
 )
 from raftkv.raft.types import Configuration, Entry
 from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, SnapshotReceived, Write
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc import StatusCode
 from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Methods
@@ -176,9 +176,9 @@ class FakeHost:
     def read_under_lease(self, keys: Sequence[bytes]) -> Found | None:
         return self.machine.find_each(keys) if self.has_lease else None
 
-    def status(self) -> Status:
+    def status(self) -> ReplicaStatus:
         voters = Configuration(frozenset(self.membership.addresses))
-        return Status("leader", self.term, self.leader_id, 1, 1, 1, serving=True, configuration=voters)
+        return ReplicaStatus("leader", self.term, self.leader_id, 1, 1, 1, serving=True, configuration=voters)
 
     def count(self) -> Counts:
         machine = self.machine

@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_PROCESS_BYTES, MAX_TTL_S, encode_operations
 from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.errors import RpcError
 from raftkv.server import failures
 from raftkv.server.access.batches import with_digest
@@ -205,7 +205,7 @@ class LeaseService:
             host.state.leases.granted = None
         return table or LeaseTable(0, {})
 
-    def _log_time(self, status: Status) -> int | None:
+    def _log_time(self, status: ReplicaStatus) -> int | None:
         """The leader's log time; None if the log may lack renewals."""
         return status.log_time_ms if self._backend.host.state.has_renewals else None
 

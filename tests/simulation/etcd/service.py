@@ -25,7 +25,7 @@ from raftkv.node.settings import service_limits
 from raftkv.peers.membership import Membership
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Input, Write
-from raftkv.replica.replica import Status
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Receiver
 from raftkv.rpc.errors import RpcError
@@ -253,7 +253,7 @@ class Service:
     def read_under_lease(self, keys: Any) -> Found | None:
         return None
 
-    def status(self) -> Status:
+    def status(self) -> ReplicaStatus:
         return self._replica.status()
 
     def count(self) -> Counts:
