@@ -18,7 +18,7 @@ from raftkv.node import clock
 from raftkv.node.snapshot_thread import pause_after
 from raftkv.peers.hash_exchange import HashSender
 from raftkv.replica.comparison import TICK, Comparison, HashJob, HashReply, HashRequest
-from raftkv.replica.inputs import Caller, LocalQuery
+from raftkv.replica.inputs import LocalQuery, ReplicaCaller
 from raftkv.replica.replica import Replica
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import Server
@@ -71,7 +71,7 @@ class ChecksThread:
         if self._thread.is_alive():
             self._thread.join()
 
-    def respond(self, sender: int, request: HashRequest, caller: Caller) -> None:
+    def respond(self, sender: int, request: HashRequest, caller: ReplicaCaller) -> None:
         """Let `caller` get the HashReply to a peer's request. Safe from any thread."""
         self._host.submit(LocalQuery(lambda _: self.comparison.respond(sender, request, clock.now()), caller))
 

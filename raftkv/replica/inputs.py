@@ -73,7 +73,7 @@ class NotTransferred:
 TransferOutcome = Transferred | NotTransferred | NotLeader | Unknown
 
 
-class Caller(Protocol):
+class ReplicaCaller(Protocol):
     """Waits for the outcome of a write, a read or a configuration change. The replica holds its lock while it calls
     these methods, so they must not block."""
 
@@ -91,7 +91,7 @@ class Caller(Protocol):
 @dataclass(frozen=True, slots=True)
 class Write:
     proposal: Proposal
-    caller: Caller
+    caller: ReplicaCaller
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class Query:
     """A linearizable read. `read` is called with the replica's lock held."""
 
     read: Callable[[StateMachine], Any]
-    caller: Caller
+    caller: ReplicaCaller
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,14 +107,14 @@ class LocalQuery:
     """A read of this member's own state, whatever its role, once it has applied the entry at `index`."""
 
     read: Callable[[StateMachine], Any]
-    caller: Caller
+    caller: ReplicaCaller
     index: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigurationChange:
     change: Change
-    caller: Caller
+    caller: ReplicaCaller
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,6 @@ from raftkv.raft.transfer import TransferRefused
 from raftkv.raft.types import NO_MEMBERS, NOT_CAUGHT_UP, Config, Configuration, Entry, SnapshotMeta
 from raftkv.replica.inputs import (
     Applied,
-    Caller,
     ConfigurationChange,
     FollowerWaits,
     Input,
@@ -36,6 +35,7 @@ from raftkv.replica.inputs import (
     Query,
     Reachable,
     Refused,
+    ReplicaCaller,
     SeemsStopped,
     Served,
     SnapshotReceived,
@@ -148,7 +148,7 @@ class Replica:
         self._damage = storage.damage
         self.send = send
         self._note = note
-        self._writers: dict[int, tuple[int, Caller]] = {}
+        self._writers: dict[int, tuple[int, ReplicaCaller]] = {}
         """Log index -> (term, caller). All have the same term, because a leader that steps down responds to all of
         them."""
         self._readers: dict[int, Query] = {}

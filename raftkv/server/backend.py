@@ -289,7 +289,7 @@ def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool = False) -> C
 
 
 class _Writers:
-    """Receives the outcome of an entry that holds these writes (a `replica.inputs.Caller`)."""
+    """Receives the outcome of an entry that holds these writes (a `ReplicaCaller`)."""
 
     __slots__ = ("_backend", "_writes")
 
@@ -317,7 +317,7 @@ class _Writers:
 
 
 class _Proposer:
-    """Receives the outcome of `Backend.propose_in_term` (a `replica.inputs.Caller`)."""
+    """Receives the outcome of `Backend.propose_in_term` (a `ReplicaCaller`)."""
 
     def __init__(self, backend: Backend, numbers: list[int], term: int) -> None:
         self._backend = backend
@@ -334,7 +334,7 @@ class _Proposer:
 
 
 class _PendingRead:
-    """Receives the outcome of a read (a `replica.inputs.Caller`)."""
+    """Receives the outcome of a read (a `ReplicaCaller`)."""
 
     __slots__ = ("_backend", "_number", "_read")
 

@@ -10,7 +10,7 @@ from raftkv.peers.conversion import WireRequest
 from raftkv.peers.membership import Membership
 from raftkv.protocol.operations import Operation
 from raftkv.replica.comparison import HashRequest
-from raftkv.replica.inputs import Caller, Input, Outcome
+from raftkv.replica.inputs import Input, Outcome, ReplicaCaller
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.call import AnyCall
 from raftkv.state.machine import StateMachine
@@ -100,7 +100,7 @@ class Host(Protocol):
     def view(self, request: wire.ViewRequest) -> bytes:
         """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
 
-    def compare_state(self, sender: int, request: HashRequest, caller: Caller) -> None:
+    def compare_state(self, sender: int, request: HashRequest, caller: ReplicaCaller) -> None:
         """Pass on a peer's request for the hash of this member's state. `caller` is served a HashReply."""
 
     def lacks_space_for(self, operation: Operation) -> bool:
@@ -141,7 +141,7 @@ class Slot(Generic[Response]):
 
 
 class BlockingCaller(Slot[Outcome]):
-    """A caller (inputs.Caller) whose thread waits for the outcome."""
+    """A `ReplicaCaller` whose thread waits for the outcome."""
 
     __slots__ = ()
 

@@ -164,7 +164,7 @@ def _without_values(found: Found) -> Found:
 
 
 class _Waiter:
-    """Receives the outcome of a write or a read (inputs.Caller). The request counts towards the budget until then, even
+    """Receives the outcome of a write or a read (ReplicaCaller). The request counts towards the budget until then, even
     if its call has ended earlier."""
 
     __slots__ = ("_id", "_is_write", "_requests", "_reserved", "_respond")
