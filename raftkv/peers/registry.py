@@ -22,7 +22,7 @@ from raftkv.peers.membership import Membership, members_to_wire
 from raftkv.peers.sender import PeerSender
 from raftkv.protocol.addresses import canonical, is_numeric
 from raftkv.raft.configuration import ChangeRefused, Relocate, changed
-from raftkv.raft.core import NotLeader, Raft
+from raftkv.raft.core import NotLeaderError, Raft
 from raftkv.raft.member import Leader
 from raftkv.raft.messages import RequestVoteReply
 from raftkv.raft.types import Configuration
@@ -203,7 +203,7 @@ class PeerRegistry:
         is committed, use only the addresses in the log."""
         configurations = self._raft.log.configurations
         if self._lacks_new_addresses(configurations.latest):
-            with suppress(NotLeader, ChangeRefused):  # the next call tries again
+            with suppress(NotLeaderError, ChangeRefused):  # the next call tries again
                 self._raft.change_configuration(Relocate(self.new_addresses), now)
         elif configurations.latest_index <= self._raft.log.committed_index:
             self._storage.change_identity(replace(self._storage.identity, new_addresses={}))

@@ -75,7 +75,7 @@ class Ready:
     """Lines for the node's own log."""
 
 
-class NotLeader(Exception):
+class NotLeaderError(Exception):
     """This member is not the leader, or is transferring its leadership. Nothing has been done."""
 
     def __init__(self, leader_id: int) -> None:
@@ -129,12 +129,12 @@ class Raft(Member):
         return deadline
 
     def propose(self, proposal: Proposal, now: float) -> LogPosition:
-        """Append an entry to the leader's log. Raises NotLeader, also during a leadership transfer: the target could
-        not catch up with a growing log (dissertation, 3.10)."""
+        """Append an entry to the leader's log. Raises NotLeaderError, also during a leadership transfer: the target
+        could not catch up with a growing log (dissertation, 3.10)."""
         self._begin_input(now)
         leader = self._require_leader()
         if leader.transfer is not None:
-            raise NotLeader(leader.transfer.target)
+            raise NotLeaderError(leader.transfer.target)
         index, time_ms = self.log.last_index + 1, leader.log_time(self.now)
         entry = Entry(index, self.hard_state.term, proposal.kind, proposal.payload, time_ms)
         self.log.append([entry])
@@ -144,18 +144,18 @@ class Raft(Member):
 
     def read(self, token: int, now: float) -> None:
         """Begin a linearizable read. `Ready.reads` returns its token when it can be served, or `Ready.lost_reads` if
-        this member loses its leadership first. Raises NotLeader."""
+        this member loses its leadership first. Raises NotLeaderError."""
         self._begin_input(now)
         reads.accept_read(self, self._require_leader(), token)
 
     def change_configuration(self, change: Change, now: float) -> LogPosition:
-        """Append the changed configuration, which is in force from now on. Raises NotLeader, or ChangeRefused."""
+        """Append the changed configuration, which is in force from now on. Raises NotLeaderError, or ChangeRefused."""
         self._begin_input(now)
         return configuration_change.change_configuration(self, self._require_leader(), change)
 
     def transfer(self, target: int, now: float) -> int:
         """Begin to transfer the leadership to `target`, or to the most up-to-date voter if that is 0. Returns the
-        target. Raises NotLeader, or TransferRefused. The transfer has ended when `is_transferring` is false."""
+        target. Raises NotLeaderError, or TransferRefused. The transfer has ended when `is_transferring` is false."""
         self._begin_input(now)
         return transfer.begin_transfer(self, self._require_leader(), target)
 
@@ -385,7 +385,7 @@ class Raft(Member):
 
     def _require_leader(self) -> Leader:
         if not isinstance(self.role, Leader):
-            raise NotLeader(self.leader_id)
+            raise NotLeaderError(self.leader_id)
         return self.role
 
     def _settle_term(self, message: Message) -> bool:

@@ -228,7 +228,7 @@ class Replica:
                 continue
             try:
                 process(self, item, now)
-            except core.NotLeader as error:
+            except core.NotLeaderError as error:
                 respond_not_leader(item, error.leader_id)
 
     def _process_snapshot(self, item: SnapshotReceived, now: float) -> None:

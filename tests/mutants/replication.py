@@ -105,11 +105,11 @@ REPLICATION = [
             Patch(
                 _CORE,
                 "Raft._require_leader",
-                "raise NotLeader(self.leader_id)",
+                "raise NotLeaderError(self.leader_id)",
                 (
                     "if isinstance(former := getattr(self, '_former', None), Leader):\n"
                     "    return former\n"
-                    "raise NotLeader(self.leader_id)"
+                    "raise NotLeaderError(self.leader_id)"
                 ),
             ),
         ),

@@ -12,7 +12,7 @@ import pytest
 from raftkv.peers.link import LinkEstimate
 from raftkv.peers.membership import Membership
 from raftkv.peers.registry import PeerRegistry
-from raftkv.raft.core import NotLeader
+from raftkv.raft.core import NotLeaderError
 from raftkv.raft.types import Configuration
 from raftkv.storage.interface import Identity
 from tests.support.compiled import plain_only
@@ -80,7 +80,7 @@ class Node:
         self.identity = identity
 
     def change_configuration(self, change: object, now: float) -> None:
-        raise NotLeader(0)
+        raise NotLeaderError(0)
 
     def connect(self, peer: int, membership: Membership) -> Any:
         self.made.append(FakeSender(membership.addresses[peer]))

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.raft.core import NotLeader, Raft, Ready
+from raftkv.raft.core import NotLeaderError, Raft, Ready
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import Follower, PreCandidate
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
@@ -283,7 +283,7 @@ def test_refusal_names_the_leader(known: int) -> None:
     if known:
         lone.step(lone.append(known))
 
-    with pytest.raises(NotLeader, match="the leader is 3" if known else "the leader is not known") as refused:
+    with pytest.raises(NotLeaderError, match="the leader is 3" if known else "the leader is not known") as refused:
         lone.raft.read(1, lone.now)
 
     assert refused.value.leader_id == known

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.raft.core import NotLeader
+from raftkv.raft.core import NotLeaderError
 from raftkv.raft.messages import RequestVote, RequestVoteReply, TimeoutNow, TimeoutNowReply
 from raftkv.raft.tracker.progress import ProgressState
 from raftkv.raft.transfer import TransferRefused
@@ -42,7 +42,7 @@ def test_step_1_the_prior_leader_stops_accepting_new_client_requests() -> None:
     lone.raft.transfer(3, lone.now)
     last = lone.raft.log.last_index
 
-    with pytest.raises(NotLeader) as refused:
+    with pytest.raises(NotLeaderError) as refused:
         lone.propose("SET k v")
 
     assert refused.value.leader_id == 3
@@ -298,7 +298,7 @@ def test_only_a_leader_can_transfer_leadership() -> None:
     lone = LoneMember(term=1)
     lone.step(lone.append(3))
 
-    with pytest.raises(NotLeader) as refused:
+    with pytest.raises(NotLeaderError) as refused:
         lone.raft.transfer(2, lone.now)
 
     assert refused.value.leader_id == 3

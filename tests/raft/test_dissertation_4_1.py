@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from raftkv.raft.configuration import Add, ChangeRefused, Promote, Remove
-from raftkv.raft.core import NotLeader
+from raftkv.raft.core import NotLeaderError
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
 from raftkv.raft.types import NO_MEMBERS, EntryKind
 from raftkv.replica.inputs import Applied, Refused
@@ -252,7 +252,7 @@ def test_change_during_a_leadership_transfer_is_refused() -> None:
 
 
 def test_follower_refuses_a_change() -> None:
-    with pytest.raises(NotLeader):
+    with pytest.raises(NotLeaderError):
         LoneMember().change(Remove(3))
 
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft.core import NotLeader
+from raftkv.raft.core import NotLeaderError
 from raftkv.raft.messages import AppendEntries
 from tests.support.lone_member import DEFAULTS, NO_LEASES, LoneMember, Served, only
 from tests.support.raft_cluster import Cluster
@@ -120,7 +120,7 @@ def test_follower_refuses_a_read() -> None:
     lone = LoneMember(term=1)
     lone.step(lone.append(3))
 
-    with pytest.raises(NotLeader) as refused:
+    with pytest.raises(NotLeaderError) as refused:
         lone.raft.read(7, lone.now)
 
     assert refused.value.leader_id == 3

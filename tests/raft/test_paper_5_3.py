@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.raft.core import NotLeader
+from raftkv.raft.core import NotLeaderError
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply
 from raftkv.raft.tracker.progress import ProgressState
 from raftkv.raft.types import ORIGIN, Config, LogPosition
@@ -36,7 +36,7 @@ def test_follower_refuses_a_request_and_names_the_leader() -> None:
     lone = LoneMember(term=1)
     lone.step(lone.append(3))
 
-    with pytest.raises(NotLeader, match="the leader is 3") as refused:
+    with pytest.raises(NotLeaderError, match="the leader is 3") as refused:
         lone.raft.propose(*text("SET k v"), lone.now)
 
     assert refused.value.leader_id == 3

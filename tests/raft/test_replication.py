@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from raftkv.raft.core import NotLeader
+from raftkv.raft.core import NotLeaderError
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply
 from raftkv.raft.replication import MAX_APPEND_ENTRIES
 from raftkv.raft.tracker.progress import ProgressState
@@ -35,7 +35,7 @@ def test_deposed_leader_appends_nothing() -> None:
     lone.serve()
     lone.raft.step(lone.append(3, at(1, 1), term=2), lone.now)
 
-    with pytest.raises(NotLeader):
+    with pytest.raises(NotLeaderError):
         lone.raft.propose(*text("SET k v"), lone.now)
     lone.settle()
 

@@ -50,7 +50,7 @@ def _submit(work: Coroutine[Any, Any, T]) -> Future[T]:
 
 class GrpcioServer(RpcServer):
     def __init__(self, *arguments: Any, http_address: str = "") -> None:
-        """The arguments are those of `RpcServer`. `http_address` is where the built-in server listens; empty: nowhere."""
+        """The arguments are those of `RpcServer`. `http_address`: where the built-in server listens; empty: nowhere."""
         super().__init__(*arguments)
         self._http_address = http_address
         self._server: grpc.aio.Server | None = None
