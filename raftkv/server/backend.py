@@ -35,7 +35,7 @@ Done = Callable[[Any], None]
 """Takes the outcome of a read or a write, or an RpcError. Called once, from any thread, and must not wait."""
 
 
-_Write = tuple[Operation, int, int]
+PendingWrite = tuple[Operation, int, int]
 """An operation, the number of the call that waits for it, and the auth revision under which it was allowed
 (`Caller.revision`)."""
 _MAX_OPERATIONS: Final = 500
@@ -76,9 +76,9 @@ class Backend:
         """In order: the end of a timeout, its call, and the bytes for which the call gets further timeouts."""
         self._last_read = 0
         """The number of the latest call that was a read."""
-        self._early: deque[_Write] = deque()
+        self._early: deque[PendingWrite] = deque()
         """Writes that arrived before `host.etcd_api_enabled` was true."""
-        self._collected: deque[_Write] = deque()
+        self._collected: deque[PendingWrite] = deque()
         """Writes that `flush` passes on."""
         self.failed_read_indexes = 0
         self._header = -1, b"", b""
@@ -133,40 +133,19 @@ class Backend:
     def _pass_on(self) -> None:
         """Propose the collected writes, or forward them to the leader."""
         host = self.host
-        if host.etcd_api_enabled and host.is_leader:
-            self._propose_collected()
-            return
+        collected: list[PendingWrite] = []
         with suppress(IndexError):  # another thread may take the last one
             while self._collected:
-                write = self._collected.popleft()
-                if host.etcd_api_enabled:
-                    self.forward(write)
-                else:
-                    self._early.append(write)
-
-    def _propose_collected(self) -> None:
-        """Propose the collected writes, many in an entry: that costs every member less than an entry for each."""
-        writes: list[_Write] = []
-        size = 0
-        while self._collected:
-            try:
-                write = self._collected.popleft()
-            except IndexError:  # another thread has taken the last one
-                break
-            grown = len(write[0].key) + len(write[0].value)
-            is_full = size + grown > self.entry_bytes or len(writes) >= _MAX_OPERATIONS
-            if writes and (is_full or write[2] != writes[0][2]):
-                self._propose_together(writes)
-                writes, size = [], 0
-            writes.append(write)
-            size += grown
-        if writes:
-            self._propose_together(writes)
-
-    def _propose_together(self, writes: list[_Write]) -> None:
-        """All must have the same auth revision."""
-        batch = encode_operations([write[0] for write in writes], 0, 0)
-        self.host.enqueue(Write(proposal_of(batch, writes[0][2]), _Writers(self, writes)))
+                collected.append(self._collected.popleft())
+        if not host.etcd_api_enabled:
+            self._early.extend(collected)
+        elif host.is_leader:
+            for writes in in_batches(collected, self.entry_bytes, _MAX_OPERATIONS):
+                batch = encode_operations([write[0] for write in writes], 0, 0)
+                host.enqueue(Write(proposal_of(batch, writes[0][2]), _Writers(self, writes)))
+        else:
+            for write in collected:
+                self.forward(write)
 
     def read(
         self, read: Callable[[StateMachine], T], caller: Caller | None, done: Done, serializable: bool = False
@@ -252,7 +231,7 @@ class Backend:
                 # next.
                 log.exception("a call has failed for a reason that is a bug")
 
-    def forward(self, write: _Write) -> None:
+    def forward(self, write: PendingWrite) -> None:
         operation, number, auth_revision = write
         self._link.write(operation, lambda outcome: self.finish(number, outcome), auth_revision, number)
 
@@ -268,6 +247,21 @@ class Backend:
 
         self._link.read_index(go_on)
         self.flush_soon()
+
+
+def in_batches(writes: list[PendingWrite], max_bytes: int, max_operations: int) -> list[list[PendingWrite]]:
+    """Group writes with the same auth revision: one entry for many costs every member less than an entry for each. A
+    write whose key and value exceed `max_bytes` is a batch of its own."""
+    batches: list[list[PendingWrite]] = []
+    size = revision = 0
+    for write in writes:
+        grown = len(write[0].key) + len(write[0].value)
+        if not batches or size + grown > max_bytes or len(batches[-1]) >= max_operations or write[2] != revision:
+            batches.append([])
+            size, revision = 0, write[2]
+        batches[-1].append(write)
+        size += grown
+    return batches
 
 
 def _guarded(read: Callable[[StateMachine], T], is_unchecked: bool = False) -> Callable[[StateMachine], T | RpcError]:
@@ -293,7 +287,7 @@ class _Writers:
 
     __slots__ = ("_backend", "_writes")
 
-    def __init__(self, backend: Backend, writes: list[_Write]) -> None:
+    def __init__(self, backend: Backend, writes: list[PendingWrite]) -> None:
         self._backend = backend
         self._writes = writes
 

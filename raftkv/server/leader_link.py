@@ -16,14 +16,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from raftkv.protocol.operations import REFUSED, Code, Operation, Result, Status, encode_operations
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
 from raftkv.server import failures
-from raftkv.server.backend import Done
+from raftkv.server.backend import Done, PendingWrite, in_batches
 from raftkv.wire import raft_pb2 as wire
 
 METHOD: Final = "/RaftNode/ServeClientStream"
@@ -39,29 +39,16 @@ waiting requests (MAX_WAITING_BYTES), it would refuse one, and all of them would
 MAX_WAITING: Final = 5000
 """The most writes without an outcome. A further write fails, as in etcd when this many committed entries are not
 applied yet."""
-
-_APPLIED: Final = (Status.DONE, Status.NOT_DONE, Status.FAILED)
+_OPEN_SESSION: Final = encode_operations([Operation(Code.OPEN_SESSION)], 0, 0)
 
 Connect = Callable[[str, Callable[[bytes], None], Callable[[RpcError], None]], OpenedStream]
 """Opens a stream of METHOD. Takes the address, and functions that receive a message and the stream's end."""
 
 
-@dataclass(slots=True)
-class _ForwardedWrite:
-    operation: Operation
-    """The operation, which includes its sequence number."""
-    done: Done
-    call: int
-    auth_revision: int
-    """The auth revision under which it was allowed (`Caller.revision`)."""
-    times_sent: int = 0
+class _PendingRequest(NamedTuple):
+    """Any request but a batch of writes. It is idempotent, so each new stream carries it again."""
 
-
-@dataclass(slots=True)
-class _PendingRequest:
-    """A request for the read index, or about a lease."""
-
-    request: wire.ClientRequest
+    encoded: bytes
     done: list[Done]
     deadline: float
 
@@ -80,12 +67,9 @@ class LeaderLink:
         max_batch_operations: int = MAX_PENDING_WRITES,
         member_id: int = 0,
     ) -> None:
-        """`leader_addresses` returns the addresses at which the leader may listen; none if no leader is known.
-        `is_open` tells whether the call of a write still waits. If not, the write is dropped: the backend has its
-        deadline. `max_unanswered` returns how many pending writes the cluster allows a session. Any other request
-        without an outcome fails after `timeout` seconds. A read waits at most this long until the request for its index
-        is sent, and again for the response. The leader refuses batches that exceed `max_batch_bytes` or
-        `max_batch_operations`."""
+        """`leader_addresses` returns where the leader may listen; nothing if none is known. A write is dropped once its
+        call is no longer open (`is_open`); any other request fails after `timeout` seconds. `max_unanswered` returns
+        how many pending writes the cluster allows a session. The leader refuses batches beyond the two limits."""
         self._leader_addresses = leader_addresses
         self._connect = connect
         self._me = member_id
@@ -94,7 +78,7 @@ class LeaderLink:
         self._timeout = timeout
         self._max_batch_bytes = min(_MAX_BATCH_BYTES, max_batch_bytes // 2)  # the rest is for the encoding
         self._max_batch_operations = max_batch_operations
-        self._lock = threading.RLock()  # guards the rest; reentrant because `connect` may call `_ended`
+        self._lock = threading.RLock()  # guards the rest; reentrant because `connect` may end the stream
         self._stream: OpenedStream | None = None
         self._address = ""
         """The address to which the stream is connected. If there is no stream, the address that was tried last."""
@@ -106,13 +90,11 @@ class LeaderLink:
         self._ids = itertools.count(1)
         self.session = 0
         """The id of the session; 0: there is none yet."""
-        self._opening = 0
-        """The id of the request in flight that opens a session; 0: there is none."""
-        self._next_sequence = 1
-        self._writes: dict[int, _ForwardedWrite] = {}
-        """Sequence number -> write, sorted by number."""
-        self._unsent: deque[int] = deque()
-        """The sequence numbers of the writes to send, or to send again."""
+        self._writes: dict[int, tuple[PendingWrite, Done]] = {}
+        """The writes without an outcome, in the order of their sequence numbers."""
+        self._next_sequence = self._next_to_send = 1
+        self._repeated_below = 1
+        """The writes with lower numbers have been sent more than once, or will be."""
         self._batches: dict[int, tuple[list[int], int]] = {}
         """Request id -> (sequence numbers of its writes, size in bytes), until the leader replies."""
         self._bytes_in_flight = 0
@@ -120,23 +102,20 @@ class LeaderLink:
         self._requests: dict[int, _PendingRequest] = {}
         self._waiting_reads: deque[tuple[float, Done]] = deque()
         """The reads for which no index has been requested, with their deadlines."""
-        self._read_index = 0
-        """The id of the latest request for the read index."""
+        self._read_index = self._opening = 0
+        """The ids of the latest requests for the read index, and for a session."""
 
     def write(self, operation: Operation, done: Done, auth_revision: int, call: int) -> None:
-        """`done` gets a Result or an RpcError, unless `call` ends first. `auth_revision`: see `_ForwardedWrite`."""
+        """`done` gets a Result or an RpcError, unless `call` ends first."""
         with self._lock:
-            is_full = len(self._writes) >= MAX_WAITING
-            if not is_full:
+            if len(self._writes) < MAX_WAITING:
                 number, self._next_sequence = self._next_sequence, self._next_sequence + 1
-                self._writes[number] = _ForwardedWrite(operation._replace(sequence=number), done, call, auth_revision)
-                self._unsent.append(number)
-        if is_full:
-            done(failures.TOO_MANY_REQUESTS)
+                self._writes[number] = (operation._replace(sequence=number), call, auth_revision), done
+                return
+        done(failures.TOO_MANY_REQUESTS)
 
     def read_index(self, done: Done) -> None:
-        """`done` gets the leader's applied index, which covers every write acknowledged before this call, or a
-        RpcError."""
+        """`done` gets the leader's applied index, which covers all writes acknowledged so far, or an RpcError."""
         with self._lock:
             self._waiting_reads.append((time.monotonic() + self._timeout, done))
 
@@ -156,7 +135,7 @@ class LeaderLink:
     def flush(self) -> None:
         """Send the waiting writes and requests for the read index. What another thread adds at the same time may be
         left for a later call."""
-        if self._unsent or self._waiting_reads:
+        if self._next_to_send < self._next_sequence or self._waiting_reads:
             with self._lock:
                 self._advance()
 
@@ -165,140 +144,117 @@ class LeaderLink:
         now = time.monotonic()
         timed_out: list[Done] = []
         with self._lock:
-            for number in [number for number, write in self._writes.items() if not self._is_open(write.call)]:
-                del self._writes[number]
+            self._writes = {number: each for number, each in self._writes.items() if self._is_open(each[0][1])}
             for id in [id for id, pending in self._requests.items() if pending.deadline <= now]:
                 timed_out += self._requests.pop(id).done
             while self._waiting_reads and self._waiting_reads[0][0] <= now:
                 timed_out.append(self._waiting_reads.popleft()[1])
             if self._writes or self._requests or self._waiting_reads:
                 if self._stream is not None and self._address not in (self._leader_addresses() or [self._address]):
-                    self._drop_stream()  # a paused or partitioned leader would not end the stream
+                    self._drop_stream(self._generation)  # a paused or partitioned leader would not end the stream
                 self._advance()
         for done in timed_out:
             done(failures.TIMED_OUT)
 
     def close(self) -> None:
         with self._lock:
-            stream, self._stream, self._not_before = self._stream, None, float("inf")
-            self._generation += 1
-        if stream is not None:
-            stream.cancel()
+            self._drop_stream(self._generation)
+            self._not_before = float("inf")
 
     # ---- what this member applies (state.hooks.SessionObserver) ------------------------------------------------------
 
     def applied(self, session: int, results: Iterable[tuple[int, Result]]) -> None:
         """Call `done` for writes that this member has applied. Each result comes with the write's sequence number."""
+        outcomes: list[tuple[Done, object]] = []
         with self._lock:
-            if session != self.session:
-                return
-            outcomes = self._take_results([*results])
+            for number, result in results:
+                if session != self.session:
+                    break
+                if result.status is Status.SESSION_UNKNOWN:
+                    outcomes += [(done, failures.TIMED_OUT_LEADER_LOST) for done in self._replace_session(number)]
+                elif number in self._writes:
+                    (operation, _, _), done = self._writes.pop(number)
+                    outcomes.append((done, result if _is_known(operation, result) else failures.TIMED_OUT_LEADER_LOST))
         for done, outcome in outcomes:
             done(outcome)
 
-    def _take_results(self, results: list[tuple[int, Result]]) -> list[tuple[Done, object]]:
-        if any(result.status is Status.SESSION_UNKNOWN for _, result in results):
-            return self._replace_session(min(number for number, _ in results))
-        outcomes: list[tuple[Done, object]] = []
-        for number, result in results:
-            write = self._writes.pop(number, None)
-            if write is not None:
-                is_known = result.status in _APPLIED and not _lacks_response(write, result)
-                outcomes.append((write.done, result if is_known else failures.TIMED_OUT_LEADER_LOST))
-        return outcomes
-
     def missed(self) -> None:
-        """This member has installed a snapshot, and may have missed outcomes. So all writes without an outcome will be
-        sent again. Each is still applied only once: a repetition gets the `Result` of the first attempt, without its
-        `response` (`_lacks_response`)."""
+        """Send all writes without an outcome again: a stream may have lost them, or a snapshot their results."""
         with self._lock:
-            self._unsent = deque(self._writes)
+            self._repeated_below = max(self._repeated_below, self._next_to_send)
+            self._next_to_send = next(iter(self._writes), self._next_sequence)
+
+    def _replace_session(self, first: int) -> list[Done]:
+        """The session ended before the write with the number `first`. The log has writes in the order in which they
+        were sent, so from this one on, those that were never repeated were not applied, and move to a new session.
+        Returns the callers of the others, whose effects this member may have received in a snapshot."""
+        writes, first = self._writes, max(first, self._repeated_below)
+        self._writes, self._batches = {}, {}
+        self.session = self._bytes_in_flight = 0
+        self._next_sequence = self._next_to_send = self._repeated_below = 1
+        for number, ((operation, call, auth_revision), done) in writes.items():
+            if number >= first:
+                self.write(operation, done, auth_revision, call)
+        return [done for number, (_, done) in writes.items() if number < first]
 
     # ---- sending, with the lock --------------------------------------------------------------------------------------
 
     def _send_request(self, request: wire.ClientRequest, done: list[Done]) -> int:
         request.id = next(self._ids)
-        self._requests[request.id] = _PendingRequest(request, done, time.monotonic() + self._timeout)
+        encoded = request.SerializeToString()
+        self._requests[request.id] = _PendingRequest(encoded, done, time.monotonic() + self._timeout)
         if self._stream is not None:
-            self._stream.send(request.SerializeToString())
+            self._stream.send(encoded)
         return request.id
 
     def _advance(self) -> None:
-        if self._stream is None and not self._open_stream():
+        if self._stream is None:
+            self._open_stream()
+        if self._stream is None:
             return
-        assert self._stream is not None
         if self._waiting_reads and self._read_index not in self._requests:
             waiting = [done for _, done in self._waiting_reads]
             self._waiting_reads.clear()
             self._read_index = self._send_request(wire.ClientRequest(read_index=True, sender=self._me), waiting)
-        if self.session:
+        if self._writes and self.session and self._bytes_in_flight < _MAX_BYTES_IN_FLIGHT:
             self._send_writes(self._stream)
-        elif self._writes and not self._opening:
-            self._opening = next(self._ids)
-            batch = encode_operations([Operation(Code.OPEN_SESSION)], 0, 0)
-            self._stream.send(wire.ClientRequest(id=self._opening, batch=batch).SerializeToString())
+        elif self._writes and not self.session and self._opening not in self._requests:
+            self._opening = self._send_request(wire.ClientRequest(batch=_OPEN_SESSION), [])
 
     def _send_writes(self, stream: OpenedStream) -> None:
-        lowest = next(iter(self._writes), self._next_sequence)
-        end = lowest + min(MAX_PENDING_WRITES, self._max_unanswered())
-        some: list[int] = []
-        size = 0
-        while self._unsent and self._unsent[0] < end and self._bytes_in_flight + size < _MAX_BYTES_IN_FLIGHT:
-            number = self._unsent.popleft()
-            if number in self._writes:
-                write = self._writes[number]
-                grown = len(write.operation.key) + len(write.operation.value)
-                is_full = size + grown > self._max_batch_bytes or len(some) >= self._max_batch_operations
-                if some and (is_full or write.auth_revision != self._writes[some[0]].auth_revision):
-                    self._send_batch(stream, some, lowest)
-                    some, size = [], 0
-                some.append(number)
-                size += grown
-        if some:
-            self._send_batch(stream, some, lowest)
+        lowest = next(iter(self._writes))
+        end = min(self._next_sequence, lowest + min(MAX_PENDING_WRITES, self._max_unanswered()))
+        numbers = range(max(lowest, self._next_to_send), end)
+        unsent = [self._writes[number][0] for number in numbers if number in self._writes]
+        for writes in in_batches(unsent, self._max_batch_bytes, self._max_batch_operations):
+            if self._bytes_in_flight >= _MAX_BYTES_IN_FLIGHT:
+                return
+            id, operations, revision = next(self._ids), [write[0] for write in writes], writes[0][2]
+            batch = encode_operations(operations, self.session, lowest)
+            self._batches[id] = [operation.sequence for operation in operations], len(batch)
+            self._bytes_in_flight += len(batch)
+            self._next_to_send = operations[-1].sequence + 1
+            sent = wire.ClientRequest(id=id, batch=batch, statuses_only=True, auth_revision=revision, sender=self._me)
+            stream.send(sent.SerializeToString())
 
-    def _send_batch(self, stream: OpenedStream, numbers: list[int], lowest: int) -> None:
-        for number in numbers:
-            self._writes[number].times_sent += 1
-        id = next(self._ids)
-        batch = encode_operations([self._writes[number].operation for number in numbers], self.session, lowest)
-        self._batches[id] = numbers, len(batch)
-        self._bytes_in_flight += len(batch)
-        revision = self._writes[numbers[0]].auth_revision
-        request = wire.ClientRequest(id=id, batch=batch, statuses_only=True, auth_revision=revision, sender=self._me)
-        stream.send(request.SerializeToString())
-
-    def _open_stream(self) -> bool:
+    def _open_stream(self) -> None:
         addresses = self._leader_addresses()
         if not addresses or time.monotonic() < self._not_before:
-            return False
+            return
         # After a refusal or no reply at the address that was tried last, try the leader's next one.
         following = addresses.index(self._address) + (not self._has_responded) if self._address in addresses else 0
         self._address = address = addresses[following % len(addresses)]
         self._has_responded = False
-        self._generation += 1
+        self._batches, self._bytes_in_flight = {}, 0
+        self.missed()
         generation = self._generation
-        self._opening = 0
-        self._batches.clear()
-        self._bytes_in_flight = 0
-        self._unsent = deque(self._writes)
-        stream = self._connect(
-            address, lambda data: self._received(generation, data), lambda *_: self._ended(generation)
-        )
-        if generation != self._generation:  # it has ended already, because the system can't start its thread
-            return False
-        self._stream = stream
-        for pending in self._requests.values():
-            self._stream.send(pending.request.SerializeToString())
-        return True
+        stream = self._connect(address, partial(self._received, generation), lambda _: self._drop_stream(generation))
+        if generation == self._generation:  # else it has ended already, because the system can't start its thread
+            self._stream = stream
+            for pending in self._requests.values():
+                stream.send(pending.encoded)
 
     # ---- replies of the leader ---------------------------------------------------------------------------------------
-
-    def _ended(self, generation: int) -> None:
-        with self._lock:
-            if generation == self._generation:
-                self._stream = None
-                self._drop_stream()
 
     def _received(self, generation: int, data: bytes) -> None:
         reply = wire.ClientReply.FromString(data)
@@ -308,55 +264,34 @@ class LeaderLink:
                 return
             self._has_responded = not reply.code
             if reply.code:
-                self._drop_stream()
-            elif reply.id == self._opening:
-                self._opening, self.session = 0, reply.session
-            elif pending := self._requests.pop(reply.id, None):
-                outcomes = [(done, reply.number) for done in pending.done]
-            else:
-                numbers, size = self._batches.pop(reply.id, ([], 0))
+                self._drop_stream(generation)
+            elif reply.id in self._batches:
+                numbers, size = self._batches.pop(reply.id)
                 self._bytes_in_flight -= size
                 for number, status in zip(numbers, reply.statuses, strict=False):
                     if status == REFUSED and number in self._writes:
-                        outcomes.append((self._writes.pop(number).done, failures.TOO_LARGE))
+                        outcomes.append((self._writes.pop(number)[1], failures.TOO_LARGE))
+            else:
+                if reply.id == self._opening:
+                    self.session = reply.session
+                if reply.id in self._requests:
+                    outcomes = [(done, reply.number) for done in self._requests.pop(reply.id).done]
         for done, outcome in outcomes:
             done(outcome)
+        self.flush()
+
+    def _drop_stream(self, generation: int) -> None:
+        """That stream has ended, or the leader has changed, or has refused a request."""
         with self._lock:
-            if self._stream is not None:
-                self._advance()
-
-    def _drop_stream(self) -> None:
-        """Drop the stream: it has ended, or the leader has changed, or has refused a request."""
-        stream, self._stream = self._stream, None
-        self._generation += 1
-        self._not_before = time.monotonic() + _PAUSE_S
-        if stream is not None:
-            stream.cancel()
-
-    def _replace_session(self, first: int) -> list[tuple[Done, object]]:
-        """The session ended before this member applied the write with the number `first`. This write and the later ones
-        move to a new session if they were sent at most once and do not wait to be sent again. They were not applied:
-        the log has writes in the order in which they were sent, so these come after the end of the session. The outcome
-        of all other writes is unknown: they may have been applied before the session ended, and this member may have
-        received their effects in a snapshot."""
-        writes, waiting = self._writes, set(self._unsent)
-        self.session, self._next_sequence = 0, 1
-        self._writes, self._unsent = {}, deque()
-        self._batches.clear()  # they have the old numbers
-        self._bytes_in_flight = 0
-        outcomes: list[tuple[Done, object]] = []
-        for old, write in writes.items():
-            if old >= first and write.times_sent + (old in waiting) <= 1:
-                number, self._next_sequence = self._next_sequence, self._next_sequence + 1
-                operation = write.operation._replace(sequence=number)
-                self._writes[number] = _ForwardedWrite(operation, write.done, write.call, write.auth_revision)
-                self._unsent.append(number)
-            else:
-                outcomes.append((write.done, failures.TIMED_OUT_LEADER_LOST))
-        return outcomes
+            if generation == self._generation:
+                stream, self._stream = self._stream, None
+                self._generation += 1
+                self._not_before = time.monotonic() + _PAUSE_S
+                if stream is not None:
+                    stream.cancel()
 
 
-def _lacks_response(write: _ForwardedWrite, result: Result) -> bool:
-    """Whether the write was applied at an earlier attempt whose effect this member received in a snapshot. Then the
-    response is lost, since sessions do not store responses."""
-    return write.operation.code is Code.REQUEST and result.status is not Status.FAILED and result.response is None
+def _is_known(operation: Operation, result: Result) -> bool:
+    """Sessions store no responses. So one is lost if this member has received the first attempt in a snapshot."""
+    has_response = operation.code is not Code.REQUEST or result.response is not None
+    return result.status is Status.FAILED or (has_response and result.status in (Status.DONE, Status.NOT_DONE))
