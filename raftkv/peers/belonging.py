@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, Protocol
 
 from raftkv.peers.membership import Membership, digest_of, entry_of, has_member, tokens_differ
 from raftkv.protocol.addresses import canonical
-from raftkv.protocol.cluster_ids import is_later_copy, origin_of, succeeds
+from raftkv.protocol.cluster_ids import generation_of, is_later_copy, origin_of, succeeds
 from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import LOST_INCARNATION, NO_INCARNATION, Configuration, is_another_incarnation
 from raftkv.storage.interface import Identity
@@ -402,9 +402,12 @@ def _entry_at(address: str, status: wire.StatusReply) -> wire.Member | None:
 
 def may_force_again(stored: Identity, configuration: Configuration) -> bool:
     """Whether --force-new-cluster may count although the previous start had it too: this member has begun the cluster
-    alone, and needs others by now. So it counts on one member at most, even if it is left in the units of all."""
+    alone, and needs others by now. So it counts on one member at most, even if it is left in the units of all.
+
+    It never counts in a cluster that was founded, or forced by version 1.0.0, which ignored a flag that was left in."""
     me = stored.member_id
-    return stored.members.keys() == {me} and me in configuration.voters and len(configuration.voters) > 1
+    was_forced_here = stored.members.keys() == {me} and generation_of(stored.cluster_id) > 0
+    return was_forced_here and me in configuration.voters and len(configuration.voters) > 1
 
 
 def decide_force(stored: Identity, configuration: Configuration, is_repeated: bool, peers: Peers) -> bool:

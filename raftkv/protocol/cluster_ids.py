@@ -45,7 +45,7 @@ def successor_id(former_id: bytes, random_bytes: bytes, seconds: int, contents: 
     """The id of a cluster that is made of the data of `former_id`, which may be unknown. It takes 16 random bytes, and
     the time since 1970. `contents` says what the cluster begins with. `is_copy`: it has none of the former
     one's addresses."""
-    generation = min(max(seconds, _generation_of(former_id) + 1), 0xFFFFFFFF)
+    generation = min(max(seconds, generation_of(former_id) + 1), 0xFFFFFFFF)
     drawn = with_origin(random_bytes, former_id)
     middle = generation.to_bytes(4, "big") + bytes([is_copy])
     return _sealed(drawn[: _GENERATION.start] + middle + drawn[-_HASH_BYTES:], contents)
@@ -58,8 +58,8 @@ def is_made_for(cluster_id: bytes, contents: bytes) -> bool:
 
 def succeeds(one: bytes, other: bytes) -> bool:
     """Whether the cluster `one` was made later than `other`, of data with the same origin."""
-    is_kin = bool(_generation_of(one)) and origin_of(one) == origin_of(other)
-    return is_kin and (_generation_of(one), one) > (_generation_of(other), other)
+    is_kin = bool(generation_of(one)) and origin_of(one) == origin_of(other)
+    return is_kin and (generation_of(one), one) > (generation_of(other), other)
 
 
 def is_later_copy(one: bytes, other: bytes) -> bool:
@@ -67,7 +67,7 @@ def is_later_copy(one: bytes, other: bytes) -> bool:
     return succeeds(one, other) and one[_IS_COPY] == 1
 
 
-def _generation_of(cluster_id: bytes) -> int:
+def generation_of(cluster_id: bytes) -> int:
     """0 for a cluster that was founded, or made by version 1.0.0 or earlier."""
     is_marked = cluster_id[-_HASH_BYTES:] == _hash(cluster_id[:-_HASH_BYTES])
     return int.from_bytes(cluster_id[_GENERATION], "big") if is_marked else 0
