@@ -30,6 +30,8 @@ def step(site: Site, move: str) -> None:
     verb, served, copies = move.split()[0], bool(site.leaders), _kept(site)
     is_blind = _leader_removes_itself_between_cut_links(site, move)
     moves.make(site, move)
+    if served and verb in moves.ASKS_THE_CLUSTER:
+        _await_election(site)
     writers = _acknowledging(site)
     for one, other in permutations(writers, 2):
         if origin_of(one.machine.cluster) == origin_of(other.machine.cluster) and _reaches(site, one, other):
@@ -46,6 +48,13 @@ def step(site: Site, move: str) -> None:
         own = {key for key, cluster in site.acknowledged.items() if cluster == directory.cluster}
         if directory.cluster != site.restored_id and (hidden := own - directory.writes()):
             raise Violation(f"4: {leader.machine.name} serves without its cluster's write {min(hidden).decode()}")
+
+
+def _await_election(site: Site) -> None:
+    """After failed elections, the timeouts may be longer than the silence that ends `Site.settle`."""
+    until = site.now + 2 * max((each.raft.election_timeout for each in site.running), default=0.0)
+    while not site.leaders and site.now < until:
+        site.settle()
 
 
 def _leader_removes_itself_between_cut_links(site: Site, move: str) -> bool:

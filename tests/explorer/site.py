@@ -242,7 +242,7 @@ class Site:
         self, machine: Machine, stored: Identity | None, is_empty: bool, state: State, peers: _Peers
     ) -> MemberArguments:
         if not self.is_etcd:
-            joins = machine.is_existing or (stored and not stored.members)
+            joins = machine.is_existing or (not stored.members if stored else machine.id > FOUNDERS)
             return (
                 MemberArguments(machine.id, join=machine.listed)
                 if joins

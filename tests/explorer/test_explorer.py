@@ -4,10 +4,12 @@ from copy import deepcopy
 
 import pytest
 
+from raftkv.protocol.cluster_ids import with_origin
 from tests.explorer import checks
 from tests.explorer.cli import main
 from tests.explorer.former_rules import FORMER_RULES
 from tests.explorer.search import BEGINNINGS, Found, Setting, explore, quietly, wander
+from tests.explorer.site import Site
 from tests.support.compiled import plain_only
 from tests.support.long_tests import slow_test
 
@@ -79,10 +81,30 @@ def test_member_is_not_forced_beside_one_that_has_been():
     assert site["b"].cluster != site["a"].cluster
 
 
+def test_flag_that_was_left_in_under_version_1_0_0_hides_no_write_after_a_power_cut(monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr(Site, "new_cluster_id", lambda site, former: with_origin(site.rng.randbytes(16), former))
+        site = play("etcd", "wipe b, wipe c, force a, add b, start b, add c, start c, stop a")
+    for move in "stop b c", "start a", "start b c":
+        checks.step(site, move)
+    assert len(site.running) == 3
+    assert site.acknowledged.keys() <= site.leaders[0].machine.directory.writes()
+
+
+def test_added_machine_starts_with_join_after_a_force_and_a_wipe():
+    site = play("node", "add e, start e, force e, wipe e, start e", size=5)
+    assert any("cannot join" in line for line in site["e"].log)
+
+
 def test_forced_member_gives_way_to_the_cluster_that_has_removed_it_meanwhile():
     site = play("node", "cut a, remove a, force a, heal")
     assert site["a"].directory.superseded
     assert leading(site) in ("b", "c")
+
+
+def test_cluster_serves_again_after_two_transfers_to_members_that_cannot_win():
+    moves = "start a b c, add d, start d, wipe b, cut a c, restore b, leave d, transfer c"
+    assert leading(Setting("etcd", 4, 51831).play(moves.split(", "))) == "d"
 
 
 def test_leader_does_not_leave_members_that_reach_only_it():
