@@ -134,7 +134,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     elif not arguments.addresses:
         # argparse takes all words after -c for commands, even addresses at the end. No command looks like an address.
         given: list[str] = arguments.commands or []
-        arguments.addresses = [word for word in given[1:] if LIKE_AN_ADDRESS.fullmatch(word)]
+        arguments.addresses = [word for word in given[1:] if _is_address(word)]
         arguments.commands = [word for word in given if word not in arguments.addresses]
     arguments.addresses = arguments.addresses or client_arguments.default_addresses()
     non_address = next((word for word in arguments.addresses if ":" not in word), None)
@@ -145,6 +145,10 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         hint = advice(known, [*command, *unexpected]) if known else ""
         parser.error(f"unrecognized arguments: {' '.join(unexpected)}{hint}")
     return arguments
+
+
+def _is_address(word: str) -> bool:
+    return word.startswith("raftkv://") or LIKE_AN_ADDRESS.fullmatch(word) is not None
 
 
 def _lacks_quotes(line: str, after: str) -> bool:
@@ -183,7 +187,7 @@ def _split_at_command(argv: Sequence[str]) -> tuple[list[str], list[str]]:
     for word in argv[needed:]:
         if word.startswith("--"):
             place = words if command and is_option(word, command.options) else options
-        elif not takes_words and LIKE_AN_ADDRESS.fullmatch(word):  # as in `raftkv doctor ADDRESS`
+        elif not takes_words and _is_address(word):  # as in `raftkv doctor ADDRESS`
             options.append(word)
             continue
         place.append(word)

@@ -31,6 +31,12 @@ def test_doctor_finds_nothing_wrong_with_a_new_cluster(cluster, capfd):
     assert capfd.readouterr().out.startswith("all is well: 3 of 3 members respond, member ")
 
 
+@pytest.mark.parametrize("command", [["doctor"], ["-c", "DOCTOR"]])
+def test_url_may_follow_the_command_like_an_address(command, cluster, capfd):
+    main([*command, f"raftkv://{cluster.addresses[0]}?timeout=60"])
+    assert "3 of 3 members respond" in capfd.readouterr().out
+
+
 def test_doctor_shows_what_each_member_has_measured(cluster):
     measured = r"member \d: sync [\d.]+ ms(; to \d: round trip [\d.]+ ms){2}"
     with Client(cluster.addresses) as client:
