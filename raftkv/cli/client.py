@@ -33,6 +33,7 @@ from raftkv.cli.shell.runner import Shell
 from raftkv.cli.startup import INTERRUPTED, give_up_output, leave_ctrl_c
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus
+from raftkv.client.url import is_url
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
@@ -148,7 +149,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
 
 
 def _is_address(word: str) -> bool:
-    return word.startswith("raftkv://") or LIKE_AN_ADDRESS.fullmatch(word) is not None
+    return is_url(word) or LIKE_AN_ADDRESS.fullmatch(word) is not None
 
 
 def _lacks_quotes(line: str, after: str) -> bool:
