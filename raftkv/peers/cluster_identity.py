@@ -45,6 +45,7 @@ class ClusterIdentity:
         self._claims: dict[int, bytes] = {}
         """Leader -> the cluster id in its latest request."""
         self._has_adopted_id = False
+        self._knows_candidate = False
         self._suspects: set[int] = set()
         """The peers whose requests were refused since their last status."""
         self._rivals: dict[int, str] = {}
@@ -85,6 +86,7 @@ class ClusterIdentity:
         sender, cluster_id = sender_of(request), request.identity.cluster_id
         names_another_incarnation = False
         if isinstance(request, wire.RequestVoteRequest):
+            self._knows_candidate = True
             names_another_incarnation = is_another_incarnation(request.voter_incarnation, self._raft.incarnation)
         elif request.identity.incarnation:
             self._claims[sender] = cluster_id
@@ -138,7 +140,8 @@ class ClusterIdentity:
         raft.is_listening = self.action is Action.LISTEN
         raft.expect_cluster(self.action is Action.WAIT or bool(self._storage.identity.cluster_id))
         is_first_election = self.action is Action.FOUND and before is Action.LISTEN and not raft.current_term
-        if is_first_election and isinstance(raft.role, Follower):
+        # Founders finish listening at nearly the same moment. One that stood beside another would split the votes.
+        if is_first_election and not self._knows_candidate and isinstance(raft.role, Follower):
             raft.role.election_deadline = self._now  # there is no leader to wait for
 
     def _take_request(self, sender: int, header: wire.Identity) -> None:
