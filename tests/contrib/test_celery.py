@@ -199,6 +199,16 @@ def test_worker_starts_on_a_full_store_and_empties_its_queue(worker, prefix, tmp
             app.pool.force_close_all()
 
 
+@slow_test
+def test_worker_outlives_tasks_whose_state_the_store_refuses(app, worker, client, prefix):
+    running = worker()
+    app.send_task("total", [[1]], task_id="expired" * 200, expires=-1)
+    app.send_task("unknown", task_id="unknown" * 200)
+    assert app.tasks["total"].delay([1, 2]).get(30) == 3
+    wait_until(lambda: jobs(client, prefix).count() == 0, "all is acknowledged")
+    assert running.process.poll() is None
+
+
 def test_consumer_leaves_most_tasks_with_a_countdown_in_the_queue(app, connection, client, prefix, monkeypatch):
     monkeypatch.setattr("raftkv.contrib.celery.receiver._MOST_HELD", 2)
     for countdown in (3600, 3600, 3600, 3600, 5):

@@ -51,5 +51,9 @@ def patiently() -> Iterator[None]:
     try:
         with unless_full("storing a task's state"):
             yield
+    except ValueError as error:  # it would end the worker, and then each other one that gets this message
+        if current_task:  # Celery then stores this error instead
+            raise
+        LOG.error("raftkv: the worker goes on without storing a task's state: %s", error)
     finally:
         _IS_PATIENT.reset(token)
