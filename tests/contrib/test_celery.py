@@ -3,10 +3,11 @@
 import time
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
-from celery import chord, group
+from celery import chord, exceptions, group
 from celery.app.task import Context
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
@@ -232,6 +233,15 @@ def test_delay_raises_celerys_error_if_there_is_no_cluster(prefix):
         app.conf.broker_connection_timeout = 0.1
         with pytest.raises(OperationalError):
             app.tasks["total"].apply_async([[1]], retry=False)
+
+
+def test_timeout_of_a_result_includes_the_time_of_its_reads(app, monkeypatch):
+    spent = []
+    clock = SimpleNamespace(monotonic=lambda: sum(spent), sleep=spent.append)
+    monkeypatch.setattr("raftkv.contrib.celery.results.time", clock)
+    with pytest.raises(exceptions.TimeoutError):
+        app.AsyncResult("never").get(10, on_interval=lambda: spent.append(1))
+    assert 10 <= sum(spent) < 13
 
 
 def send_chord(app, client, prefix, size):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+from celery import exceptions, states
 from celery.backends.base import KeyValueStoreBackend
 
 from raftkv import Absent, Client, Delete, Get, Put
@@ -13,7 +15,7 @@ from raftkv.contrib.celery.calls import call, patiently
 from raftkv.contrib.common import is_outage, shared_client
 
 _POLL_S: Final = 0.05
-"""How often `result.get()` reads a result that is not ready."""
+"""How often `result.get()` reads a result that is not ready, at first."""
 
 
 class Backend(KeyValueStoreBackend):
@@ -61,7 +63,15 @@ class Backend(KeyValueStoreBackend):
     def wait_for(
         self, task_id: str, timeout: Any = None, interval: float = 0.5, no_ack: bool = True, on_interval: Any = None
     ) -> Any:
-        meta = super().wait_for(task_id, timeout, min(interval, _POLL_S), no_ack, on_interval)
+        """Celery's own loop counts only its pauses, although `on_interval` reads each parent, and a chord has many."""
+        began = time.monotonic()
+        while (meta := self.get_task_meta(task_id))["status"] not in states.READY_STATES:
+            waited = time.monotonic() - began
+            if on_interval:
+                on_interval()
+            if timeout is not None and waited >= timeout:
+                raise exceptions.TimeoutError("The operation timed out.")
+            time.sleep(min(interval, max(_POLL_S, waited / 10)))
         if on_interval and meta["status"] != "SUCCESS":
             on_interval()  # raises the error of a failed parent, as with Redis, and not the ChordError that follows
         return meta
