@@ -13,6 +13,7 @@ from typing import Final, NoReturn
 from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer
 from raftkv.client.errors import NOT_DONE, Error, NotHeld
 from raftkv.client.pipeline.calls import Applied
+from raftkv.client.search import Backoff
 from raftkv.client.store import StoreCall, Wakeup
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import HOLDERS, key_of
@@ -99,6 +100,11 @@ class Ticket:
         try:
             request = WaitRequest(name=self._name, lease=lease, is_shared=self._is_shared)
             return await self._store.wait(request, wakeup, self.is_behind)
+        except Error as error:
+            if not self.is_behind.is_set():
+                raise
+            await self._store.outage.pause(error, Backoff())  # the ticket keeps its position while its lease lasts
+            return 0
         finally:
             self.lease.waits.remove(wakeup)
 

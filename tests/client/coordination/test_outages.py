@@ -339,3 +339,23 @@ def test_renewal_on_a_new_connection_counts_only_in_the_own_cluster(lone, tmp_pa
         client.get("k")
         assert renew_at(lone.nodes[0].address) is not None
         assert renew_at(other.nodes[0].address) is None
+
+
+@slow_test
+async def test_outage_longer_than_a_call_costs_no_waiter_its_position_or_its_own_timeout(lone):
+    async with AsyncClient(lone.addresses, 30) as holder, AsyncClient(lone.addresses, 30) as client:
+        await (held := holder.lock("lock", 600)).acquire()
+        lock = client.lock("lock", 600)
+        acquiring, taking = map(asyncio.create_task, (lock.acquire(), client.queue("queue").take(600)))
+        while len(client._driver.waits) < 2 or client._store.calls:
+            await asyncio.sleep(0.01)
+        position = max(each.revision for each in await client.range(prefix="lock/"))
+        with timeout_of(client, 0.5):
+            lone.nodes[0].kill()
+            for _ in range(3):
+                with pytest.raises(NotApplied):
+                    await client.get("k")
+        await asyncio.to_thread(lone.nodes[0].start)
+        await held.release()
+        await holder.queue("queue").put("job")
+        assert (await acquiring, lock.token, (await taking).value) == (True, position, "job")
