@@ -280,8 +280,7 @@ class RemoteStore:
     async def min_ttl(self) -> int:
         """The shortest time to live of a lease that the client renews. A shorter one would not outlast an election."""
         if self._min_ttl is None:
-            data = await self._call("Wait", wire.WaitRequest(), NOT_DONE)
-            self._min_ttl = wire.WaitResponse.FromString(data).min_lease_ttl
+            self._min_ttl = (await self.ask(wire.WaitRequest())).min_lease_ttl
         return self._min_ttl
 
     async def queues(self, name: bytes = b"") -> Sequence[wire.QueuesResponse.Queue]:
@@ -290,11 +289,9 @@ class RemoteStore:
             await self._call("Queues", wire.QueuesRequest(name=name), NOT_READ)
         ).queues
 
-    async def has_free_job(self, name: bytes) -> bool:
-        """Whether a job of this queue may be free."""
-        return bool(
-            wire.WaitResponse.FromString(await self._call("Wait", wire.WaitRequest(name=name), NOT_DONE)).revision
-        )
+    async def ask(self, request: wire.WaitRequest) -> wire.WaitResponse:
+        """Ask whether a job or a lock is free. With a token, this begins a wait."""
+        return wire.WaitResponse.FromString(await self._call("Wait", request, NOT_DONE))
 
     def expect(self, wakeup: Wakeup) -> int:
         """Return the token for a wait. Its `Wakeup` sets `wakeup`, and so does the end of the stream."""
@@ -308,20 +305,21 @@ class RemoteStore:
     async def wait(self, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
         """Wait at the leader, and return the revision of the `Wakeup`. `is_behind` is set if that takes a wait. 0 means
         that the caller has to ask again."""
-        request.token, driver = self.expect(wakeup), self._driver
+        request.token, is_open = self.expect(wakeup), True
         try:
-            data = await self._call("Wait", request, NOT_DONE)
-            if revision := wire.WaitResponse.FromString(data).revision:
-                driver.waits.pop(request.token, None)
-                return revision
-            is_behind.set()
-            self.outage.end()
-            return await wakeup.outcome
+            if not (revision := (await self.ask(request)).revision):
+                is_behind.set()
+                self.outage.end()
+                revision = await wakeup.outcome
+            is_open = not revision  # a stream may have ended before the call was sent on the next one
+            return revision
         except NotApplied:
-            driver.waits.pop(request.token, None)  # the leader has no wait to end
+            is_open = False
             raise
         finally:
-            driver.end_wait(request.token)
+            self.forget(request.token)
+            if is_open:
+                self._driver.end_wait(request.token)
 
     # ---- calls in the client's session -------------------------------------------------------------------------------
 

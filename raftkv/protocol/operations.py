@@ -435,14 +435,16 @@ def _reason_to_refuse(code: int, key_length: int, value_length: int, expected_le
         return (
             f"the transaction has {value_length} bytes; at most {longest} are allowed" if value_length > longest else ""
         )
-    value_length = max(value_length, expected_length)
+    if row.encoding is not Encoding.NUMBERS or expected_length > _REQUEST_BYTES:  # numbers and a tail are no value
+        value_length = max(value_length, expected_length)
     if value_length > limits.max_value_bytes:
         return f"the value has {value_length} bytes; at most {limits.max_value_bytes} are allowed"
     if row.encoding is Encoding.EMPTY:
         return ""
     if not key_length:
         return "a key must not be empty"
-    return f"the key has {key_length} bytes; at most {limits.max_key_bytes} are allowed" if row.limits_key else ""
+    is_too_long = row.limits_key and key_length > limits.max_key_bytes
+    return f"the key has {key_length} bytes; at most {limits.max_key_bytes} are allowed" if is_too_long else ""
 
 
 _CODES: Final = bytes(OPERATIONS)

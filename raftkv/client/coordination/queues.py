@@ -41,7 +41,7 @@ from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import Code, encode_numbers
 from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, decode_job, is_delayed
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from raftkv.wire.raft_pb2 import QueuesResponse
+from raftkv.wire.raft_pb2 import QueuesResponse, WaitRequest
 
 V = TypeVar("V")
 _LOG: Final = logging.getLogger(__name__)
@@ -140,7 +140,7 @@ class _JobTicket(Ticket):
             if jobs.seems_empty and waits:
                 while not await self._wait(0):
                     pass
-            elif jobs.seems_empty and not await self._store.has_free_job(jobs.name):
+            elif jobs.seems_empty and not (await self._store.ask(WaitRequest(name=jobs.name))).revision:
                 return False
             self.lease = self._renewer.reuse(jobs.ttl)
             self._is_taking = True

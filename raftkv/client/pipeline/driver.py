@@ -172,10 +172,9 @@ class Driver:
         return is_unsent
 
     def end_wait(self, token: int) -> None:
-        """Give up a wait. Unless it was woken, tell the leader, which would offer it a job."""
-        if self.waits.pop(token, None) is not None:
-            with suppress(NotApplied):  # the client is closed
-                self.submit(_Notice(WaitRequest(ended=[token]), time.monotonic() + self._timeout))
+        """Tell the leader that a wait is given up, so that it is offered no job."""
+        with suppress(NotApplied):  # the client is closed
+            self.submit(_Notice(WaitRequest(ended=[token]), time.monotonic() + self._timeout))
 
     def unfinished_calls(self) -> list[PendingCall]:
         """Empty if no thread is left to end them, or in a thread of the client: it would wait for itself."""

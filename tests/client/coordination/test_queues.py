@@ -28,7 +28,9 @@ from raftkv import (
 from raftkv.client.coordination import holding
 from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.stop import _POLL_S
+from raftkv.client.store import Wakeup
 from raftkv.protocol.operations import Code
+from raftkv.wire.raft_pb2 import WaitRequest
 from tests.client.real_nodes import call_lease, leases
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster
@@ -439,3 +441,30 @@ def test_free_lock_is_taken_without_waiting_after_the_unused_lease_of_a_job_was_
         lease = client.entry(f"{name}/.taken/{id}").lease
     call_lease(client, "LeaseRevoke", ID=lease)
     assert client.lock(f"{name}-lock").acquire(blocking=False)
+
+
+async def test_wait_that_is_sent_again_on_a_new_stream_leaves_no_waiter_at_the_leader(addresses, name, monkeypatch):
+    """Such a waiter would get the next job offered, while the workers behind it are idle."""
+    async with AsyncClient(addresses, 30) as client:
+        await client.get(name)
+        driver, queue, woken = client._driver, client.queue(name), []
+        wait = Wakeup()
+        waiting = asyncio.create_task(client._store.wait(WaitRequest(name=name.encode()), wait, asyncio.Event()))
+        with driver.worker.lock:  # so the call is not sent before the stream ends
+            await asyncio.sleep(0)
+            driver._disconnect()
+        assert await waiting == 0
+        monkeypatch.setattr(driver, "_wake", lambda *arguments: woken.append(arguments))
+        await queue.stats()
+        await queue.put(1)
+        assert ((await queue.stats()).waiting, woken) == (1, [])
+
+
+@slow_test
+def test_small_limit_on_values_does_not_refuse_locks_and_workers(tmp_path):
+    with Cluster(tmp_path, 1, is_forked=True, settings={"MAX_VALUE_BYTES": 32}) as cluster:
+        cluster.start()
+        with cluster.client(timeout=30) as client, client.lock("lock"):
+            client.queue("queue").put("job")
+            with client.queue("queue").take() as job:
+                assert job.value == "job"
