@@ -54,7 +54,7 @@ from raftkv.client.keys.transactions import (
 )
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import View
-from raftkv.client.pipeline.calls import CALL, EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
+from raftkv.client.pipeline.calls import CALL, EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall, UnattendedCall
 from raftkv.client.pipeline.driver import GRACE_S
 from raftkv.client.pipeline.futures import CallFuture
 from raftkv.client.portal import Portal
@@ -554,7 +554,7 @@ class Client(BaseClient):
     def _begin(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Future[Any]:
         if TEST_ADDRESSES:
             self._renew()  # which refuses a client of another cluster
-        call, driver = PendingCall(code, key, value, expected, time.monotonic() + self._timeout), self._driver
+        call, driver = UnattendedCall(code, key, value, expected, time.monotonic() + self._timeout), self._driver
         try:
             driver.submit(call)
         except NotApplied as error:

@@ -24,6 +24,7 @@ from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, bounds, decode_claim, key_of
 from raftkv.protocol.operations import OPERATIONS, OUTDATED, TRY_NOW, Code
 from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed, with_revision
+from raftkv.protocol.versions import QUEUES_VERSION
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
@@ -39,7 +40,7 @@ class StoreOfAnyRelease(RemoteStore):
         try:
             return await super().finish(call)
         except NotApplied as error:
-            if not replaces(call, error):
+            if not (replaces(call, error) or (_is_query(call) and self._lacks_method(error))):
                 raise
         return await carry_out(self, call)
 
@@ -47,22 +48,24 @@ class StoreOfAnyRelease(RemoteStore):
         try:
             return await super().wait(request, wakeup, is_behind)
         except NotApplied as error:
-            if not _is_missing(error):
+            if not self._lacks_method(error):
                 raise
         return await _wait(self, request, wakeup, is_behind)
 
+    def _lacks_method(self, error: Error) -> bool:
+        """A leader of 1.0.0 tells only root so. To other users it says that they have no permission."""
+        is_old = self._driver._session.state_version < QUEUES_VERSION
+        return error.code == "UNIMPLEMENTED" or (is_old and error.code == "PERMISSION_DENIED")
 
-def _is_missing(error: Error) -> bool:
-    """Whether a call has failed because the cluster lacks its operation or its method."""
-    return error._kind is FailureKind.OUTDATED_MEMBER or error.code == "UNIMPLEMENTED"
+
+def _is_query(call: PendingCall) -> bool:
+    method = call.key if call.code == CALL else b""
+    return method == b"Queues" or (method == b"Wait" and not wire.WaitRequest.FromString(call.value).token)
 
 
 def replaces(call: PendingCall, error: NotApplied) -> bool:
-    """Whether `carry_out` serves a call that has failed."""
-    if call.code == CALL:
-        is_served = call.key == b"Queues" or (call.key == b"Wait" and not wire.WaitRequest.FromString(call.value).token)
-        return is_served and _is_missing(error)
-    return call.code in _OPERATIONS and _is_missing(error)
+    """Whether `carry_out` serves an operation that has failed."""
+    return call.code in _OPERATIONS and error._kind is FailureKind.OUTDATED_MEMBER
 
 
 async def carry_out(store: RemoteStore, call: PendingCall) -> Any:

@@ -104,7 +104,7 @@ class RemoteStore:
         these calls has had its turn."""
         self._granted_ttls: set[int] = set()
         """TTLs that the cluster has granted without making them longer."""
-        self._min_ttl: int | None = None
+        self._min_ttl = 0
         self._tokens = itertools.count(1)
 
     def renew(self) -> None:
@@ -123,7 +123,7 @@ class RemoteStore:
         for forget in self.at_start_over:
             forget()
         self._granted_ttls.clear()
-        self._min_ttl = None
+        self._min_ttl = 0
         self._driver.start_over()
 
     async def wait_for_calls(self) -> None:
@@ -279,7 +279,7 @@ class RemoteStore:
 
     async def min_ttl(self) -> int:
         """The shortest time to live of a lease that the client renews. A shorter one would not outlast an election."""
-        if self._min_ttl is None:
+        if not self._min_ttl:
             self._min_ttl = (await self.ask(wire.WaitRequest())).min_lease_ttl
         return self._min_ttl
 

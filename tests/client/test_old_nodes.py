@@ -4,15 +4,16 @@ from uuid import uuid4
 
 import pytest
 
-from raftkv import NotApplied, QueueStats
+from raftkv import AsyncClient, NotApplied, QueueStats
 from raftkv.cli.client import main
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
+from raftkv.wire.raft_pb2 import WaitResponse
 from tests.client.coordination import test_elections, test_queues, test_semaphores
 from tests.client.keys import test_everyday
 from tests.client.real_nodes import addresses, client  # noqa: F401
 from tests.support.long_tests import slow_test
-from tests.support.processes import Cluster
+from tests.support.processes import Cluster, wait_until
 from tests.support.programs import run_main
 from tests.support.releases import LAST_RELEASE, program_of
 
@@ -24,11 +25,14 @@ _NEED_NEW_NODES = (
     "timeout_does_not_cancel",
     "completion_is_recorded",
     "more_than_one_response",
+    "leaves_no_waiter",
     # These use what old nodes cannot serve.
     "without_using_an_attempt",
     "stats_count_each_state",
     "do_not_wait_take_a_ttl",
     "sees_no_other_queue",
+    # This starts a node of its own.
+    "small_limit_on_values",
 )
 for _module in (test_elections, test_queues, test_semaphores, test_everyday):
     for _name, _test in vars(_module).items():
@@ -113,3 +117,26 @@ def test_contended_counter_that_expires_during_the_call_gets_a_new_ttl(client, k
     monkeypatch.setattr(RemoteStore, "finish", expire_first)
     assert client.incr(key, ttl=600) == 1
     assert client.ttl(key)
+
+
+def test_idle_client_uses_the_new_operations_once_all_members_have_them(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftkv.client.pipeline.session._NEW_STATUS_S", 60)
+    with Cluster(tmp_path, 3, is_forked=True) as cluster:
+        for node in cluster.nodes[:2]:
+            node.start()
+        with cluster.client(timeout=30) as idle:
+            idle.set("before", "", ttl=600)
+            cluster.nodes[2].start()
+            wait_until(lambda: cluster.leader().status().state_version, "the version is recorded", 60)
+            idle.set_async("after", "", ttl=600).result()
+            assert idle.ttl("after")
+
+
+async def test_shortest_lease_is_asked_for_again_after_an_upgrade(addresses, monkeypatch):  # noqa: F811
+    async def respond_as_new_node(*_):
+        return WaitResponse(min_lease_ttl=5).SerializeToString()
+
+    async with AsyncClient(addresses, 30) as upgraded:
+        assert await upgraded._store.min_ttl() == 0
+        monkeypatch.setattr(upgraded._store, "finish", respond_as_new_node)
+        assert await upgraded._store.min_ttl() == 5

@@ -154,6 +154,12 @@ class PendingCall:
                 _LOG.exception("exception calling callback for a future of raftkv")
 
 
+class UnattendedCall(PendingCall):
+    """The call of a future. If the cluster lacks its operation, no caller is there to replace it by others."""
+
+    __slots__ = ()
+
+
 class ManyKeysCall(PendingCall):
     """Reads keys at one moment. The result has their values, or is None if one response could not hold them."""
 

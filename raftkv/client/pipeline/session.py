@@ -34,7 +34,6 @@ from typing import Final
 from raftkv.client.failures import NO_EFFECT, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
 from raftkv.client.pipeline.calls import (
-    CALL,
     CANCELLED,
     GET_MANY,
     KEYS,
@@ -46,6 +45,7 @@ from raftkv.client.pipeline.calls import (
     WRITE,
     ManyKeysCall,
     PendingCall,
+    UnattendedCall,
     keys_of,
 )
 from raftkv.client.pipeline.responses import CODE_NAMES
@@ -106,8 +106,8 @@ _DONE, _NOT_DONE = int(Status.DONE), int(Status.NOT_DONE)  # ints compare three 
 _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row.version > OLDEST_VERSION}
 """The calls that not every cluster serves -> the version of the state machine that they need."""
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
-_NEW_METHODS: Final = b"Wait", b"Queues"
-"""A leader of 1.0.0 tells only root that it lacks them. To other users it says that they have no permission."""
+_NEW_STATUS_S: Final = 1.0
+"""How long a call waits for a status with its version. An idle client has a status from before the last upgrade."""
 _NO_RESULT: Final = OperationResult()
 
 
@@ -210,9 +210,6 @@ class ClientSession:
         if call.outcome is PENDING and self._claim(call):
             if call.in_doubt and call.sequence:
                 self._abandoned.add(call.sequence)
-            is_unknown = call.code == CALL and call.key in _NEW_METHODS and self.state_version < QUEUES_VERSION
-            if is_unknown and code == "PERMISSION_DENIED":
-                code, text = "FAILED_PRECONDITION", OUTDATED
             self._finish(call, call.error(code, text))
 
     def fail_all(self, code: str, text: str) -> None:
@@ -403,6 +400,9 @@ class ClientSession:
                 if calls and count > self._max_calls:
                     break
                 if call.code in _VERSIONS and self.state_version < _VERSIONS[call.code] and not call.in_doubt:
+                    waited = request.waiting_since - (call.deadline - self._timeout)
+                    if type(call) is UnattendedCall and waited < min(_NEW_STATUS_S, self._timeout / 2):
+                        break
                     self.fail(call, "FAILED_PRECONDITION", OUTDATED)
                 elif self._claim(call):
                     call.was_sent = True
