@@ -127,7 +127,8 @@ class StreamRequests(NativeRequests):
             cause = RpcError(StatusCode.UNAVAILABLE, cause.reason)
         error = _NOT_LEADER if isinstance(cause, NotLeader) else refusal_of(PATH, cause)
         self.context.refused[error.code] += 1
-        self.stream.respond(wire.ClientReply(id=id, code=error.status, details=error.details))
+        limit = self.context.limits.max_batch_operations if error.code is StatusCode.INVALID_ARGUMENT else 0
+        self.stream.respond(wire.ClientReply(id=id, code=error.status, details=error.details, number=limit))
 
     # ---- writes and reads of keys ------------------------------------------------------------------------------------
 

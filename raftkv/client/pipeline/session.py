@@ -573,10 +573,10 @@ class ClientSession:
             self.failure = code, text
             stream.reads_paused_until = now + stream.reads_backoff.next_seconds()
         elif code == "INVALID_ARGUMENT" and calls:
-            if kind_of(reply.details) is FailureKind.TOO_MANY_BYTES:
-                self._max_bytes = request.size // 2
+            if 0 < reply.number < len(keys_of(calls)):
+                self._max_calls = reply.number
             else:
-                self._max_calls = len(keys_of(calls)) // 2
+                self._max_bytes = (request.size - 1) // 2  # less even if the calls have no bytes
             stream.is_draining = True
         elif not stream.is_draining:  # only the first failure on a stream counts
             self.back_off(code, text, now)

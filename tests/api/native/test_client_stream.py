@@ -270,7 +270,7 @@ def test_invalid_key_is_refused_alone(node: FakeNode, client: Client, has_lease:
 def test_number_of_keys_is_limited(node: FakeNode, client: Client) -> None:
     """They would hold the replica's lock for too long."""
     reply = client.ask(1, get=[b"k"] * 7)
-    assert reply.code == INVALID
+    assert (reply.code, reply.number) == (INVALID, 6)
     assert "7 keys; at most 6" in reply.details
     assert client.ask(2, get=[b"k"] * 6).code == 0
 

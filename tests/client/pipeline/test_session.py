@@ -314,6 +314,16 @@ def test_writes_keep_their_order_while_the_etcd_api_is_not_enabled(net):
     assert net.send() == held
 
 
+def test_batch_with_too_many_operations_does_not_limit_the_bytes(net):
+    net.submit(8)
+    net.send()
+    net.reply(code=StatusCode.INVALID_ARGUMENT.value[0], number=3)
+    net.settle()
+    calls = net.submit(4, value=bytes(100))
+    assert net.send() == calls[:3]
+    net.check()
+
+
 def test_leader_that_does_not_know_an_operation_is_refused_with_advice(net):
     [call] = net.submit(code=Code.INCREMENT, value=b"1")
     net.send()
