@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.api.ports import claims_membership
 from raftkv.peers.membership import MisdirectedRequest, members_to_wire
 from raftkv.protocol.addresses import AddressError, check_reachable, known_spelling, parse_members
-from raftkv.protocol.versions import STATE_VERSION
+from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.configuration import Add, Promote, Remove
 from raftkv.replica.inputs import (
     Applied,
@@ -80,7 +80,7 @@ class ClusterCalls:
             token=membership.token,
             former_peers=membership.former_peers if claims_membership(call.request) else (),
             serves_requests=self._host.etcd_api_enabled,
-            state_version=STATE_VERSION if self._host.supports(STATE_VERSION) else 0,
+            state_version=max(filter(self._host.supports, range(QUEUES_VERSION, STATE_VERSION + 1)), default=0),
             examination=self._host.examine() if request.examine else None,
             view=self._host.view(request.view) if request.HasField("view") else b"",
             token_uses=self._token_uses(request.tokens_used_within_ms, call),

@@ -162,6 +162,12 @@ def test_status_shows_the_size_of_the_state_and_its_limit(node: FakeNode) -> Non
     assert (status.state_bytes, status.quota_bytes) == (KEY_OVERHEAD_BYTES + 2, KEY_OVERHEAD_BYTES + 2)
 
 
+def test_status_has_the_version_of_the_oldest_member(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.api.native.cluster_calls.STATE_VERSION", 9)
+    monkeypatch.setattr(node.host, "supports", lambda version: version <= 8)
+    assert node.call("Status", wire.StatusRequest(), wire.StatusReply).state_version == 8
+
+
 def test_batch_beyond_the_limit_of_the_state_shows_which_operations_were_refused(node: FakeNode) -> None:
     fill(node)
     data = batch(Operation(Code.SET, b"l"), Operation(Code.SET, b"k", b"2"))
