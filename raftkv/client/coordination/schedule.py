@@ -25,6 +25,7 @@ from raftkv.client.coordination.stop import Stop, unless_stopped
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.search import Backoff
 from raftkv.client.watches.change import next_change
+from raftkv.protocol.lock_keys import TICK
 from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
@@ -61,7 +62,7 @@ class Schedule:
         if renewer.for_threads and inspect.iscoroutinefunction(function):
             raise WrongType("function is a coroutine function: use an AsyncClient")
         self._store, self._lock, self._interval, self._stop = renewer.store, lock, interval, stop
-        self._name, self._key = name, name + b"/tick"
+        self._name, self._key = name, name + TICK
         self._function = function
         self._warning: asyncio.TimerHandle | None = None
         self._due = -math.inf
@@ -82,7 +83,7 @@ class Schedule:
                 break
             ttl, sent = math.ceil(self._interval + self._claim_s), now()
             try:
-                await self._lock.holder().mark(b"tick", self._claim_id, ttl)
+                await self._lock.holder().mark(TICK[1:], self._claim_id, ttl)
             except NotHeld:
                 continue
             except Error as error:

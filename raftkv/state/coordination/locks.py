@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.protocol import errors
-from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, decode_claim, key_of
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, TICK, Claim, decode_claim, key_of
 from raftkv.protocol.operations import DONE, Result, Status
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import create_revision_of, lease_of, value_of
@@ -19,6 +19,8 @@ from raftkv.state.store import LEASE_BYTES, MALFORMED, NOT_DONE, Store, count_st
 
 RESERVE_BYTES: Final = 1 << 20
 """By so much the keys of locks may exceed the limit on the state's size. All members must use the same number."""
+_SMALL_KEYS, _SMALL_BYTES = 1024, 1024
+"""So many tickets and ticks of this size always fit: the limit may have been lowered, or the reserve be used up."""
 
 
 def lock(store: Store, name: bytes, value: bytes, process: bytes, lease: int, ttl: int, waits: int) -> Result:
@@ -48,7 +50,7 @@ def mark(store: Store, name: bytes, value: bytes, suffix: bytes, lease: int, rev
     if if_held(store, key_of(name, lease), lease, revision) is None:
         return NOT_DONE
     key = name + b"/" + suffix
-    _require_reserve(store, key, value)
+    _require_reserve(store, key, value, is_counted=ttl > 0 and key.endswith(TICK))
     store.put(key, value, store.lease_for_key(ttl), store.revision + 1)
     store.revision += 1
     return DONE
@@ -129,8 +131,10 @@ def _position(store: Store, key: bytes, is_held: bool) -> Result:
     return Result(Status.DONE if is_held else Status.NOT_DONE, create_revision_of(store.find(key) or b"") + 1)
 
 
-def _require_reserve(store: Store, key: bytes, value: bytes) -> None:
+def _require_reserve(store: Store, key: bytes, value: bytes, is_counted: bool = True) -> None:
     """The keys by which workers hold jobs have no limit, so they must not use up the reserve."""
+    if is_counted and store.tickets.count < _SMALL_KEYS and len(key) + len(value) <= _SMALL_BYTES:
+        return
     of_jobs = count_state_bytes(store.jobs.taken_keys, store.jobs.taken_bytes)
     if not store.fits(key, len(value) + LEASE_BYTES, RESERVE_BYTES + of_jobs):
         raise errors.NO_SPACE.new()

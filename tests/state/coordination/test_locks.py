@@ -63,6 +63,18 @@ def test_reserve_has_a_limit():
     assert [*machine.leases] == [1]
 
 
+def test_some_locks_and_schedules_work_in_a_store_far_above_a_lowered_limit():
+    machine, full = Workplace(), Result(Status.FAILED, errors.NO_SPACE.number)
+    machine.write(b"filler", bytes(2 * RESERVE_BYTES))
+    machine.max_state_bytes = 1
+    held = {"lease": 1, "revision": machine.do(Code.LOCK, lease=1).value}
+    assert machine.do(Code.MARK, b"", b"tick", ttl=5, **held).status is Status.DONE
+    assert machine.do(Code.MARK, b"", b"done", ttl=5, **held) == full
+    assert [machine.do(Code.LOCK, lease=lease, waits=1) for lease in range(2, 1025)].index(full) == 1022
+    machine.do(Code.UNLOCK, **held)
+    assert machine.do(Code.LOCK, lease=1, waits=1) != full
+
+
 def test_readers_that_one_release_admits_get_ascending_tokens():
     machine, readers = Workplace(), (4, 3, 2)
     written = machine.do(Code.LOCK_SHARED, b"write 1", lease=1).value

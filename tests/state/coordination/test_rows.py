@@ -133,6 +133,7 @@ def test_corrupt_store_takes_nothing(code):
 
 _KEYS = [NAME + part + id for part in (b"/.jobs/", b"/.taken/", b"/.failed/") for id in (b"a", b"b")]
 _KEYS += [NAME + part + b"/%x" % lease for part in (b"", b"/queue", b"/holders") for lease in (1, 2)]
+_KEYS += [NAME + b"/tick"]
 
 
 def draw_operation(draw, machine):
@@ -165,6 +166,7 @@ def draw_operation(draw, machine):
 def indexes_of(machine):
     queues = {name: (each.jobs, each.failed, each.delayed, each.held) for name, each in machine.jobs.queues.items()}
     tickets = [[*machine.tickets.of(NAME + part)] for part in (b"", b"/queue", b"/holders")]
+    tickets.append(machine.tickets.count)
     return queues, machine.jobs.oldest(NAME), machine.jobs.taken_keys, machine.jobs.taken_bytes, tickets
 
 
