@@ -34,7 +34,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         reasons = [f"{_names(silent)} {'does' if len(silent) == 1 else 'do'} not respond"] if silent else []
         reasons += [f"{member.name} has lost its vote" for member in wiped]
         problem = f"the cluster serves nothing: {needed} of {len(voters)} members are needed, and {', '.join(reasons)}"
-        advice = "Start each of these members with its old data directory."
+        advice = "Start each of these members with its old data directory, or finish the restore on each."
         if silent:
             advice = _advice_on(silent, "" if wiped else f" If it is gone for good, {_last_resort(view)}.")
         if wiped:

@@ -33,7 +33,7 @@ def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
         yield Finding(
             CRITICAL,
             "alarm",
-            f"the alarm {alarm} is raised, so clients of etcd's API can't put keys",
+            f"the alarm {alarm} is raised, so puts of etcd's API, new times to live and new jobs are refused",
             "Remove the cause, then run etcdctl alarm disarm.",
         )
 

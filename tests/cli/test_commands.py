@@ -77,6 +77,7 @@ def test_blank_line_is_no_command(line):
         ("setex k 10 v", "PUT key value --ttl SECONDS sets a key that expires"),
         ("FLUSHALL", "in Python, .* deletes all keys"),
         ("SELECT 1", "there is one database"),
+        ("force-new-cluster", "unknown command 'force-new-cluster': python -m raftkv.admin has it"),
         ("restore /tmp/b1", "unknown command 'restore': python -m raftkv.admin restore makes a new cluster"),
         ("SNAPSHOT RESTORE x", r"do you mean BACKUP path\? python -m raftkv.admin restore"),
         ("SUBSCRIBE k", r"do you mean WATCH key"),

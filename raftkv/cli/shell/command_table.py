@@ -397,6 +397,7 @@ _WITHOUT_COMMAND: Final = {
     **dict.fromkeys(("FLUSHALL", "FLUSHDB"), _DELETE_ALL),
     "SELECT": "there is one database; begin the keys of each program with a prefix of its own",
     "SNAPSHOT": f"do you mean BACKUP path? {_RESTORE}",
+    "FORCE-NEW-CLUSTER": 'python -m raftkv.admin has it; first read "Loss of a majority" in the manual',
     "RESTORE": _RESTORE,
 }
 """Command of another program without a similar one here -> what to do instead."""
