@@ -30,6 +30,11 @@ _LOWEST: Final = -(1 << 63)
 _HIGHEST: Final = (1 << 63) - 1
 
 
+def malformed(old: bytes | None, value: bytes, expected: bytes) -> Change:
+    """For an operation without an effect: OPEN_SESSION or CLOSE_SESSION in the wrong place."""
+    return _MALFORMED, None
+
+
 def _delete(old: bytes | None, value: bytes, expected: bytes) -> Change:
     return _NOT_DONE if old is None else DONE, None
 

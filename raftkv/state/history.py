@@ -45,7 +45,7 @@ class Change(NamedTuple):
     """The record before; None if there was none, or if it has been compacted."""
 
 
-def _size_of(previous: Sequence[bytes | None]) -> int:
+def size_of_changes(previous: Sequence[bytes | None]) -> int:
     return CHANGE_BYTES * len(previous) + sum(map(len, filter(None, previous)))
 
 
@@ -110,7 +110,7 @@ class History:
         self.new_keys += keys
         self.new_records += records
         self.new_previous += previous
-        self.size += _size_of(previous)
+        self.size += size_of_changes(previous)
         if len(self.new_keys) >= _CHUNK_CHANGES or self.size - self._chunks_size >= _CHUNK_BYTES:
             self._seal()
 
@@ -205,7 +205,7 @@ class History:
             keys, later = chunk.keys[first:], chunk.previous[last:]
             previous = (None,) * (len(keys) - len(later)) + tuple(later)
             if keys:
-                size = CHANGE_BYTES * (len(keys) - len(later)) + _size_of(later)
+                size = CHANGE_BYTES * (len(keys) - len(later)) + size_of_changes(later)
                 kept.append(Chunk(keys, chunk.records[first:], previous, size))
         replaced = bisect_left(self._starts, end)
         self.free_a_chunk()

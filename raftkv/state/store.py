@@ -20,10 +20,10 @@ from raftkv.state.activity import Activity
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.ticket_index import TicketIndex
-from raftkv.state.copy_on_write_dict import SLOT_SHIFT, CopyOnWriteDict, ShardedDict
-from raftkv.state.effects import EFFECTS
+from raftkv.state.copy_on_write_dict import CopyOnWriteDict, ShardedDict
+from raftkv.state.effects import EFFECTS, malformed
 from raftkv.state.etcd.leases import Leases
-from raftkv.state.history import CHANGE_BYTES, History
+from raftkv.state.history import History, size_of_changes
 from raftkv.state.hooks import NO_HOOKS, Hooks
 from raftkv.state.key_index import KeyIndex
 from raftkv.state.pauses import in_pieces, let_others_run
@@ -212,98 +212,69 @@ class Store:
             self.tickets.add(key, new)
 
     def execute(self, operations: Iterable[Fields]) -> list[Result]:
-        """Apply operations to the keys, in order.
+        """Apply operations on single keys, in order.
 
-        Every member runs this loop for every write, so it has to be fast: it keeps the totals in local variables, and
-        repeats the code of `CopyOnWriteDict.get` and `_growth` instead of calling them."""
-        records, limit = self._records, self._limit
-        on_top, below, is_merged, shift = records.on_top, records.below.slots, records.is_merged, SLOT_SHIFT
-        half_merged = records.half_merged
-        revision, state_bytes, key_count = self.revision, self.state_bytes, self._key_count
+        The outcome is that of `put` and `delete`, but those would double the time of a batch on every member. So the
+        loop only writes records and notes the changes, and `_settle` does the rest for all of them at once."""
+        records, history, limit = self._records, self.history, self._limit
+        revision, state_bytes, deletes, has_detached = self.revision, self.state_bytes, 0, False
         results: list[Result] = []
-        append = results.append
-        history, changed = self.history, self.index.changed
-        begin, replaced_bytes, deletes, has_detached = len(history.new_keys), 0, 0, False
-        note_key, note_record = history.new_keys.append, history.new_records.append
-        note_previous = history.new_previous.append
+        value: bytes | None
         for code, key, value, expected, _ in operations:
-            slot = hash(key) >> shift
-            part = on_top[slot]
-            old = part.get(key)
-            if not is_merged:
-                old = below[slot].get(key) if old is None else old or None
-            result, keeps_lease = DONE, False
+            old, result = records.get(key), DONE
             if code != _SET:
-                effect = EFFECTS.get(code)
-                if effect is None:  # OPEN_SESSION or CLOSE_SESSION in the wrong place
-                    append(MALFORMED)
+                result, value = EFFECTS.get(code, malformed)(old and value_of(old), value, expected)
+                if result.status is not _DONE or (old is None and value is None):
+                    results.append(result)
                     continue
-                result, new = effect(None if old is None else value_of(old), value, expected)
-                if result.status is not _DONE:
-                    append(result)
-                    continue
-                if new is not None:
-                    value = new
-                    if old is not None and old[FLAGS_AT] & 0x80 and OPERATIONS[code].keeps_lease:
-                        value, keeps_lease = new + old[LEASE_AT:], True
-                elif old is None:
-                    append(result)
-                    continue
-                else:
-                    state_bytes -= _size(key, old)
-                    revision += 1
-                    key_count -= 1
-                    deletes += 1
-                    records.delete(key)
-                    if old[FLAGS_AT] & 0x80:
-                        self.leases.detach(lease_of(old), key)
-                        has_detached = True
-                    changed.append(key)
-                    note_key(key)
-                    note_record(deletion_at(revision))
-                    note_previous(old)
-                    replaced_bytes += len(old)
-                    append(result)
-                    continue
-            if old is None:
-                grown = state_bytes + len(key) + len(value) + KEY_OVERHEAD_BYTES
-                if grown > limit:
-                    append(NO_SPACE)
-                    continue
-                revision += 1
-                key_count += 1
-                record = pack_head(revision, revision, 1) + value
-                changed.append(key)
+            if value is None:
+                assert old is not None
+                record, growth = deletion_at(revision + 1), -_size(key, old)
+                has_detached = has_detached or old[FLAGS_AT] >= 0x80
+            elif old is None:
+                record = pack_head(revision + 1, revision + 1, 1) + value
+                growth = len(key) + len(value) + KEY_OVERHEAD_BYTES
             else:
-                old_bytes = len(old)
-                grown = state_bytes + len(value) + VALUE_AT - old_bytes
-                if state_bytes < grown > limit:
-                    append(NO_SPACE)
-                    continue
-                replaced_bytes += old_bytes
-                revision += 1
                 created, _, version = unpack_head(old)
-                if version >= LEASED and not keeps_lease:
-                    version -= LEASED
-                    self.leases.detach(lease_of(old), key)
-                    has_detached = True
-                record = pack_head(created, revision, version + 1) + value
-            state_bytes = grown
-            part[key] = record
-            if part is half_merged:
-                below[slot][key] = record
-            note_key(key)
-            note_record(record)
-            note_previous(old)
-            append(result)
-        self.activity.puts += revision - self.revision - deletes
-        self.activity.deletes += deletes
-        self.revision, self.state_bytes, self._key_count = revision, state_bytes, key_count
-        history.size += CHANGE_BYTES * (len(history.new_keys) - begin) + replaced_bytes
-        if has_detached or IN_QUEUES in b"".join(history.new_keys[begin:]):
-            for change in history.changes(len(history) - len(history.new_keys) + begin):
-                self._update_indexes(change.key, change.previous, change.record if version_of(change.record) else None)
+                if version >= LEASED and OPERATIONS[code].keeps_lease:
+                    value += old[LEASE_AT:]
+                elif version >= LEASED:
+                    version, has_detached = version - LEASED, True
+                record = pack_head(created, revision + 1, version + 1) + value
+                growth = len(record) - len(old)
+            if growth > 0 and state_bytes + growth > limit:
+                results.append(NO_SPACE)
+                continue
+            revision += 1
+            state_bytes += growth
+            if value is None:
+                records.delete(key)
+                deletes += 1
+            else:
+                records.put(key, record)
+            if old is None or value is None:
+                self._key_count += 1 if old is None else -1
+                self.index.changed.append(key)
+            history.new_keys.append(key)
+            history.new_records.append(record)
+            history.new_previous.append(old)
+            results.append(result)
+        if changes := revision - self.revision:
+            self.revision, self.state_bytes = revision, state_bytes
+            self._settle(changes, deletes, has_detached)
         return results
+
+    def _settle(self, changes: int, deletes: int, has_detached: bool) -> None:
+        """Update the counts, the leases and the indexes for so many last changes of the history."""
+        history = self.history
+        history.size += size_of_changes(history.new_previous[-changes:])
+        self.activity.puts += changes - deletes
+        self.activity.deletes += deletes
+        if has_detached or IN_QUEUES in b"".join(history.new_keys[-changes:]):
+            for key, record, old in history.changes(len(history) - changes):
+                if old and lease_of(old) != lease_of(record):
+                    self.leases.detach(lease_of(old), key)
+                self._update_indexes(key, old, record if version_of(record) else None)
 
     # ---- writes by requests of etcd's API (etcd/requests.py), and by operations.py -----------------------------------
 

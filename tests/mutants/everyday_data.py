@@ -62,7 +62,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "a plain write to a queue's key leaves its index stale",
-        (Patch("state/store.py", "Store.execute", "if has_detached or IN_QUEUES", "if has_detached and IN_QUEUES"),),
+        (Patch("state/store.py", "Store._settle", "if has_detached or IN_QUEUES", "if has_detached and IN_QUEUES"),),
         _TEST_WORKERS,
     ),
     Mutant(
@@ -72,7 +72,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "an increment removes the time to live",
-        (Patch("state/store.py", "Store.execute", "LEASED and not keeps_lease", "LEASED"),),
+        (Patch("state/store.py", "Store.execute", "OPERATIONS[code].keeps_lease", "False"),),
         _TEST_DATA,
     ),
     Mutant(

@@ -64,7 +64,7 @@ SNAPSHOTS = [
     ),
     _mutant(
         "a write during the merge after a save is lost",
-        ("state/store.py", "Store.execute", "part is half_merged", "False"),
+        (_RECORDS, "CopyOnWriteDict.put", "on_top is self.half_merged", "False"),
         _STATE,
     ),
     _mutant(
@@ -79,7 +79,7 @@ SNAPSHOTS = [
     ),
     _mutant(
         "a key that was deleted during a save still counts as present",
-        ("state/store.py", "Store.execute", "old or None", "old"),
+        (_RECORDS, "CopyOnWriteDict.get", "record or None", "record"),
         _STATE,
     ),
     _mutant(

@@ -138,18 +138,18 @@ STATE = [
     ),
     one_change(
         "a write that changes nothing takes a revision",
-        *("state/store.py", "Store.execute", "if result.status is not _DONE:"),
-        "revision += result.status is Status.NOT_DONE\nif result.status is not _DONE:",
+        *("state/store.py", "Store.execute", "if result.status is not _DONE"),
+        "revision += result.status is Status.NOT_DONE\nif result.status is not _DONE",
         _TESTS,
     ),
     one_change(
         "the limit on the state is one byte too high",
-        *("state/store.py", "Store.execute", "if grown > limit:", "if grown > limit + 1:"),
+        *("state/store.py", "Store.execute", "growth > limit", "growth > limit + (old is None)"),
         _TESTS,
     ),
     one_change(
         "the limit on the state is one byte too high for an existing key",
-        *("state/store.py", "Store.execute", "state_bytes < grown > limit", "state_bytes < grown > limit + 1"),
+        *("state/store.py", "Store.execute", "growth > limit", "growth > limit + (old is not None)"),
         _TESTS,
     ),
     one_change(
@@ -159,17 +159,17 @@ STATE = [
     ),
     one_change(
         "a write that makes a value smaller is refused at the limit on the state",
-        *("state/store.py", "Store.execute", "state_bytes < grown > limit", "grown > limit"),
+        *("state/store.py", "Store.execute", "growth > 0 and ", ""),
         _TESTS,
     ),
     one_change(
         "only the last write of a batch counts towards the limit on the state",
-        *("state/store.py", "Store.execute", "state_bytes = grown", "pass"),
+        *("state/store.py", "Store.execute", "state_bytes += growth", "pass"),
         _TESTS,
     ),
     one_change(
         "a deleted key still counts towards the limit on the state",
-        *("state/store.py", "Store.execute", "state_bytes -= _size(key, old)", "pass"),
+        *("state/store.py", "Store.execute", "-_size(key, old)", "0"),
         _TESTS,
     ),
     one_change(

@@ -1,12 +1,15 @@
 """What each operation does to the keys, and the limit on their size."""
 
+import itertools
 import threading
 
 import pytest
 
 from raftkv.api.native.key_lists import keys_with_prefix
+from raftkv.protocol.operations import Code
 from raftkv.state.machine import StateMachine
-from raftkv.state.store import KEY_OVERHEAD_BYTES
+from raftkv.state.record import lease_of
+from raftkv.state.store import KEY_OVERHEAD_BYTES, Store
 from tests.support.machines import Record, record_of
 from tests.support.state_driver import (
     DONE,
@@ -34,6 +37,33 @@ def test_set_writes_and_overwrites(driver):
     assert driver.machine.get(b"k") == b"2"
     assert driver.machine.get(b"empty") == b""
     assert driver.machine.get(b"missing") is None
+
+
+@pytest.mark.parametrize("lease", [0, 7])
+def test_batch_has_the_outcome_of_puts_and_deletes(lease):
+    def outcome(store):
+        counts = len(store), store.revision, store.state_bytes, store.activity.puts, store.activity.deletes
+        indexes = store.leases[7].keys, store.tickets.of(b"lock"), store.index.changed
+        return counts, indexes, store.find(key), store.history.size, [*store.history.changes(0)]
+
+    key = b"lock/7"
+    for codes in itertools.product([Code.SET, Code.INCREMENT, Code.DELETE], repeat=3):
+        batched, single = Store(), Store()
+        for store in batched, single:
+            store.grant(7, 60)
+            store.put(key, b"1", lease, 1)
+            store.revision = 1
+        batched.execute([(code, key, b"99", b"", 0) for code in codes])
+        for code in codes:
+            old, revision = single.find(key), single.revision + 1
+            if code is Code.INCREMENT and old:
+                single.put(key, b"%d" % (int(single.get(key)) + 99), lease_of(old), revision)
+            elif code is not Code.DELETE:
+                single.put(key, b"99", 0, revision)
+            elif old:
+                single.delete(key, old, revision)
+            single.revision = single.history.last_revision
+        assert outcome(batched) == outcome(single), codes
 
 
 def test_delete_reports_whether_the_key_existed(driver):
