@@ -37,7 +37,7 @@ from raftkv.raft.tracker.own_delays import Delay
 from raftkv.raft.types import Entry, HardState, LogPosition, Proposal, SnapshotMeta
 
 _VOTERS_SYNC: Final = 1.5
-"""The time that a candidate allows for the voters' syncs, as a multiple of its own: equal disks vary."""
+"""The time that a candidate allows for the voters' syncs, as a multiple of its own: sync times vary."""
 
 
 @dataclass(slots=True)
