@@ -12,6 +12,7 @@ from __future__ import annotations
 
 # Import only what is fast to import (not pathlib or typing): until this module has run, Ctrl-C still prints a
 # traceback.
+import gc
 import os
 import signal
 import sys
@@ -151,6 +152,8 @@ def prepare(program: str) -> None:
     is_node = name in ("raft_node.py", "raftkv-node", "raftkv-etcd")
     if is_node or name in ("admin.py", "storage.py"):
         require_posix()
+    if is_node:
+        gc.set_threshold(200_000)  # imports leave little garbage; a node that has started sets its own threshold
     for number in STOP_SIGNALS if is_node else signals("SIGINT"):
         if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):  # not if the shell ignores it
             signal.signal(number, _end_node if is_node else _end)

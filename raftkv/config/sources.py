@@ -9,7 +9,6 @@ service named raftkv: these are ignored.
 from __future__ import annotations
 
 import configparser
-import difflib
 import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -150,5 +149,7 @@ def _parse(key: str, written: str) -> Any:
 
 def _suggestion(key: str, names: Collection[str], prefix: str = "") -> str:
     """The end of a message, with the known key that is most likely meant; empty if there is none like it."""
+    import difflib  # here, because only a mistake needs it
+
     near = difflib.get_close_matches(key.upper(), [name.upper() for name in names], n=1, cutoff=0.65)
     return f": do you mean {prefix}{near[0]}?" if near else ""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from statistics import median
 from typing import Final
 
 from raftkv.raft.tracker.timeout import MARGIN, MAX_GROWTH
@@ -58,7 +57,8 @@ class LinkEstimate:
 
     def add_round_trip(self, seconds: float) -> None:
         self._round_trips.append(seconds)
-        self.round_trip = median(self._round_trips)
+        times, middle = sorted(self._round_trips), len(self._round_trips) // 2
+        self.round_trip = (times[middle] + times[-1 - middle]) / 2  # importing `statistics` would slow the start
 
     def add_request(self, size: int, sent_at: float, previous_reply_at: float, now: float) -> None:
         """Record the reply to a request of `size` bytes."""

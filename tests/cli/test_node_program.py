@@ -200,8 +200,10 @@ def test_address_that_other_machines_can_not_reach_gives_a_warning(address, host
     assert all(words in line for words, line in zip(said, found, strict=True))
 
 
-def test_node_starts_without_the_imports_of_the_client_library():
-    program = "import sys, raft_node; print({'asyncio', 'raftkv.client.client'} & {*sys.modules})"
+def test_node_starts_without_the_imports_that_only_clients_pages_or_mistakes_need():
+    unneeded = {"asyncio", "cryptography", "difflib", "grpc", "html", "http.client", "rich", "statistics", "yaml"}
+    unneeded |= {"raftkv.client.client", "raftkv.doctor", "raftkv.view.document"}
+    program = f"import sys; had = {{*sys.modules}}; import raft_node; print({unneeded} & {{*sys.modules}} - had)"
     assert subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True) == "set()\n"
 
 

@@ -45,6 +45,8 @@ class Metrics:
         self._tallies = tallies
         self._of_node = of_node
         self._certificates = DiskReading(lambda: [_of_certificates(certificates)])
+        if certificates:
+            self._certificates.collect()  # now, or the event loop would wait for the import of cryptography
         self._call_times: dict[str, Durations] = {}
         """Path of a unary method -> how long some of its calls took."""
         self.health_checks = HealthChecks()

@@ -20,7 +20,6 @@ from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.member_calls import call_member
 from raftkv.server.server import Server
-from raftkv.view.document import document, security_headers
 from raftkv.view.observer import Observer, parse_query
 from raftkv.wire import raft_pb2 as wire
 
@@ -31,7 +30,7 @@ _LEADER_S: Final = 2.0
 
 class Observation:
     def __init__(self, server: Server, diagnose: Callable[[], Future[dict[str, Any]]]) -> None:
-        """`diagnose` begins the checks of DOCTOR, whose report is JSON."""
+        """`diagnose` begins the checks of DOCTOR, whose report is JSON. Its first call imports them."""
         self._host = server.host
         self._callers = server.callers
         self._run_in_background = server.run_in_background
@@ -47,8 +46,11 @@ class Observation:
         }
 
     def _show_page(self, _: HttpRequest, response: Response) -> None:
-        page, headers = _page(self._host.membership.me)
-        response.respond(200, page, "text/html; charset=utf-8", headers)
+        def respond() -> None:
+            page, headers = _page(self._host.membership.me)
+            response.respond(200, page, "text/html; charset=utf-8", headers)
+
+        self._run_in_background(respond)  # the first time, it imports modules and reads files
 
     def _admit(self, request: HttpRequest, response: Response) -> Caller | None:
         """While authentication is enabled, the client must log in as a user, as for the RPC `Status`. Returns None if
@@ -66,7 +68,7 @@ class Observation:
             response.respond(503 if error else 200, json.dumps(content).encode(), headers=_NOT_KEPT)
 
         if self._admit(request, response):
-            self._diagnose().add_done_callback(respond)
+            self._run_in_background(lambda: self._diagnose().add_done_callback(respond))
 
     def _show_moment(self, request: HttpRequest, response: Response) -> None:
         if not self._admit(request, response):
@@ -122,5 +124,7 @@ def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:
 
 @cache
 def _page(node: int) -> tuple[bytes, tuple[tuple[str, str], ...]]:
+    from raftkv.view.document import document, security_headers  # here, because most nodes never show their page
+
     html = document("node", data={"node": node}, title=f"raftkv node {node}")
     return html.encode(), tuple(security_headers(html).items())
