@@ -17,7 +17,6 @@ import math
 import os
 import random
 import threading
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -28,14 +27,14 @@ from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.compiling import mypyc_attr
 from raftkv.config import NodeConfig
-from raftkv.node import clock, measurements
+from raftkv.node import clock, measurements, start_and_stop
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.measurements import RoundDelays, examine
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
-from raftkv.node.settings import core_config, full_settings, sending_limits, service_limits, snapshot_policy
+from raftkv.node.settings import SettingsProposer, core_config, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
 from raftkv.peers import belonging, status_poll
 from raftkv.peers.cluster_identity import ClusterIdentity
@@ -48,37 +47,32 @@ from raftkv.peers.snapshot_protocol import IncomingSnapshot
 from raftkv.peers.snapshot_receiver import SnapshotReceiver
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.protocol.cluster_ids import etcd_id_of
-from raftkv.protocol.versions import STATE_VERSION, cluster_supports, version_of_operations
+from raftkv.protocol.versions import cluster_supports, version_of_operations
 from raftkv.raft.log import Diverged
 from raftkv.raft.member import Follower, Leader
 from raftkv.raft.messages import AppendEntries, InstallSnapshot, Message, Reply, RequestVote, TimeoutNow
-from raftkv.raft.types import Configuration, EntryKind, Proposal, SnapshotMeta
+from raftkv.raft.types import Configuration, SnapshotMeta
 from raftkv.replica.commit_times import CommitTimes
 from raftkv.replica.inputs import (
     Input,
     LocalQuery,
-    NotTransferred,
     Paused,
     Reachable,
     SnapshotRequest,
-    TransferOutcome,
-    Transferred,
-    TransferRequest,
     Unreachable,
-    Write,
+    Wake,
     respond_not_leader,
 )
 from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.rpc.channel import SentTogether
-from raftkv.server.host import BlockingCaller, Counts, Slot
+from raftkv.server.host import BlockingCaller, Counts
 from raftkv.server.server import TICK_S, Server
 from raftkv.server.states import State
 from raftkv.state.hooks import NO_HOOKS, Hooks, SessionObserver
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import let_others_run
 from raftkv.state.sorting import replay
-from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.storage.interface import LogStorage, SnapshotReader
 from raftkv.view.member_view import encode_view
 from raftkv.view.recorder import Recorder
@@ -90,10 +84,6 @@ Fail = Callable[[BaseException], None]
 
 STOP_GRACE: Final = 1.0
 """When the node stops, calls in flight have this many seconds to succeed."""
-_TRANSFER_PAUSE: Final = 0.05
-"""Seconds between two attempts to transfer the leadership."""
-_REPAIR_WAIT: Final = 1.5
-"""For how many seconds a new member's start waits for its vote, after the leader must have tried to reach it."""
 _LISTEN_MARGIN: Final = 0.5
 """For so many seconds more than a leader pauses between two attempts, an empty founder listens for one."""
 _LONG_ROUND: Final = 0.02
@@ -105,8 +95,6 @@ _VERY_LONG_ROUND: Final = 1.0
 _GRACE_PERIOD: Final = 1.0
 """Once a round has taken so many seconds, no call times out until so many seconds after its last pause. The round makes
 progress, unlike one that waits for a disk, and its callers should learn the outcome."""
-_MISDIRECTED_INTERVAL: Final = 60.0
-"""Seconds before the same refusal of the same peer is logged again."""
 
 
 def _show_nothing(done: int, total: int) -> None: ...
@@ -137,87 +125,71 @@ class NodeRuntime:
         command line says of the cluster. `listens`: if it is empty and misses a founder, it first listens for a
         cluster."""
         self.now: Callable[[], float] = clock.now
-        self._has_started = False
-        self._round_began_at = self._grace_period_end = 0.0
+        self._config, self._storage, self._listener, self._fail, self._others = config, storage, listener, fail, others
+        self._has_started, self._stopping = False, threading.Event()
+        self._round_began_at = self._grace_period_end = self._ping_at = self._poll_at = 0.0
         self._pause_at = math.inf
         """From when on the current round of the replica pauses for heartbeats."""
-        hooks = Hooks(self._heartbeat_during_apply, self._before_compaction, self._auth_changed, self._session_observer)
-        machine = recover(storage, progress, hooks)
-        identity = storage.identity
-        self._config = config
-        self._others = others
-        self._was_empty = not storage.last_index()
-        self._fail = fail
-        self._storage = storage
-        self._listener = listener
-        self._misdirected: dict[int, tuple[str, float]] = {}
-        """Id of a peer whose requests were refused -> the reason that was logged last, and when. Id 0 stands for all
-        senders that claimed an id that no member has."""
-        self._snapshot_thread = SnapshotThread(storage, self.submit, fail)
-        self._commit_times, self._delays = CommitTimes(), RoundDelays()
-        self._replica = Replica(
-            Configuration(frozenset(identity.members), addresses=identity.members),
-            identity.member_id,
-            core_config(config, os.urandom(16)),
-            storage,
-            machine,
-            random.Random(os.urandom(16)),
-            self.now(),
-            self._count_and_send,
-            log.info,
-            snapshot_policy(config),
-            self._snapshot_thread,
-            lambda: self._checks.comparison.index_reached(),
-            lambda: self._checks.comparison.state_replaced(),
-        )
+        self._build_replica(progress)
         if is_new and isinstance(role := self._replica.raft.role, Follower):
             role.election_deadline = self.now()
+        self._build_server()
+        self._build_peers(is_placed, state, listens)
+
+    def _build_replica(self, progress: Callable[[int, int], None]) -> None:
+        storage = self._storage
+        hooks = Hooks(self._heartbeat_during_apply, self._before_compaction, self._auth_changed, self._session_observer)
+        machine = recover(storage, progress, hooks)
+        self._was_empty = not storage.last_index()
+        self._snapshot_thread = SnapshotThread(storage, self.submit, self._fail)
+        self._replica: Replica = Replica(
+            configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
+            me=storage.identity.member_id,
+            config=core_config(self._config, os.urandom(16)),
+            storage=storage,
+            machine=machine,
+            rng=random.Random(os.urandom(16)),
+            now=self.now(),
+            send=self._count_and_send,
+            note=log.info,
+            policy=snapshot_policy(self._config),
+            saver=self._snapshot_thread,
+            index_reached=lambda: self._checks.comparison.index_reached(),
+            state_replaced=lambda: self._checks.comparison.state_replaced(),
+        )
+        self._recorder, self._commit_times, self._delays = Recorder(self._replica), CommitTimes(), RoundDelays()
         self.deadline, self.status, self.leads = self._replica.deadline, self._replica.status, self._replica.leads
         self.lacks_space_for = self._replica.lacks_space_for
         self.read_under_lease = partial(self._replica.read_under_lease, clock=self.now)
-        self._recorder = Recorder(self._replica)
-        self._replica_lock: ReplicaLock[Input] = ReplicaLock(self, self.now, fail)
+        self._replica_lock: ReplicaLock[Input] = ReplicaLock(self, self.now, self._fail)
         self.delegate, self.enqueue = self._replica_lock.delegate, self._replica_lock.enqueue
         self.is_batching = self._replica_lock.is_batching
-        self._receiver = SnapshotReceiver(
-            self, IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True)), log.info
-        )
-        self.server = Server(
-            self,
-            service_limits(config),
-            config.election_timeout,
-            listener.run_call,
-            listener.needs_proof,
-            own_profile(config),
-        )
+
+    def _build_server(self) -> None:
+        config, storage, listener = self._config, self._storage, self._listener
+        incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
+        self._receiver = SnapshotReceiver(self, incoming, log.info)
+        limits, profile = service_limits(config), own_profile(config)
+        self.server = Server(self, limits, config.election_timeout, listener.run_call, listener.needs_proof, profile)
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
-        self._limits = sending_limits(config)
-        self._ping_at = 0.0
-        self._snapshots = SnapshotSenders(self, config.peer_timeout, log.info, fail)
-        self._space = DiskReading(lambda: measurements.of_space(self._storage))
+        self._space = DiskReading(lambda: measurements.of_space(storage))
         self.apis = Apis(config, self.server, listener, self._peer_calls, self._measure)
-        self._stopping = threading.Event()
-        self._full_settings = full_settings(config, identity.cluster_id or bytes(16))
-        self._proposing: BlockingCaller | None = None
-        """Gets the outcome of the last settings that were proposed."""
-        self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, fail)
+        self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
         self.compare_state = self._checks.respond
+        self._settings = SettingsProposer(self, config, storage.identity.cluster_id)
+
+    def _build_peers(self, is_placed: bool, state: belonging.State, listens: bool) -> None:
+        config, storage, raft, tls = self._config, self._storage, self._replica.raft, self._listener.member_tls
+        self._snapshots = SnapshotSenders(self, config.peer_timeout, log.info, self._fail)
+        listens_apart = bool(config.listen)
         self._peers = PeerRegistry(
-            storage,
-            self._replica.raft,
-            self._connect,
-            self._announce,
-            is_placed,
-            listens_apart=bool(config.listen),
-            tls=listener.member_tls,
-            transport=config.transport,
+            storage, raft, self._connect, self._announce, is_placed, listens_apart, tls, config.transport
         )
-        self.member_addresses = MemberAddresses(lambda: self.membership, self.status, others)
+        self.member_addresses = MemberAddresses(lambda: self.membership, self.status, self._others)
         self._learn_cluster()
         listen_s = max(config.peer_backoff, PING_INTERVAL_S) + _LISTEN_MARGIN if listens else 0.0
-        self._cluster = ClusterIdentity(storage, self._replica.raft, self._peers, state, listen_s)
+        self._cluster = ClusterIdentity(storage, raft, self._peers, state, listen_s)
         self._poll = status_poll.StatusPoll(2 * config.peer_timeout, self._on_peer_status)
-        self._poll_at = 0.0
 
     def start(self) -> None:
         """Begin to serve calls and to take part in the cluster."""
@@ -226,7 +198,7 @@ class NodeRuntime:
         if self._replica.raft.configuration.voters == {self.member_id}:
             # The only voter elects itself in its first round. A request before that would be forwarded to the node's
             # advertised address, where it need not listen: launchers of etcd change only the port at which it listens.
-            self.submit(LocalQuery(lambda _: None, BlockingCaller()))
+            self.submit(Wake())
         self.apis.start()
         self._replica_lock.start()
         self.server.start()
@@ -237,51 +209,15 @@ class NodeRuntime:
         self._checks.start()
 
     def await_vote(self) -> None:
-        """If this voter has an empty directory and its cluster runs, wait a little until the leader has given it its
-        vote. Otherwise an operator could take the node for ready, and stop a member that the cluster still needs."""
-        raft, began = self._replica.raft, time.monotonic()
-        while self._was_empty and (waited := time.monotonic() - began) < self._config.peer_backoff + _REPAIR_WAIT:
-            configuration = raft.configuration
-            # If there has been an election, the responses to this member's first requests have its term.
-            is_first = not raft.current_term and not raft.knows_cluster and waited > self._config.heartbeat_interval
-            is_needed = raft.id not in configuration.learners and len(configuration.voters) != 1
-            is_ready = raft.log.last_index and raft.has_vote and self.server.admission.state is not State.CATCHING_UP
-            if is_first or not is_needed or is_ready:
-                return
-            time.sleep(0.01)
-        if self._was_empty and raft.knows_cluster and not self._cluster.warnings:
-            others = ", ".join(str(member) for member in sorted(self.membership.addresses) if member != raft.id)
-            advice = "; the other members elect one without it, so start those that are down"
-            advice += f" (of nodes {others})" if others else ""
-            advice += '; if a majority has lost its data, see "Loss of a majority" in the manual'
-            log.warning(
-                "has an empty data directory, and no vote until a leader has brought it up to date%s",
-                "" if raft.leader_id else advice,
-            )
+        if self._was_empty:
+            start_and_stop.await_vote(self._replica.raft, self._config, self.server, self._cluster)
 
     def decline_leadership(self) -> None:
         """From now on, do not take over from a leader that stops, since this node is about to stop too."""
         self._peer_calls.is_stopping = True
 
     def hand_over(self) -> bool:
-        """If this node leads, transfer the leadership, so that the cluster need not wait for an election timeout when
-        this node stops. Returns whether another member has taken over. Takes at most the time of two transfers."""
-        raft = self._replica.raft
-        timeout = raft.election_timeout + max(map(raft.allowance_for, raft.configuration.voters), default=0.0)
-        began = time.monotonic()
-        while self._peers.senders and (seconds := began + 2 * timeout - time.monotonic()) > 0:
-            slot = Slot[TransferOutcome]()
-            self.submit(TransferRequest(0, slot.respond))
-            outcome = slot.wait(seconds)
-            if isinstance(outcome, Transferred):
-                log.info("has handed over to node %d", outcome.leader_id)
-                return True
-            if not isinstance(outcome, NotTransferred):
-                return False
-            if outcome.was_refused and time.monotonic() > began + 2 * self._config.election_timeout:
-                return False  # the others have stopped too, and a lengthened timeout must not delay this stop
-            time.sleep(_TRANSFER_PAUSE)
-        return False
+        return start_and_stop.hand_over(self._replica.raft, self._config, self._peers, self.submit)
 
     def responds(self, seconds: float) -> bool:
         """Whether all threads that read connections respond, and the replica responds to a query. Takes at most
@@ -380,26 +316,8 @@ class NodeRuntime:
         return encode_view(self._replica, self._recorder, address, self.now(), request)
 
     def propose_settings(self) -> None:
-        """Propose the limits of the history, which etcd's API needs. Record this program's version of the state machine
-        once all members have reported it."""
-        settings = self._full_settings
-        limits = settings.max_history_changes, settings.max_history_bytes
-        replica = self._replica
-        if self._proposing is not None and self._proposing.wait(0) is None:
-            return
-        self._proposing = None
-        if not replica.raft.is_serving:
-            return
-        upgraded = [peer for peer, version in self._peers.reported_versions().items() if version >= STATE_VERSION]
-        are_all_upgraded = self.membership.addresses.keys() <= {self.member_id, *upgraded}
-        if replica.machine.cluster_version < STATE_VERSION and are_all_upgraded:
-            self._propose(encode_version(STATE_VERSION))
-        if replica.machine.history_limits != limits:
-            self._propose(encode_settings(settings))
-
-    def _propose(self, settings: bytes) -> None:
-        self._proposing = BlockingCaller()
-        self.submit(Write(Proposal(EntryKind.SETTINGS, settings), self._proposing))
+        if self._replica.raft.is_serving:
+            self._settings.propose(self._peers.reported_versions())
 
     @property
     def member_id(self) -> int:
@@ -446,16 +364,8 @@ class NodeRuntime:
         self._cluster.pinged(request, is_admitted)
 
     def note_misdirected(self, claimed_id: int, where: str, why: str) -> None:
-        """Log the refusal of a peer's request, but not each time."""
         self._cluster.refused(claimed_id)
-        is_known = claimed_id in self.membership.addresses
-        key = claimed_id if is_known else 0
-        last_reason, when = self._misdirected.get(key, ("", float("-inf")))
-        # All unknown senders share a key, and each has a reason of its own. If they took turns, logging each new reason
-        # would fill the log.
-        if (is_known and why != last_reason) or self.now() - when > _MISDIRECTED_INTERVAL:
-            self._misdirected[key] = why, self.now()
-            log.warning("refuses node %d at %s: %s", claimed_id, where, why)
+        self._cluster.log_refusal(claimed_id, where, why, self.now())
 
     # ---- with the replica's lock held (replica_lock.InputProcessor) --------------------------------------------------
 
@@ -530,7 +440,7 @@ class NodeRuntime:
         return PeerSender(
             peer,
             membership,
-            self._limits,
+            sending_limits(self._config),
             self.now,
             self._replied,
             self.unreachable,
@@ -576,7 +486,7 @@ class NodeRuntime:
     def _on_peer_status(self, peer: int, status: wire.StatusReply | None) -> None:
         self._cluster.on_status(peer, status)
         if status is not None:
-            self.delegate(LocalQuery(lambda _: None, BlockingCaller()))  # begins a round
+            self.delegate(Wake())
 
     def _announce(self, members: list[wire.Member]) -> None:
         if self._has_started:

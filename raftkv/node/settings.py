@@ -1,4 +1,4 @@
-"""Derives the configuration of each part of a node from the settings that `raftkv.config` reads."""
+"""Derives the configuration of each part of a node from its settings, and proposes those that all members share."""
 
 from __future__ import annotations
 
@@ -10,11 +10,14 @@ from raftkv.config import NodeConfig
 from raftkv.peers.sender import SendingLimits
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.endpoints import parse_endpoints
-from raftkv.raft.types import Config
+from raftkv.protocol.versions import STATE_VERSION
+from raftkv.raft.types import Config, EntryKind, Proposal
+from raftkv.replica.inputs import Write
 from raftkv.replica.snapshots import SnapshotPolicy
+from raftkv.server.host import BlockingCaller, Host
 from raftkv.server.limits import ServiceLimits
 from raftkv.server.member_rules import MemberRules
-from raftkv.state.term_settings import TermSettings, encode_settings
+from raftkv.state.term_settings import TermSettings, encode_settings, encode_version
 
 _ENTRY_OVERHEAD: Final = 10
 """The highest ratio of an entry's size on the wire to its payload. The shortest payload has 5 bytes, and such an entry
@@ -32,6 +35,30 @@ def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
         config.max_history_revisions,
         config.max_history_bytes,
     )
+
+
+class SettingsProposer:
+    def __init__(self, host: Host, config: NodeConfig, cluster_id: bytes) -> None:
+        self._host = host
+        self._settings = full_settings(config, cluster_id or bytes(16))
+        self._last_proposal: BlockingCaller | None = None
+
+    def propose(self, peer_versions: dict[int, int]) -> None:
+        """On the leader: propose the limits of the history, which etcd's API needs. Record this program's version of
+        the state machine once all members have reported it."""
+        if self._last_proposal is not None and self._last_proposal.wait(0) is None:
+            return
+        self._last_proposal = None
+        machine, membership, settings = self._host.state, self._host.membership, self._settings
+        upgraded = [peer for peer, version in peer_versions.items() if version >= STATE_VERSION]
+        if machine.cluster_version < STATE_VERSION and membership.addresses.keys() <= {membership.me, *upgraded}:
+            self._submit(encode_version(STATE_VERSION))
+        if machine.history_limits != (settings.max_history_changes, settings.max_history_bytes):
+            self._submit(encode_settings(settings))
+
+    def _submit(self, payload: bytes) -> None:
+        self._last_proposal = BlockingCaller()
+        self._host.submit(Write(Proposal(EntryKind.SETTINGS, payload), self._last_proposal))
 
 
 def core_config(config: NodeConfig, nonce: bytes) -> Config:

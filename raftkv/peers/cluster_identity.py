@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from raftkv.peers.belonging import Action, EmptyMember, State, check_peer, is_related
 from raftkv.peers.conversion import WireRequest
@@ -27,6 +28,9 @@ from raftkv.storage.interface import Identity, LogStorage
 from raftkv.wire import raft_pb2 as wire
 
 log = logging.getLogger("raftkv")
+
+_REFUSAL_INTERVAL_S: Final = 60.0
+"""The time before the same refusal of the same peer is logged again."""
 
 
 class ClusterIdentity:
@@ -51,6 +55,8 @@ class ClusterIdentity:
         self._rivals: dict[int, str] = {}
         """Peer of another cluster -> the error that says so."""
         self._logged: dict[int, str] = {}
+        self._refusals: dict[int, tuple[str, float]] = {}
+        """Peer -> the reason for a refusal that was logged last, and when. 0 stands for all ids that no member has."""
         self._former_peers = {-number: each for number, each in enumerate(storage.identity.former_peers, 1)}
         """They are no members, so they have negative ids."""
         self.action = Action.SERVE
@@ -96,6 +102,14 @@ class ClusterIdentity:
     def refused(self, sender: int) -> None:
         if sender in self._peers.membership.addresses:
             self._suspects.add(sender)
+
+    def log_refusal(self, sender: int, where: str, why: str, now: float) -> None:
+        peer = sender if sender in self._peers.membership.addresses else 0
+        last_reason, when = self._refusals.get(peer, ("", float("-inf")))
+        # Each unknown sender has a reason of its own. If they took turns, logging each new reason would fill the log.
+        if (peer and why != last_reason) or now - when > _REFUSAL_INTERVAL_S:
+            self._refusals[peer] = why, now
+            log.warning("refuses node %d at %s: %s", sender, where, why)
 
     def pinged(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
         """A member that was added later may send nothing else, and this one has no address at which to ask it."""

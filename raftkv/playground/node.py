@@ -18,8 +18,7 @@ from raftkv.raft.member import Candidate, Follower, Leader, Role
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Message
 from raftkv.raft.tracker.timeout import AdaptiveTimeout
 from raftkv.raft.types import ORIGIN, Entry, EntryKind
-from raftkv.replica.inputs import Input, LocalQuery
-from raftkv.server.host import BlockingCaller
+from raftkv.replica.inputs import Input, Wake
 from raftkv.state.text_commands import parse_text
 from raftkv.testing.node import Links, run
 from raftkv.wire.raft_pb2 import ViewRequest
@@ -108,13 +107,9 @@ class ControlledNode(NodeRuntime):
     def _delay(self, message: AppendEntries | AppendEntriesReply) -> None:
         seconds = _TRAVEL * self._replica.raft.config.heartbeat_interval
         self._travelling.append((self.now() + seconds, message))
-        timer = threading.Timer(seconds, self.wake)
+        timer = threading.Timer(seconds, self.submit, [Wake()])
         timer.daemon = True
         timer.start()
-
-    def wake(self) -> None:
-        """Have `run_round` called."""
-        self.submit(LocalQuery(lambda _: None, BlockingCaller()))
 
     def _label_entries(self) -> None:
         log = self._replica.raft.log
@@ -187,7 +182,7 @@ class Controls(Links):
         if node := ControlledNode.running:
             for peer in {*before.starved} - {*ControlledNode.faults.starved}:
                 node.unreachable(peer)  # so a leader sends again what was lost, without waiting for a timeout
-            node.wake()  # to set the timer
+            node.submit(Wake())  # to set the timer
 
 
 if __name__ == "__main__":

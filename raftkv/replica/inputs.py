@@ -160,6 +160,10 @@ class Paused:
     seconds: float
 
 
+class Wake:
+    """Causes a round, and nothing else."""
+
+
 @dataclass(frozen=True, slots=True)
 class SnapshotReceived:
     """A leader's snapshot has arrived completely."""
@@ -195,6 +199,7 @@ Input = (
     | FollowerWaits
     | SeemsStopped
     | Paused
+    | Wake
     | SnapshotReceived
     | SnapshotRequest
     | SnapshotSaved

@@ -44,6 +44,7 @@ from raftkv.replica.inputs import (
     TransferRequest,
     Unknown,
     Unreachable,
+    Wake,
     Write,
     respond_not_leader,
 )
@@ -443,6 +444,7 @@ _PROCESSED_BY: Final[dict[type[Input], Callable[[Replica, Any, float], None]]] =
     FollowerWaits: lambda replica, item, now: replica.raft.follower_waits(item.peer, now),
     SeemsStopped: lambda replica, item, now: replica.raft.seems_stopped(item.peer, now),
     Paused: lambda replica, item, now: replica.raft.was_paused(item.seconds, now),
+    Wake: lambda replica, item, now: None,
     SnapshotReceived: Replica._process_snapshot,
     SnapshotRequest: lambda replica, item, now: replica._snapshots.request(item),
     SnapshotSaved: lambda replica, item, now: replica._snapshots.saved(item),

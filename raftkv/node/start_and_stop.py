@@ -1,0 +1,68 @@
+"""What a node waits for when it starts and before it stops, so that a rolling restart keeps the cluster available."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Final
+
+from raftkv.config import NodeConfig
+from raftkv.peers.cluster_identity import ClusterIdentity
+from raftkv.peers.registry import PeerRegistry
+from raftkv.raft.core import Raft
+from raftkv.replica.inputs import Input, NotTransferred, TransferOutcome, Transferred, TransferRequest
+from raftkv.server.host import Slot
+from raftkv.server.server import Server
+from raftkv.server.states import State
+
+log = logging.getLogger("raftkv")
+
+_TRANSFER_PAUSE: Final = 0.05
+"""Seconds between two attempts to transfer the leadership."""
+_REPAIR_WAIT: Final = 1.5
+"""For how many seconds a new member's start waits for its vote, after the leader must have tried to reach it."""
+
+
+def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterIdentity) -> None:
+    """For a voter with an empty directory: if its cluster runs, wait a little until the leader has given it its
+    vote. Otherwise an operator could take the node for ready, and stop a member that the cluster still needs."""
+    began = time.monotonic()
+    while (waited := time.monotonic() - began) < config.peer_backoff + _REPAIR_WAIT:
+        configuration = raft.configuration
+        # If there has been an election, the responses to this member's first requests have its term.
+        is_first = not raft.current_term and not raft.knows_cluster and waited > config.heartbeat_interval
+        is_needed = raft.id not in configuration.learners and len(configuration.voters) != 1
+        is_ready = raft.log.last_index and raft.has_vote and server.admission.state is not State.CATCHING_UP
+        if is_first or not is_needed or is_ready:
+            return
+        time.sleep(0.01)
+    if raft.knows_cluster and not cluster.warnings:
+        others = ", ".join(str(member) for member in sorted(server.host.membership.addresses) if member != raft.id)
+        advice = "; the other members elect one without it, so start those that are down"
+        advice += f" (of nodes {others})" if others else ""
+        advice += '; if a majority has lost its data, see "Loss of a majority" in the manual'
+        log.warning(
+            "has an empty data directory, and no vote until a leader has brought it up to date%s",
+            "" if raft.leader_id else advice,
+        )
+
+
+def hand_over(raft: Raft, config: NodeConfig, peers: PeerRegistry, submit: Callable[[Input], None]) -> bool:
+    """If this node leads, transfer the leadership, so that the cluster need not wait for an election timeout when
+    this node stops. Returns whether another member has taken over. Takes at most the time of two transfers."""
+    timeout = raft.election_timeout + max(map(raft.allowance_for, raft.configuration.voters), default=0.0)
+    began = time.monotonic()
+    while peers.senders and (seconds := began + 2 * timeout - time.monotonic()) > 0:
+        slot = Slot[TransferOutcome]()
+        submit(TransferRequest(0, slot.respond))
+        outcome = slot.wait(seconds)
+        if isinstance(outcome, Transferred):
+            log.info("has handed over to node %d", outcome.leader_id)
+            return True
+        if not isinstance(outcome, NotTransferred):
+            return False
+        if outcome.was_refused and time.monotonic() > began + 2 * config.election_timeout:
+            return False  # the others have stopped too, and a lengthened timeout must not delay this stop
+        time.sleep(_TRANSFER_PAUSE)
+    return False
