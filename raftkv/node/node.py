@@ -66,7 +66,7 @@ from raftkv.replica.inputs import (
 from raftkv.replica.replica import Replica
 from raftkv.replica.saving import load_snapshot
 from raftkv.rpc.channel import SentTogether
-from raftkv.server.host import BlockingCaller, Counts
+from raftkv.server.host import BlockingCaller
 from raftkv.server.server import TICK_S, Server
 from raftkv.server.states import State
 from raftkv.state.hooks import NO_HOOKS, Hooks, SessionObserver
@@ -288,10 +288,9 @@ class NodeRuntime:
         self.server.backend.flush()
         self._replica_lock.run_queued()
 
-    def count(self) -> Counts:
+    def database_bytes(self) -> int:
         machine = self._replica.machine
-        size = machine.state_bytes + (machine.history.size if self._config.db_size_with_history else 0)
-        return Counts(len(machine), machine.revision, machine.state_bytes, machine.max_state_bytes, size)
+        return machine.state_bytes + (machine.history.size if self._config.db_size_with_history else 0)
 
     def _measure(self) -> list[Metric]:
         replica, senders = self._replica, self._peers.senders_in_use

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from raftkv.peers.conversion import WireRequest
 from raftkv.peers.membership import Membership
@@ -20,18 +20,6 @@ from raftkv.wire import raft_pb2 as wire
 Response = TypeVar("Response")
 RunInBackground = Callable[[Callable[[], None]], object]
 """Runs a function in another thread."""
-
-
-class Counts(NamedTuple):
-    """The size of the state, and its revision."""
-
-    keys: int
-    revision: int
-    state_bytes: int
-    quota_bytes: int
-    """The limit on `state_bytes`; 0: none."""
-    database_bytes: int
-    """What etcd's API and metrics report as the size of the database (DB_SIZE_WITH_HISTORY)."""
 
 
 class Host(Protocol):
@@ -93,7 +81,8 @@ class Host(Protocol):
 
     def status(self) -> ReplicaStatus: ...
 
-    def count(self) -> Counts: ...
+    def database_bytes(self) -> int:
+        """What etcd's API and metrics report as the size of the database (DB_SIZE_WITH_HISTORY)."""
 
     def examine(self) -> wire.Examination: ...
 

@@ -200,7 +200,7 @@ def test_all_concurrent_writes_get_a_response(steady: Members) -> None:
     leader = steady.elect(1)
     calls = [steady.begin(leader, f"SET k{i} v") for i in range(300)]
     assert all(call.result().success for call in calls)
-    assert leader.count().keys == 300
+    assert len(leader.state) == 300
     steady.wait_until_equal()
 
 

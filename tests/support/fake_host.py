@@ -43,7 +43,6 @@ from raftkv.rpc.counting.calls import Calls
 from raftkv.rpc.methods import Methods
 from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from raftkv.server.access.callers import Callers
-from raftkv.server.host import Counts
 from raftkv.server.limits import ServiceLimits
 from raftkv.server.server import Server
 from raftkv.state.hooks import Hooks
@@ -180,9 +179,8 @@ class FakeHost:
         voters = Configuration(frozenset(self.membership.addresses))
         return ReplicaStatus("leader", self.term, self.leader_id, 1, 1, 1, serving=True, configuration=voters)
 
-    def count(self) -> Counts:
-        machine = self.machine
-        return Counts(len(machine), machine.revision, machine.state_bytes, machine.max_state_bytes, machine.state_bytes)
+    def database_bytes(self) -> int:
+        return self.machine.state_bytes
 
     def lacks_space_for(self, operation: Operation) -> bool:
         return self.guesses_space and not self.machine.has_space_for(operation)

@@ -45,18 +45,18 @@ class Maintenance:
         self._in_background = in_background(server.run_in_background)
 
     def status(self, _: rpc.StatusRequest, caller: Caller, respond: Respond) -> None:
-        status, counts, me = self._host.status(), self._host.count(), self._host.member_id
-        configuration = status.configuration
+        status, machine, me = self._host.status(), self._host.state, self._host.member_id
+        configuration, size = status.configuration, max(self._host.database_bytes(), 1)
         errors = [] if status.leader_id else [failures.NO_LEADER.details]
         alarms = sorted(self._host.state.alarms.copy())  # this copy is atomic
         errors += [f"memberID:{member} alarm:{alarm_name(kind)} " for member, kind in alarms]
         respond(
             rpc.StatusResponse(
-                header=self._backend.header(counts.revision),
+                header=self._backend.header(machine.revision),
                 version=self._version,
-                dbSize=max(counts.database_bytes, 1),
-                dbSizeInUse=max(counts.database_bytes, 1),
-                dbSizeQuota=counts.quota_bytes,
+                dbSize=size,
+                dbSizeInUse=size,
+                dbSizeQuota=machine.max_state_bytes,
                 leader=status.leader_id,
                 raftIndex=status.commit_index,
                 raftTerm=status.term,

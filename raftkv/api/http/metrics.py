@@ -113,22 +113,22 @@ class Metrics:
         )
 
     def _of_state(self) -> Iterator[Metric]:
-        counts, machine = self._host.count(), self._host.state
-        yield gauge("raftkv_state_bytes", counts.state_bytes, "The size of all keys and values, with their overhead.")
+        database_bytes, machine = self._host.database_bytes(), self._host.state
+        yield gauge("raftkv_state_bytes", machine.state_bytes, "The size of all keys and values, with their overhead.")
         for name in "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes":
             size = "raftkv_state_bytes, plus raftkv_history_bytes if DB_SIZE_WITH_HISTORY is on, as in raftkv-etcd."
-            yield gauge(name, counts.database_bytes, size)
+            yield gauge(name, database_bytes, size)
         yield gauge(
             "etcd_server_quota_backend_bytes",
-            counts.quota_bytes,
+            machine.max_state_bytes,
             "The limit on the size of all keys and values (MAX_STATE_BYTES); 0: none.",
         )
         yield gauge(
-            "etcd_debugging_mvcc_current_revision", counts.revision + 1, "The revision, as etcd's API shows it."
+            "etcd_debugging_mvcc_current_revision", machine.revision + 1, "The revision, as etcd's API shows it."
         )
         compacted = max(machine.history.compacted + 1, 0)
         yield gauge("etcd_debugging_mvcc_compact_revision", compacted, "The revision of the last compaction; 0: none.")
-        yield untyped("etcd_debugging_mvcc_keys_total", counts.keys, "The number of keys.")
+        yield untyped("etcd_debugging_mvcc_keys_total", len(machine), "The number of keys.")
         history = self._server.retention.measure()
         yield gauge("raftkv_history_bytes", history.size, "The size of the history, as MAX_HISTORY_BYTES counts it.")
         yield gauge(

@@ -50,7 +50,7 @@ class ClusterCalls:
 
     def status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
         """Return the status of this member, and the cluster's members."""
-        status, membership, counts = self._host.status(), self._host.membership, self._host.count()
+        status, membership, machine = self._host.status(), self._host.membership, self._host.state
         members = members_to_wire(membership, status.configuration, status.wiped)
         return wire.StatusReply(
             id=membership.me,
@@ -63,16 +63,16 @@ class ClusterCalls:
             cluster_id=membership.cluster_id,
             members=members if claims_membership(call.request) else self._server.directory.for_clients(members),
             version=__version__,
-            keys=counts.keys,
-            revision=counts.revision,
+            keys=len(machine),
+            revision=machine.revision,
             serving=status.serving,
             lease_wait_ms=status.lease_wait_ms,
             log_time_ms=status.log_time_ms,
             log_syncs=status.log_syncs,
             first_log_index=status.first_log_index,
             snapshot_index=status.snapshot_index,
-            state_bytes=counts.state_bytes,
-            quota_bytes=counts.quota_bytes,
+            state_bytes=machine.state_bytes,
+            quota_bytes=machine.max_state_bytes,
             membership=status.membership_of(membership.me),
             members_digest=membership.digest,
             committed_members=sorted(status.committed_configuration[1].members),

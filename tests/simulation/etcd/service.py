@@ -30,7 +30,7 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Receiver
 from raftkv.rpc.errors import RpcError
 from raftkv.server import leader_link
-from raftkv.server.host import BlockingCaller, Counts
+from raftkv.server.host import BlockingCaller
 from raftkv.server.server import TICK_S, Server
 from raftkv.server.watches import hub
 from raftkv.state.machine import StateMachine
@@ -256,9 +256,8 @@ class Service:
     def status(self) -> ReplicaStatus:
         return self._replica.status()
 
-    def count(self) -> Counts:
-        machine = self._replica.machine
-        return Counts(len(machine), machine.revision, machine.state_bytes, machine.max_state_bytes, machine.state_bytes)
+    def database_bytes(self) -> int:
+        return self._replica.machine.state_bytes
 
     def lacks_space_for(self, operation: Any) -> bool:
         return False
