@@ -50,7 +50,17 @@ class Observation:
             page, headers = _page(self._host.membership.me)
             response.respond(200, page, "text/html; charset=utf-8", headers)
 
-        self._run_in_background(respond)  # the first time, it imports modules and reads files
+        self._respond_later(response, respond)  # the first time, it imports modules and reads files
+
+    def _respond_later(self, response: Response, work: Callable[[], None]) -> None:
+        def attempt() -> None:
+            try:
+                work()
+            except Exception:
+                response.session.abort()  # else the client would wait for ever
+                raise
+
+        self._run_in_background(attempt)
 
     def _admit(self, request: HttpRequest, response: Response) -> Caller | None:
         """While authentication is enabled, the client must log in as a user, as for the RPC `Status`. Returns None if
@@ -68,7 +78,7 @@ class Observation:
             response.respond(503 if error else 200, json.dumps(content).encode(), headers=_NOT_KEPT)
 
         if self._admit(request, response):
-            self._run_in_background(lambda: self._diagnose().add_done_callback(respond))
+            self._respond_later(response, lambda: self._diagnose().add_done_callback(respond))
 
     def _show_moment(self, request: HttpRequest, response: Response) -> None:
         if not self._admit(request, response):
@@ -83,7 +93,7 @@ class Observation:
             moment = self._observer.moment(*asked)
             response.respond(200, json.dumps(moment, separators=(",", ":")).encode(), headers=_NOT_KEPT)
 
-        self._run_in_background(respond)  # `moment` may wait for the other members
+        self._respond_later(response, respond)  # `moment` may wait for the other members
 
     def _show_queues(self, request: HttpRequest, response: Response) -> None:
         if (caller := self._admit(request, response)) is None:
@@ -97,7 +107,7 @@ class Observation:
                 response.respond(200, json.dumps(content, separators=(",", ":")).encode(), headers=_NOT_KEPT)
 
         def respond_later(outcome: object) -> None:
-            self._run_in_background(partial(respond, outcome))  # not under the replica's lock
+            self._respond_later(response, partial(respond, outcome))  # not under the replica's lock
 
         def count(status_of_leader: bytes = b"", _: RpcError | None = None) -> None:
             time_ms = wire.StatusReply.FromString(status_of_leader).log_time_ms

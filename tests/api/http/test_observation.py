@@ -6,9 +6,11 @@ import ssl
 import urllib.request
 from contextlib import closing
 from dataclasses import asdict
+from unittest import mock
 
 import pytest
 
+from raftkv.api.http.observation import Observation
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.testing import RaftCluster
 from raftkv.view.moment import ObservedMember
@@ -166,3 +168,11 @@ def test_data_of_the_page_have_no_keys_or_values(cluster):
     with cluster.client() as client:
         client.set("secret key", "secret value")
     assert all(b"secret" not in get(cluster.leader(), path)[1] for path in ("/raft.json", "/doctor.json"))
+
+
+def test_request_whose_work_fails_is_aborted():
+    server, response = mock.MagicMock(run_in_background=lambda work: work()), mock.Mock()
+    pages = Observation(server, mock.Mock(side_effect=RuntimeError("can't start new thread"))).pages
+    with pytest.raises(RuntimeError, match="new thread"):
+        pages["/doctor.json"](mock.MagicMock(), response)
+    response.session.abort.assert_called_once()
