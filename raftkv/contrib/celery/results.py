@@ -71,7 +71,7 @@ class Backend(KeyValueStoreBackend):
                 on_interval()
             if timeout is not None and waited >= timeout:
                 raise exceptions.TimeoutError("The operation timed out.")
-            time.sleep(min(interval, max(_POLL_S, waited / 10)))
+            time.sleep(min(interval, max(_POLL_S, waited / 10), interval if timeout is None else timeout - waited))
         if on_interval and meta["status"] != "SUCCESS":
             on_interval()  # raises the error of a failed parent, as with Redis, and not the ChordError that follows
         return meta
