@@ -48,6 +48,7 @@ class Ticket:
         self._value, self._is_shared = value, is_shared
         self._call: StoreCall | None = None
         """The last operation that may give the lease a key."""
+        self._backoff = Backoff()
 
     async def reach_front(self, waits: bool = True) -> bool:
         """Enter the queue, and wait until this ticket holds the lock. Returns False if the lease ends first, or,
@@ -103,7 +104,7 @@ class Ticket:
         except Error as error:
             if not self.is_behind.is_set():
                 raise
-            await self._store.outage.pause(error, Backoff())  # the ticket keeps its position while its lease lasts
+            await self._store.outage.pause(error, self._backoff)  # the ticket keeps its position while its lease lasts
             return 0
         finally:
             self.lease.waits.remove(wakeup)
