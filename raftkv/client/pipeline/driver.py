@@ -43,14 +43,17 @@ GRACE_S: Final = (0.1,) * 4
 callback blocks it. A pause of the whole process uses up only one of these waits."""
 _SLOW_S: Final = 0.3
 """If a response takes this much longer than the last one, the client asks whether another member leads."""
-_MEMBERS_INTERVAL_S: Final = 3.0
-"""How often a busy client asks for the list of members, since all of them may be replaced over time."""
+_MEMBERS_INTERVAL_S: Final = 30.0
+"""How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
+members on the stream."""
 _UPGRADE_INTERVAL_S: Final = 0.5
 """The same while the cluster lacks operations: a new one has them after a moment."""
 _PROBE_INTERVAL_S: Final = 2.0
 """How often a client that only waits checks that its stream still leads to the leader."""
 _TICK_S: Final = 0.02
 """How often the worker checks the connection while there are calls."""
+_LONG_TICK_S: Final = _SLOW_S / 2
+"""The same while it only waits for slow responses. Short ticks of many clients would make these slower still."""
 _CLOSE_S: Final = 0.5
 """How long closing the session may take, besides the time of the network."""
 _OUTAGE_S: Final = 10.0
@@ -92,6 +95,8 @@ class Driver:
         """Calls that may have been sent, and for which nobody waits any longer."""
         self._responses_due: set[int] = set()
         """The kinds of calls that need not wake the worker: the stream's thread sends them after the next response."""
+        self._only_waits = False
+        """The worker makes long ticks, so each call has to wake it."""
         self.waits: dict[int, Callable[[int], None]] = {}
         """Token -> the function that gets the revision of the `Wakeup` (raft.proto), or 0 if the stream ends. It must
         not block. Any thread may add and remove items."""
@@ -236,13 +241,15 @@ class Driver:
             if self._timeout >= NO_TIMEOUT_S:
                 self._check_outage(now)
             wake_at = self._check_connection(self._connection, now) if self._connection else self._connect(now)
+            self._only_waits = session.waited(now) >= _TICK_S and not session.has_unsent()
             self._send(now)
             if self._closing is not None and self._closing.outcome is not PENDING:
                 self.worker.end()  # from now on `submit` fails
                 self._fail_all(*CLOSED)
             elif self._closes_when_idle and self._closing is None and next(session.calls(), None) is None:
                 self.worker.post(self._begin_closing)
-            return probe_at if session.is_idle() else min(wake_at, session.next_deadline, now + _TICK_S)
+            tick_at = now + (_LONG_TICK_S if self._only_waits else _TICK_S)
+            return probe_at if session.is_idle() else min(wake_at, session.next_deadline, tick_at)
 
     def _check_outage(self, now: float) -> None:
         """Without a timeout no call fails, so no waiting call can notice an outage or a restore by itself."""
@@ -425,7 +432,8 @@ class Driver:
         if self._connection is not None and not self._connection.is_receiving:
             while request := self._session.next_request(now):
                 self._connection.stream.send(request)
-            self._responses_due = self._session.kinds_in_flight() - {METHOD}  # methods do not wait for each other
+            if not self._only_waits:
+                self._responses_due = self._session.kinds_in_flight() - {METHOD}  # methods do not wait for each other
 
     def _disconnect(self, was_refused: bool = False) -> None:
         connection, self._connection = self._connection, None

@@ -271,8 +271,11 @@ class ClientSession:
 
     def is_idle(self) -> bool:
         """Whether no call waits, and no response is due."""
+        return not (self.has_unsent() or (self._stream and self._stream.in_flight))
+
+    def has_unsent(self) -> bool:
         waiting = [self._first(kind) for kind in (WRITE, READ, METHOD)]
-        return not (any(waiting) or (self._stream and self._stream.in_flight))
+        return any(waiting)
 
     # ---- streams -----------------------------------------------------------------------------------------------------
 

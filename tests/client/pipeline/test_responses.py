@@ -472,3 +472,15 @@ def test_calls_that_time_out_do_not_disturb_the_others(cluster: FakeCluster, way
             client.set("after", "")
     assert outcomes.count("unknown") >= 3
     assert set(outcomes) <= {"unknown", "done", "DEADLINE_EXCEEDED"}
+
+
+def test_call_beside_a_slow_response_is_sent_without_a_tick(cluster, monkeypatch) -> None:
+    for name in "_SLOW_S", "_LONG_TICK_S":
+        monkeypatch.setattr(f"raftkv.client.pipeline.driver.{name}", 600.0)
+    with Client(cluster.addresses, timeout=60) as client:
+        client.set("key", "1")
+        cluster.next_calls(wait_for(release := threading.Event()))
+        slow = client.get_async("key")
+        wait_until(lambda: client._driver._only_waits, "the worker makes long ticks")
+        assert (client.get_async("key").result(20), slow.done()) == (b"1", False)
+        release.set()
