@@ -235,6 +235,24 @@ def test_delay_raises_celerys_error_if_there_is_no_cluster(prefix):
             app.tasks["total"].apply_async([[1]], retry=False)
 
 
+@pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.parametrize("read", ["get", "entry"])
+def test_late_retry_does_not_replace_the_success_of_the_next_attempt(app, monkeypatch, read, is_first):
+    id, real = uuid4().hex, getattr(Client, read)
+
+    def succeed_after_the_read(*arguments):
+        monkeypatch.undo()
+        found = real(*arguments)
+        app.backend.mark_as_done(id, 2)
+        return found
+
+    if not is_first:
+        app.backend.mark_as_started(id)
+    monkeypatch.setattr(Client, read, succeed_after_the_read)
+    app.backend.mark_as_retry(id, OSError())
+    assert (app.AsyncResult(id).state, app.AsyncResult(id).result) == ("SUCCESS", 2)
+
+
 def test_timeout_of_a_result_includes_the_time_of_its_reads(app, monkeypatch):
     spent = []
     clock = SimpleNamespace(monotonic=lambda: sum(spent), sleep=spent.append)

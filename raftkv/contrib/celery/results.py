@@ -10,7 +10,7 @@ from typing import Any, Final
 from celery import exceptions, states
 from celery.backends.base import KeyValueStoreBackend
 
-from raftkv import Absent, Client, Delete, Get, Put
+from raftkv import Absent, Client, Delete, Get, Put, Unchanged
 from raftkv.contrib.celery.calls import call, patiently
 from raftkv.contrib.common import is_outage, shared_client
 
@@ -53,6 +53,17 @@ class Backend(KeyValueStoreBackend):
 
     def set(self, key: bytes, value: str | bytes) -> None:
         call(self._client.set, self._prefix + key, value, self.expires or None)
+
+    def _set_with_state(self, key: bytes, value: str | bytes, state: str) -> None:
+        """A success is final, but Celery's check of that is not atomic. And it sends a retry before it stores RETRY."""
+        if state == states.SUCCESS:
+            self.set(key, value)
+            return
+        key = self._prefix + key
+        while (old := call(self._client.entry, key)) is None or self.decode(old.value)["status"] != states.SUCCESS:
+            condition = Absent(key) if old is None else Unchanged(old)
+            if call(self._client.transaction, condition, Put(key, value, ttl=self.expires or None)):
+                return
 
     def delete(self, key: bytes) -> None:
         call(self._client.delete, self._prefix + key)
