@@ -224,6 +224,7 @@ def test_entry_that_is_applied_during_the_check_for_space_does_not_refuse_a_writ
     get = CopyOnWriteDict.get
 
     def get_before_the_write(records: CopyOnWriteDict, key: bytes) -> bytes | None:
+        monkeypatch.setattr(CopyOnWriteDict, "get", get)  # applying the write reads the key too
         found = get(records, key)
         lone.run_round(lone.write("SET a 1")[0])
         lone.run_round(lone.ack(2))
