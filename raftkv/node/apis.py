@@ -72,6 +72,7 @@ class Apis:
         self._warn_of_open_port()
         self.metrics.tick()
         self.gate.tick()
+        self.native.tick()
         self.etcd.large_responses.tick()
         directory = self._server.directory
         known = {id: address for id, address in directory.client_addresses().items() if directory.endpoints_of(id)}

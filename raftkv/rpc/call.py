@@ -131,6 +131,17 @@ def fail_call(call: AnyCall, error: RpcError) -> None:
     call.finish(error.code, error.details, error.had_no_effect)
 
 
+def send_all(call: AnyCall, several: list[bytes], sent: Callable[[], None] | None = None) -> None:
+    """Like `Call.send`, for one or more messages. With the built-in transport, they share frames and a system call."""
+    if isinstance(call, Call) and len(several) > 1:
+        joined = b"".join([messages.head(len(data)) + data for data in several])
+        call.send_plain(call.head, joined, False, sent, is_partial=False)
+    else:
+        for data in several[:-1]:
+            call.send(data)
+        call.send(several[-1], sent)
+
+
 class Discard:
     """Ignores the rest of a call that has ended or has got a response already."""
 
@@ -276,14 +287,6 @@ class Call(Http2Stream):
         with connection.lock:
             connection.http2.send(self, data, sent=sent)
         connection.push()
-
-    def send_all(self, several: list[bytes], sent: Callable[[], None]) -> None:
-        """Like `send`, for several messages. They share frames and a system call."""
-        if len(several) == 1:
-            self.send(several[0], sent)
-        else:
-            joined = b"".join([messages.head(len(data)) + data for data in several])
-            self.send_plain(self.head, joined, False, sent, is_partial=False)
 
     def respond(self, data: bytes) -> None:
         """Respond with one message, and end the call with OK. Within a `SentTogether` block, it is sent at the end of

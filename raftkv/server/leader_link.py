@@ -177,6 +177,7 @@ class LeaderLink:
                     outcomes.append((done, result if _is_known(operation, result) else failures.TIMED_OUT_LEADER_LOST))
         for done, outcome in outcomes:
             done(outcome)
+        self.flush()  # the session has capacity for more writes
 
     def missed(self) -> None:
         """Send all writes without an outcome again: a stream may have lost them, or a snapshot their results."""

@@ -82,10 +82,9 @@ def leader():
 def test_write_of_an_ended_session_is_sent_again_in_the_next_one(leader):
     [outcomes] = leader.write(PUT)
     leader.open_session(7)
+    leader.requests.clear()
     leader.link.applied(7, [(1, UNKNOWN)])
     assert outcomes == []
-    leader.requests.clear()
-    leader.link.tick()
     leader.open_session(8)
     assert leader.batches() == [(8, [1])]
     leader.link.applied(8, [(1, applied(5))])
@@ -99,10 +98,9 @@ def test_leader_that_does_not_know_the_session_changes_nothing_before_this_membe
     [second] = leader.write(PUT)
     leader.reply(id=leader.requests[0].id, statuses=bytes([Status.DONE]))
     leader.reply(id=leader.requests[1].id, statuses=bytes([Status.SESSION_UNKNOWN]))
+    leader.requests.clear()
     leader.link.applied(7, [(1, applied(5))])
     leader.link.applied(7, [(2, UNKNOWN)])
-    leader.requests.clear()
-    leader.link.tick()
     leader.open_session(8)
     assert leader.batches() == [(8, [1])]
     assert (first, second) == ([applied(5)], [])
@@ -229,7 +227,6 @@ def test_no_more_writes_are_under_way_than_a_session_keeps_results():
     leader.open_session(7)
     assert leader.batches() == [(7, [1, 2])]
     leader.link.applied(7, [(1, applied(5))])
-    leader.link.tick()
     assert leader.batches() == [(7, [1, 2]), (7, [3])]
 
 

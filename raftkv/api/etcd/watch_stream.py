@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
-from raftkv.rpc.call import AnyCall, Call, fail_call
+from raftkv.rpc.call import AnyCall, fail_call, send_all
 from raftkv.rpc.frames import EARLY_BYTES
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.failures import MALFORMED
@@ -92,18 +92,12 @@ class WatchStream:
         call for each would take most of the time."""
         if not self._collected:
             return
-        responses, size, call = self._collected, self._collected_bytes, self._call
+        responses, size = self._collected, self._collected_bytes
         self._collected, self._collected_bytes = [], 0
         with self._lock:
             self._unsent += 1
             self._unsent_bytes += size
-        sent = partial(self._sent, size)
-        if isinstance(call, Call):
-            call.send_all(responses, sent)
-        else:
-            for response in responses[:-1]:
-                call.send(response)
-            call.send(responses[-1], sent)
+        send_all(self._call, responses, partial(self._sent, size))
 
     def _sent(self, size: int) -> None:
         with self._lock:

@@ -17,7 +17,7 @@ from typing import Final
 
 from raftkv.api.native.context import ClientContext
 from raftkv.rpc import StatusCode
-from raftkv.rpc.call import Call, at_end
+from raftkv.rpc.call import Call, at_end, send_all
 from raftkv.rpc.messages import HEAD_BYTES
 from raftkv.server.budgets import MAX_UNSENT_OF_STREAM, SMALL_RESPONSE_BYTES
 from raftkv.state.pauses import join_slowly
@@ -50,6 +50,8 @@ class ClientStream:
         self._lock = threading.Lock()  # guards the rest
         self._waiting: deque[bytes] = deque()
         """Requests that have arrived and are not processed yet."""
+        self._delayed: list[bytes] = []
+        """The responses that `flush` sends. They count as sent."""
         self._is_catching_up = False
         """Whether a thread is processing the waiting requests. They go before all new ones."""
         self._unsent = 0
@@ -202,6 +204,22 @@ class ClientStream:
             self._unsent_bytes += size
         self._context.response_budget.charge(size, reserved, self.account)
         self._call.send(data, partial(self.sent, size))
+
+    def respond_later(self, reply: wire.ClientReply) -> None:
+        """Leave a short response to the next `flush`. It is lost if the call ends before."""
+        data = reply.SerializeToString()
+        if not self._call.takes(len(data)):  # it has to count until the client reads again
+            self.respond(reply)
+            return
+        with self._lock:
+            self._delayed.append(data)
+        self.sent(0)
+
+    def flush(self) -> None:
+        if self._delayed:
+            with self._lock:
+                delayed, self._delayed = self._delayed, []
+            self._call.attempt(partial(send_all, self._call, delayed))
 
     def announce(self, members: Sequence[wire.Member]) -> None:
         """Tell the client the new members and addresses. It can't ask for them once all members that it knows are

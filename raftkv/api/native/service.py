@@ -55,6 +55,10 @@ class NativeApi:
         for stream in [*self.streams]:
             stream.announce(members)
 
+    def tick(self) -> None:
+        for stream in [*self.streams]:
+            stream.flush()
+
     def close_streams(self) -> None:
         """End each stream once its requests get a response."""
         for stream in [*self.streams]:

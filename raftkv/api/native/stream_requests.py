@@ -52,6 +52,10 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _RETURN_NUMBERS: Final = codes_where(lambda row: row.returns is Returns.NUMBER)
 _REQUEST: Final = int(Code.REQUEST)
+_SMALL_BATCH_BYTES: Final = 4096
+"""The reply to a forwarded batch of at most this size is delayed until the next tick, unless it has a refusal. The
+follower needs it only for its flow control (server/leader_link.py). Sent at once, it would wake a second thread there
+while the first one applies the write. With a few callers, that costs the members a tenth of their processor time."""
 _ONE_FIELD: Final = (
     "a request has exactly one of the fields batch, get, keys, call, read_index, keep_alive and time_to_live"
 )
@@ -143,6 +147,8 @@ class StreamRequests(NativeRequests):
         codes = codes_of(batch)
         has_numbers, has_requests = has_any(codes, _RETURN_NUMBERS), _REQUEST in codes and not is_forwarded
         waits = self._stream_waits() if has_any(codes, LOCKS) else None
+        may_wait = is_forwarded and not refused and len(batch) <= _SMALL_BATCH_BYTES
+        respond = self.stream.respond_later if may_wait else self.stream.respond
 
         def finish(results: Sequence[Result]) -> None:
             if batch and self._waits is not None:
@@ -154,7 +160,7 @@ class StreamRequests(NativeRequests):
                 reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)
                 self.context.run_long(partial(self._respond_to_large_writes, [*results], reply_of))
             else:
-                self.stream.respond(reply_with_results(id, refused, is_forwarded, has_numbers, results))
+                respond(reply_with_results(id, refused, is_forwarded, has_numbers, results))
 
         self._order.begin()
         if batch:

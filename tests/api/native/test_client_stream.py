@@ -586,3 +586,28 @@ def test_only_members_forward_writes_if_they_have_certificates(node: FakeNode) -
     client.send(1, batch=batch(Operation(Code.SET, b"k", b"v")), statuses_only=True)
     assert client.next().code == grpc.StatusCode.PERMISSION_DENIED.value[0]
     assert not node.host.submitted
+
+
+def test_replies_to_small_forwarded_batches_wait_for_the_next_tick(node: FakeNode, client: Client) -> None:
+    count = 2 * MAX_PENDING_REQUESTS
+    for id in range(1, count + 1):
+        client.send(id, batch=batch(Operation(Code.SET, b"k", b"%d" % id)), statuses_only=True)
+    assert list(client.ask(count + 1, get=[b"k"]).values) == [b"%d" % count]
+    node.native.tick()
+    assert [client.next().id for _ in range(count)] == list(range(1, count + 1))
+    node.native.tick()
+    client.end()
+    assert client.responses.empty()
+
+
+def test_large_forwarded_batch_gets_its_reply_at_once() -> None:
+    """The follower sends no more while too many bytes have no reply."""
+    with fake_node(replace(LARGE_BUDGET, max_value_bytes=5000, max_batch_bytes=10_000)) as node:
+        client, large = Client(node), batch(Operation(Code.SET, b"k", bytes(5000)))
+        assert list(client.ask(1, batch=large, statuses_only=True).statuses) == [Status.DONE]
+        client.end()
+
+
+def test_forwarded_batch_with_a_refusal_gets_its_reply_at_once(client: Client) -> None:
+    mixed = batch(Operation(Code.SET, b"k", b"v"), Operation(Code.SET, b"", b"v"))
+    assert list(client.ask(2, batch=mixed, statuses_only=True).statuses) == [Status.DONE, REFUSED]

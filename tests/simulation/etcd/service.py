@@ -135,7 +135,7 @@ class Service:
         self._methods = listener.methods
         guard = Guard(server)
         self.link, self.before_compaction, self.auth_changed = server.link, server.applied, guard.check_open_calls
-        NativeApi(server, guard, listener)
+        self._native = NativeApi(server, guard, listener)
         EtcdApi(server, guard, listener)
         self._gate = Gate(server.admission, listener.methods, self._later)
         connections.servers[self.name] = self
@@ -199,6 +199,7 @@ class Service:
             for proposal in self._users:
                 self.submit(Write(proposal, BlockingCaller()))
         self._gate.tick()
+        self._native.tick()
         self._server.tick()
         if self._replica.raft.is_serving and self.term > self._connections.leadership[0]:
             self._connections.leadership = self.term, self._world.now
