@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
@@ -50,6 +50,7 @@ from raftkv.server.old_peers import OldPeers
 from raftkv.wire import raft_pb2 as wire
 
 Decoded = TypeVar("Decoded")
+Purpose = Literal["entries", "heartbeats", "snapshots"]
 
 _LONGEST_WAIT_S: Final = 30.0
 """For the algorithm's reply to a unary call. A sender that gives up earlier would have to repeat the same work."""
@@ -266,9 +267,8 @@ class PeerApi:
         self._peers = peers
         self._run = run = listener.pool("peer")
         self.settle = listener.methods.settle
-        self.streams: dict[object, PeerCall] = {}
-        """Purpose -> the latest stream for it. The purposes are (leader, "snapshots"), (leader, True) for entries, and
-        (leader, False) for heartbeats."""
+        self.streams: dict[tuple[int, Purpose], PeerCall] = {}
+        """(leader, purpose) -> the latest stream for it."""
         methods, loop = listener.methods, listener.entries_loop
         # The small urgent calls have no loop, so the thread that accepts connections reads them.
         methods.unary("/RaftNode/AppendEntries", wire.AppendEntriesRequest, peers.respond, run)
@@ -301,22 +301,22 @@ class PeerApi:
 
         for number, reply in enumerate(self._peers.install_snapshot(first, map(decode, requests), call)):
             if number == 0:
-                self.replace_stream((first.leader_id, "snapshots"), call)
+                self.replace_stream(first.leader_id, "snapshots", call)
             yield reply
 
-    def replace_stream(self, purpose: object, call: PeerCall) -> None:
+    def replace_stream(self, leader: int, purpose: Purpose, call: PeerCall) -> None:
         """End the earlier stream of a peer for the same purpose, which the peer no longer uses. Otherwise a thread
         might wait for its next message for ever. Called when the first request of the new stream has been accepted."""
-        older = self.streams.get(purpose)
-        self.streams[purpose] = call
+        older = self.streams.get((leader, purpose))
+        self.streams[leader, purpose] = call
         if older is not None:
             older.cancel()
 
-    def appends_ended(self, purpose: tuple[int, bool], call: PeerCall) -> None:
+    def appends_ended(self, leader: int, purpose: Purpose, call: PeerCall) -> None:
         """A stream of AppendEntries has ended. If the peer has not replaced it, check whether the peer's process has
         ended, too."""
-        if self.streams.get(purpose) is call:
-            self._run(partial(self._peers.check_leader, purpose[0]))
+        if self.streams.get((leader, purpose)) is call:
+            self._run(partial(self._peers.check_leader, leader))
 
 
 class ControlReceiver:
@@ -381,9 +381,9 @@ class AppendStream:
                 if has_entries:
                     self._call.move(self._entries_loop)
                     self._is_moved = True
-                purpose = request.sender, has_entries
-                self._api.replace_stream(purpose, self._call)
-                self._call.add_callback(partial(self._api.appends_ended, purpose, self._call))
+                purpose: Purpose = "entries" if has_entries else "heartbeats"
+                self._api.replace_stream(request.sender, purpose, self._call)
+                self._call.add_callback(partial(self._api.appends_ended, request.sender, purpose, self._call))
 
     def closed(self) -> None:
         self._call.finish()
