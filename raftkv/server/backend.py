@@ -141,11 +141,11 @@ class Backend:
             self._early.extend(collected)
         elif host.is_leader:
             for writes in in_batches(collected, self.entry_bytes, _MAX_OPERATIONS):
-                batch = encode_operations([write[0] for write in writes], 0, 0)
+                batch = encode_operations([operation for operation, _, _ in writes], 0, 0)
                 host.enqueue(Write(proposal_of(batch, writes[0][2]), _Writers(self, writes)))
         else:
-            for write in collected:
-                self.forward(write)
+            for operation, number, auth_revision in collected:
+                self.forward(operation, number, auth_revision)
 
     def read(
         self, read: Callable[[StateMachine], T], caller: Caller | None, done: Done, serializable: bool = False
@@ -200,8 +200,8 @@ class Backend:
                 self.finish(number, failures.TIMED_OUT if is_enabled else failures.NOT_CAPABLE)
         if is_enabled and self._early:
             while self._early:
-                write = self._early.popleft()
-                if self.is_open(write[1]):
+                _, number, _ = write = self._early.popleft()
+                if self.is_open(number):
                     self._collected.append(write)
             self.flush()
 
@@ -231,8 +231,7 @@ class Backend:
                 # next.
                 log.exception("a call has failed for a reason that is a bug")
 
-    def forward(self, write: PendingWrite) -> None:
-        operation, number, auth_revision = write
+    def forward(self, operation: Operation, number: int, auth_revision: int) -> None:
         self._link.write(operation, lambda outcome: self.finish(number, outcome), auth_revision, number)
 
     def read_later(self, read: Callable[[StateMachine], Any], number: int) -> None:
@@ -255,10 +254,11 @@ def in_batches(writes: list[PendingWrite], max_bytes: int, max_operations: int) 
     batches: list[list[PendingWrite]] = []
     size = revision = 0
     for write in writes:
-        grown = len(write[0].key) + len(write[0].value)
-        if not batches or size + grown > max_bytes or len(batches[-1]) >= max_operations or write[2] != revision:
+        operation, _, auth_revision = write
+        grown = len(operation.key) + len(operation.value)
+        if not batches or size + grown > max_bytes or len(batches[-1]) >= max_operations or auth_revision != revision:
             batches.append([])
-            size, revision = 0, write[2]
+            size, revision = 0, auth_revision
         batches[-1].append(write)
         size += grown
     return batches
@@ -292,22 +292,22 @@ class _Writers:
         self._writes = writes
 
     def is_waiting(self) -> bool:
-        return any(self._backend.is_open(write[1]) for write in self._writes)
+        return any(self._backend.is_open(number) for _, number, _ in self._writes)
 
     def respond(self, outcome: Outcome) -> None:
         backend = self._backend
         if isinstance(outcome, Applied):
             assert len(outcome.results) == len(self._writes), "each write has a result"
-            for position, write in enumerate(self._writes):
-                backend.finish(write[1], outcome.results[position])
+            for position, (_, number, _) in enumerate(self._writes):
+                backend.finish(number, outcome.results[position])
         elif isinstance(outcome, NotLeader):
-            for write in self._writes:
-                if backend.is_open(write[1]):
-                    backend.forward(write)
+            for operation, number, auth_revision in self._writes:
+                if backend.is_open(number):
+                    backend.forward(operation, number, auth_revision)
             backend.flush_soon()
         else:
-            for write in self._writes:
-                backend.finish(write[1], failures.TIMED_OUT_LEADER_LOST)
+            for _, number, _ in self._writes:
+                backend.finish(number, failures.TIMED_OUT_LEADER_LOST)
 
 
 class _Proposer:
