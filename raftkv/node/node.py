@@ -179,11 +179,17 @@ class NodeRuntime:
         self._settings = SettingsProposer(self, config, storage.identity.cluster_id)
 
     def _build_peers(self, is_placed: bool, state: belonging.State, listens: bool) -> None:
-        config, storage, raft, tls = self._config, self._storage, self._replica.raft, self._listener.member_tls
+        config, storage, raft = self._config, self._storage, self._replica.raft
         self._snapshots = SnapshotSenders(self, config.peer_timeout, log.info, self._fail)
-        listens_apart = bool(config.listen)
         self._peers = PeerRegistry(
-            storage, raft, self._connect, self._announce, is_placed, listens_apart, tls, config.transport
+            storage,
+            raft,
+            connect=self._connect,
+            announce=self._announce,
+            is_placed=is_placed,
+            listens_apart=bool(config.listen),
+            tls=self._listener.member_tls,
+            transport=config.transport,
         )
         self.member_addresses = MemberAddresses(lambda: self.membership, self.status, self._others)
         self._learn_cluster()
