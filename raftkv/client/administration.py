@@ -91,9 +91,9 @@ class ClusterMember:
 
 
 def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
-    """The voters among those that have sent these responses whose data directories have no vote. A response does not
-    carry `Member.has_vote`, and a member's own log may lack the entry that took its vote, so the leader's view
-    decides, or else that of the longest log."""
+    """Of the voters that have responded, those whose data directories have no vote. A status does not carry
+    `Member.has_vote`, and a member's own log may lack the entry that took its vote. So the leader's view decides, or
+    else that of the longest log."""
     known = max(replies, key=lambda reply: (reply.serving, reply.last_log_index), default=wire.StatusReply())
     voters = {member.id: member for member in known.members if not member.is_learner}
     return {
@@ -180,7 +180,7 @@ class Administration:
             return self._cluster.call(leader, path, request, deadline)
         except RpcError as error:
             code, (reason, advice) = error.code.name, split_details(error.details)
-            if error.code.name in NO_EFFECT:
+            if code in NO_EFFECT:
                 raise received_error(NotApplied, code, plain(reason), meaning + advice) from None
             if error.had_no_effect or meaning == NOT_READ:
                 raise NotApplied._because(f"{leader.address}: {reason}", meaning + advice, code) from None

@@ -117,9 +117,9 @@ class AsyncClient(BaseClient):
         values: list[bytes | None] | None = None
         with suppress(WrongValue):  # there are too many keys for one request
             values = await self._send(call) if call.keys else []
-        return (
-            await self._run(read_at_one_revision(self._store, call.keys, call.deadline)) if values is None else values
-        )
+        if values is None:
+            values = await self._run(read_at_one_revision(self._store, call.keys, call.deadline))
+        return values
 
     async def exists(self, key: str | bytes) -> bool:
         """Whether there is such a key. Linearizable."""

@@ -134,7 +134,9 @@ class Client(BaseClient):
         values: list[bytes | None] | None = None
         with suppress(WrongValue):  # there are too many keys for one request
             values = self._send(call) if call.keys else []
-        return self._run(read_at_one_revision(self._store, call.keys, call.deadline)) if values is None else values
+        if values is None:
+            values = self._run(read_at_one_revision(self._store, call.keys, call.deadline))
+        return values
 
     def exists(self, key: str | bytes) -> bool:
         """Whether there is such a key. Linearizable."""

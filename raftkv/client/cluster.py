@@ -157,9 +157,8 @@ class Cluster:
             # Each response may list more members. Ask these before the other responses arrive: some may never come.
             if unasked := [member for member in self.search.members if member not in replies]:
                 for member in unasked:
-                    self._post(
-                        partial(self.search.ask, member, lambda *response: responses.put(response[:2])), NOT_READ
-                    )
+                    ask = partial(self.search.ask, member, lambda *response: responses.put(response[:2]))
+                    self._post(ask, NOT_READ)
                 replies.update(dict.fromkeys(unasked))
                 missing += len(unasked)
             if missing and (received := self.worker.wait(responses, min(deadline, time.monotonic() + _LOOK_S))):

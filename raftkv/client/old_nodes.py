@@ -2,7 +2,8 @@
 
 Each function builds one operation (protocol/operations.py) or one wait (server/waits.py) from requests of etcd's API,
 with the same keys and the same result. They are slower, and the workers of a queue race for its jobs. The first release
-that no longer works with such members deletes this module, and its uses in base.py and in both `_send`.
+that no longer works with such members deletes this module, its uses in base.py and in both `_send`, and
+`UnattendedCall` (pipeline/calls.py).
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class StoreOfAnyRelease(RemoteStore):
 
     def _lacks_method(self, error: Error) -> bool:
         """A leader of 1.0.0 tells only root so. To other users it says that they have no permission."""
-        is_old = self._driver._session.state_version < QUEUES_VERSION
+        is_old = self._driver.state_version < QUEUES_VERSION
         return error.code == "UNIMPLEMENTED" or (is_old and error.code == "PERMISSION_DENIED")
 
 
@@ -125,7 +126,7 @@ def _held(key: bytes, lease: int, revision: int) -> list[rpc.Compare]:
 
 
 class _OldCall:
-    """The methods for operations take their numbers."""
+    """One call. The method for an operation takes that operation's numbers (`Row.numbers`) as arguments."""
 
     def __init__(self, store: RemoteStore, call: PendingCall) -> None:
         self.store, self.key, self.value, self.deadline = store, call.key, call.value, call.deadline
@@ -139,7 +140,7 @@ class _OldCall:
         return await self.store.range(rpc.RangeRequest(key=start, range_end=end, **options), self.deadline)
 
     async def _write(self, when: Sequence[Any], *then: Any, keeps_value: bytes = b"") -> rpc.TxnResponse:
-        """A transaction. `when` may have comparisons of etcd's API. The put of the key `keeps_value` does so."""
+        """A transaction. `when` may have comparisons of etcd's API. The key `keeps_value` keeps its value."""
         request, timed = transaction_request([each for each in when if not isinstance(each, rpc.Compare)], then, ())
         request.compare.extend(each for each in when if isinstance(each, rpc.Compare))
         for op in request.success:
@@ -224,11 +225,8 @@ class _OldCall:
         return [*holders.kvs], waiting[:position], queue.header.revision
 
     async def lock_shared(self, lease: int, ttl: int, waits: int) -> Applied:
-        claim, waiting, holding = (
-            decode_claim(self.value),
-            key_of(self.key + QUEUE, lease),
-            key_of(self.key + HOLDERS, lease),
-        )
+        claim = decode_claim(self.value)
+        waiting, holding = key_of(self.key + QUEUE, lease), key_of(self.key + HOLDERS, lease)
         while True:
             holders, ahead, revision = await self.tickets_before(lease)
             for own in (each for each in holders if each.key == holding):
@@ -289,9 +287,8 @@ class _OldCall:
                 if 0 < max_attempts < job.version:
                     written = await self._write(when, *await self._setting_aside(id))
                     if written.succeeded:
-                        return Applied(
-                            False, written.header.revision, TakenJob(id, b"", job.version - 1, True).encode()
-                        )
+                        set_aside = TakenJob(id, b"", job.version - 1, True)
+                        return Applied(False, written.header.revision, set_aside.encode())
                     continue
                 await self._use(lease, ttl)
                 then = Put(self.key + TAKEN + id, b"", lease), Put(job.key, b""), Get(job.key)

@@ -144,7 +144,7 @@ class Search:
         another cluster by mistake. So if the leader's address comes from such a list, its status is used only if a
         member whose address the user gave belongs to the same cluster."""
         self.origin = b""
-        """That of the first `_identity` (protocol/cluster_ids.py). The client never follows a cluster of another."""
+        """That of the first `_identity` (protocol/cluster_ids.py). The client follows no cluster of another origin."""
         self.leader: KnownMember | None = None
         """The leader that was found last; None after `suspect`."""
         self._leader_term = 0
@@ -319,11 +319,8 @@ class Search:
         self._identity = self._identity or reply
         self.origin = origin_of(self._identity.cluster_id)
         # The handshakes of further rounds must not fill a thin link.
-        self._round, self._next_round = (
-            None,
-            self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, _STATUS_MARGIN_S),
-        )
-        self._has_found_none = False
+        self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, _STATUS_MARGIN_S)
+        self._round, self._has_found_none = None, False
         self._round_s, self._backoff = FIRST_ROUND_S, Backoff()
 
     # ---- responses ---------------------------------------------------------------------------------------------------

@@ -235,6 +235,7 @@ class RemoteStore:
     async def keep_alive(self, lease: int) -> int:
         """Renew a lease. Returns its TTL in seconds, or 0 if there is no such lease."""
         request, deadline = rpc.LeaseKeepAliveRequest(ID=lease), time.monotonic() + self.timeout
+        data: bytes | None
         while True:
             seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
             try:
@@ -243,10 +244,9 @@ class RemoteStore:
                 if error.code != "DEADLINE_EXCEEDED" or time.monotonic() >= deadline:
                     raise
                 # Large responses may block the shared connection for longer than the lease lasts.
-                if (response := await self._keep_alive_on_new_connection(request, deadline)) is None:
-                    continue
-                data = response
-            return rpc.LeaseKeepAliveResponse.FromString(data).TTL
+                data = await self._keep_alive_on_new_connection(request, deadline)
+            if data is not None:
+                return rpc.LeaseKeepAliveResponse.FromString(data).TTL
 
     async def _keep_alive_on_new_connection(self, request: Message, deadline: float) -> bytes | None:
         """Return the response, or None if the call fails, or the leader is silent. None also if a restored copy of
@@ -285,9 +285,8 @@ class RemoteStore:
 
     async def queues(self, name: bytes = b"") -> Sequence[wire.QueuesResponse.Queue]:
         """Count the jobs of a queue, or of all that the user may read."""
-        return wire.QueuesResponse.FromString(
-            await self._call("Queues", wire.QueuesRequest(name=name), NOT_READ)
-        ).queues
+        data = await self._call("Queues", wire.QueuesRequest(name=name), NOT_READ)
+        return wire.QueuesResponse.FromString(data).queues
 
     async def ask(self, request: wire.WaitRequest) -> wire.WaitResponse:
         """Ask whether a job or a lock is free. With a token, this begins a wait."""
@@ -338,9 +337,8 @@ class RemoteStore:
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Call a method of etcd's API at the leader, and repeat the call if the leader changes."""
         deadline = deadline or time.monotonic() + self.timeout
-        data: bytes = await self.finish(
-            StoreCall((CALL, method.encode(), request.SerializeToString(), b""), deadline, meaning)
-        )
+        call = StoreCall((CALL, method.encode(), request.SerializeToString(), b""), deadline, meaning)
+        data: bytes = await self.finish(call)
         return data
 
     async def _write(self, operation: Operation, deadline: float | None = None) -> RequestOutcome:

@@ -55,10 +55,10 @@ class Access:
     def renew_token(self, reason: str) -> bool:
         """Return whether `reason`, with which a member has refused a call, means that the user's token has expired. If
         so, the next stream gets a new token."""
-        has_expired = self.login is not None and is_token_refused(reason)
-        if self.login is not None and has_expired:
-            self.login.forget_token()
-        return has_expired
+        if self.login is None or not is_token_refused(reason):
+            return False
+        self.login.forget_token()
+        return True
 
     @property
     def awaits_password_file(self) -> bool:
@@ -93,9 +93,8 @@ def make_access(
     """Check the arguments of a client, which `Client` explains. Raises WrongValue and WrongType."""
     chosen = transport or os.environ.get("RAFTKV_TRANSPORT", "").lower() or BUILTIN
     if chosen not in TRANSPORTS:
-        raise WrongValue(
-            f"{'transport' if transport else 'RAFTKV_TRANSPORT'} must be builtin or grpcio, not {chosen!r}"
-        )
+        source = "transport" if transport else "RAFTKV_TRANSPORT"
+        raise WrongValue(f"{source} must be builtin or grpcio, not {chosen!r}")
     if chosen != BUILTIN and has_green_threads():
         raise WrongValue('the transport grpcio would hang under gevent or eventlet: use transport="builtin"')
     if key is not None and cert is None:

@@ -1,1 +1,1 @@
-"""Leases, locks, semaphores and elections."""
+"""Leases, locks, semaphores, elections, work queues and schedules."""

@@ -207,8 +207,8 @@ class AsyncHolding(AsyncReleasing):
         return False
 
     def is_sent(self) -> bool:
-        """Whether the attempt waits for the response to a request that should not be withdrawn. A lock has none. If
-        not, the caller has to cancel the attempt now."""
+        """Whether the attempt waits for the response to a request that should not be withdrawn; never for a lock.
+        After False, the caller has to cancel the attempt at once."""
         return False
 
     def _no_response(self, waited: float) -> Error:

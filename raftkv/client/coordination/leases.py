@@ -94,13 +94,12 @@ class Loss(threading.Event):
         return self.is_set() or super().wait(timeout) or self.is_set()
 
 
-def _in_thread(on_lost: OnLost) -> object:
+def _in_thread(on_lost: OnLost) -> None:
     """Call `on_lost` in a thread of its own, since it may block and the client's event loop must not."""
     try:
         start_thread("on_lost", on_lost)
     except RuntimeError:  # the system cannot start another thread
         on_lost()
-    return None
 
 
 class AsyncLease:
@@ -219,8 +218,9 @@ class AsyncLease:
             event.set()
         if self.on_lost is not None:
             try:
-                outcome = _in_thread(self.on_lost) if self._renewer.for_threads else self.on_lost()
-                if asyncio.iscoroutine(outcome):
+                if self._renewer.for_threads:
+                    _in_thread(self.on_lost)
+                elif asyncio.iscoroutine(outcome := self.on_lost()):
                     self._renewer.start(outcome)
             except Exception:
                 _LOG.exception("the callback for a lost lease has failed")

@@ -154,7 +154,7 @@ class Get:
 def _bounds(key: Text | None, prefix: Text | None) -> tuple[bytes, bytes]:
     if (key is None) == (prefix is None):
         raise WrongType("give either a key or a prefix")
-    return range_of_prefix(prefix) if key is None and prefix is not None else (as_bytes("key", key or b""), b"")
+    return (as_bytes("key", key or b""), b"") if prefix is None else range_of_prefix(prefix)
 
 
 def put_request(key: Text, value: Text, lease: HasId | int | None) -> PutRequest:

@@ -99,7 +99,7 @@ class PendingCall:
         """The number of attempts that may have had an effect. An attempt counts from when it is sent, until a response
         proves that it had none."""
         self._claim = [None]
-        """Whoever removes the item has claimed the call. That is atomic, and callers must take no lock."""
+        """The thread that removes the item has claimed the call. That is atomic, and callers must take no lock."""
         self.is_withdrawn = False
 
     def claim(self) -> bool:
@@ -155,7 +155,8 @@ class PendingCall:
 
 
 class UnattendedCall(PendingCall):
-    """The call of a future. If the cluster lacks its operation, no caller is there to replace it by others."""
+    """The call of a future. No caller waits for it who could fall back on old_nodes.py. So if the cluster seems to lack
+    its operation, the session waits for a new status before it fails the call."""
 
     __slots__ = ()
 

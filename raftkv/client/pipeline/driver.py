@@ -113,6 +113,11 @@ class Driver:
 
     # ---- for callers: from any thread, at any moment -----------------------------------------------------------------
 
+    @property
+    def state_version(self) -> int:
+        """The version of the cluster's state machine, by the leader's last status; 0: not known yet."""
+        return self._session.state_version
+
     def submit(self, call: PendingCall, loop: asyncio.AbstractEventLoop | None = None) -> None:
         """Begin the call. Raises NotApplied. With the running `loop`, it shares a request with the calls that other
         tasks make in this iteration."""

@@ -3,7 +3,7 @@
     submit(call)                           a call of the program
     connect(address), disconnect()         a stream to the leader has begun, has ended
     next_request(now)                      -> the bytes to send
-    receive(response, now)                    a response
+    receive(reply, now)                    a response of the leader
     late_calls(now), fail(call, ...)       timeouts
     finished                               the calls that have got their outcome
 
@@ -107,7 +107,7 @@ _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row
 """The calls that not every cluster serves -> the version of the state machine that they need."""
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
 _NEW_STATUS_S: Final = 1.0
-"""How long a call waits for a status with its version. An idle client has a status from before the last upgrade."""
+"""How long an `UnattendedCall` waits for a status with its version. An idle client's status may predate an upgrade."""
 _NO_RESULT: Final = OperationResult()
 
 

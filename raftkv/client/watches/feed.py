@@ -111,9 +111,8 @@ class Feed(RemoteWatcher):
             if self._error is not None:
                 raise self._error
             if now() >= began + self._hub.timeout:
-                raise NotApplied(
-                    gave_up("no member has sent the latest changes", self._hub.timeout), "DEADLINE_EXCEEDED"
-                )
+                text = gave_up("no member has sent the latest changes", self._hub.timeout)
+                raise NotApplied(text, "DEADLINE_EXCEEDED")
             await self._hub.ask_progress()
         self.confirmed_at = max(self.confirmed_at, began)
 
@@ -162,7 +161,7 @@ class Feed(RemoteWatcher):
             self._go_on()
 
     def _go_on(self) -> None:
-        """Continue a paused watch if there is capacity for more events."""
+        """Continue a paused watch if the reader has taken half of the buffer."""
         if self._is_paused and self._bytes <= _MAX_WAITING_BYTES // 2:
             self._is_paused = False
             self._hub.add(self)

@@ -462,9 +462,8 @@ async def until_set_again(event: asyncio.Event, seconds: float) -> None:
 
 
 def _other_cluster() -> Replaced:
-    return Replaced(
-        "the cluster was replaced, as by a restore from a backup; begin the watch anew", "FAILED_PRECONDITION"
-    )
+    text = "the cluster was replaced, as by a restore from a backup; begin the watch anew"
+    return Replaced(text, "FAILED_PRECONDITION")
 
 
 def _closed() -> NotApplied:
