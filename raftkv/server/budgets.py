@@ -95,7 +95,7 @@ class ResponseBudget:
         self._share = int(self._half * share)
         self.spare_bytes = limit // 8
         self.is_spare_used_up = False
-        """Whether responses of etcd's API wait for capacity. Their sender sets this."""
+        """Whether responses of etcd's API wait because `spare_bytes` are in use. Their sender sets this."""
         self._used = [0, 0]
         """The bytes used by small responses, and by large ones."""
         self._lock = threading.Lock()  # guards the above

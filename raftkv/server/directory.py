@@ -105,7 +105,7 @@ class Directory:
             return
         for address in {*addresses} - self._waiting - {membership.address_of(membership.me)}:
             self._waiting.add(address)
-            done = partial(self._take_reply, address)
+            done = partial(self._on_response, address)
             self._calls[address] = call_member(self._host, address, "Introduce", self._introduction(), done)
 
     def respond(self, introduction: wire.Introduction) -> wire.Introduction:
@@ -126,7 +126,7 @@ class Directory:
         identity = self._host.membership.identity_for(0)
         return wire.Introduction(identity=identity, name=name, client_urls=urls, address=address)
 
-    def _take_reply(self, address: str, message: bytes, status: RpcError) -> None:
+    def _on_response(self, address: str, message: bytes, status: RpcError) -> None:
         self._waiting.discard(address)
         if status.code is StatusCode.OK:
             with suppress(DecodeError):

@@ -90,7 +90,7 @@ class Host(Protocol):
         """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
 
     def compare_state(self, sender: int, request: HashRequest, caller: ReplicaCaller) -> None:
-        """Pass on a peer's request for the hash of this member's state. `caller` is served a HashReply."""
+        """Pass on a peer's request for the hash of this member's state. `caller` gets a HashReply."""
 
     def lacks_space_for(self, operation: Operation) -> bool:
         """Whether this node leads, and the operation would fail now with NO_SPACE. Does not need the replica's lock."""

@@ -60,7 +60,7 @@ class RangeReads:
         self._is_reading = False
 
     def tick(self) -> None:
-        """Go on if there is capacity again, and refuse the reads that have waited for too long."""
+        """Refuse the reads that have waited for too long, and begin the next one if the response budget allows it."""
         if self._waiting:
             self.fail_waiting(TOO_MANY_READS, LONGEST_WAIT_S)
             self._begin_next()
@@ -114,7 +114,7 @@ class RangeRead(Pending):
         respond: Respond,
         is_sent_whole: bool = False,
     ) -> None:
-        """Responds with the result of `read`, which may read only these ranges."""
+        """Respond with the result of `read`, which may read only these ranges."""
         self.respond = respond
         self.is_sent_whole = is_sent_whole
         self.needs_budget = False

@@ -182,7 +182,7 @@ def _of_waiter(request: locks.LockRequest | elections.CampaignRequest) -> Iterat
 
 
 def _of_name(request: wire.WaitRequest | wire.QueuesRequest) -> list[Permission]:
-    """Whoever waits for a lock or a job, or counts jobs, learns which keys there are."""
+    """A client that waits for a lock or a job, or counts jobs, learns which keys there are."""
     prefixes = "/.jobs/ /.taken/"
     if isinstance(request, wire.WaitRequest) and request.lease:
         prefixes = OPERATIONS[Code.LOCK_SHARED if request.is_shared else Code.LOCK].prefixes

@@ -114,10 +114,8 @@ class Lessor:
         if table.term != self._term:  # this member does not lead, or the table is out of date
             self._due = []
             return {}
-        is_new_term, is_wasteful = (
-            table.term != self._checked_term,
-            len(self._deadlines) > 2 * len(table.leases) + _SLACK,
-        )
+        is_new_term = table.term != self._checked_term
+        is_wasteful = len(self._deadlines) > 2 * len(table.leases) + _SLACK
         if is_new_term or is_wasteful or table.granted is None or not self._due:
             new = table.leases.copy()
             known, self._deadlines, self._due = self._deadlines, {}, []
