@@ -269,8 +269,8 @@ OUTDATED: Final = "a member of the cluster is of an earlier release, and lacks t
 """The reason if an operation is REFUSED because not all members can apply it."""
 
 REFUSED: Final = 255
-"""In a reply, instead of a Status or of FOUND: the leader has refused to propose the operation or to return the key's
-value, because a limit is exceeded, or because the user has no right to it."""
+"""In a response, instead of a Status or of FOUND: the leader has refused to propose the operation or to return the
+key's value, because a limit is exceeded, or because the user has no right to it."""
 
 
 class Operation(NamedTuple):
@@ -432,9 +432,8 @@ def _reason_to_refuse(code: int, key_length: int, value_length: int, expected_le
     row = OPERATIONS[code]
     if row.encoding is Encoding.MESSAGE and key_length:
         longest = limits.max_value_bytes + _REQUEST_BYTES
-        return (
-            f"the transaction has {value_length} bytes; at most {longest} are allowed" if value_length > longest else ""
-        )
+        is_too_long = value_length > longest
+        return f"the transaction has {value_length} bytes; at most {longest} are allowed" if is_too_long else ""
     if row.encoding is not Encoding.NUMBERS or expected_length > _REQUEST_BYTES:  # numbers and a tail are no value
         value_length = max(value_length, expected_length)
     if value_length > limits.max_value_bytes:

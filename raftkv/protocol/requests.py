@@ -82,10 +82,9 @@ def request_operation(kind: RequestKind, request: Message, secret: bytes = b"") 
 def decode_request(operation: Operation) -> Message:
     """Decode a REQUEST. Raises Malformed."""
     try:
-        request = MESSAGES[RequestKind(operation.key[0])][0].FromString(operation.value)
+        return MESSAGES[RequestKind(operation.key[0])][0].FromString(operation.value)
     except (IndexError, ValueError, DecodeError):
         raise Malformed("no request of etcd's API that is known here") from None
-    return request
 
 
 def describe_request(operation: Operation) -> str:

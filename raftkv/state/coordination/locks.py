@@ -89,7 +89,7 @@ def unlock_shared(store: Store, name: bytes, value: bytes, tail: bytes, lease: i
 
 
 def next_holder(store: Store, name: bytes) -> tuple[bytes, bytes, Claim] | None:
-    """Return the key, the record and the claim of the first waiter for a shared lock, if there is capacity for it."""
+    """Return the key, the record and the claim of the first waiter for a shared lock, if the lock can admit it."""
     for _, key in store.tickets.of(name + QUEUE)[:1]:
         record = store.find(key) or b""
         claim = decode_claim(value_of(record))
