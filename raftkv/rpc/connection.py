@@ -95,7 +95,7 @@ class ConnectionHost(Protocol):
 
 
 class Http1Refusal:
-    """Tells an HTTP/1.1 client why this port does not respond to it."""
+    """Tells an HTTP/1.1 client why this port does not serve it."""
 
     def __init__(
         self,

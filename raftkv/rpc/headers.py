@@ -208,9 +208,13 @@ def end_with(code: StatusCode, details: str, had_no_effect: bool = False) -> byt
     """Encode the trailers that end a response."""
     fields = [("grpc-status", str(code.value[0]))]
     if details:
-        text = details.encode(errors="replace")[:_MAX_DETAILS_BYTES].decode(errors="ignore")
-        fields += ("grpc-message", quote(text, safe=_PRINTABLE)), (TRAILER, "none" if had_no_effect else "unknown")
+        text = quote(shortened(details), safe=_PRINTABLE)
+        fields += ("grpc-message", text), (TRAILER, "none" if had_no_effect else "unknown")
     return _encode(fields)
+
+
+def shortened(details: str) -> str:
+    return details.encode(errors="replace")[:_MAX_DETAILS_BYTES].decode(errors="ignore")
 
 
 _PRINTABLE: Final = "".join(chr(number) for number in range(0x20, 0x7F) if chr(number) != "%")

@@ -151,7 +151,7 @@ class Http2(Generic[S]):
         self._waiting: dict[int, S] = {}
         """Streams with messages that can't be sent yet."""
         self._acks: deque[int] = deque()
-        """For each response that waits: the value of `out.taken` at which all data before it is sent."""
+        """For each acknowledgement that waits: the value of `out.taken` at which all data before it is sent."""
         self.acknowledged = 0
         """The number of bytes of all responses to pings, settings and the like."""
         self.late_ping_ack = b""

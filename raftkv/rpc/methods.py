@@ -38,17 +38,16 @@ Admit = Callable[[Call], None]
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Methods:
-    def __init__(self, note_bug: Callable[[BaseException], None], tallies: dict[str, Tally] | None = None) -> None:
-        """`note_bug` gets the exceptions that methods raise, except RpcError and DecodeError. `tallies` are those of
-        another `Methods` object with the same methods, if the calls of both are to be counted together."""
+    def __init__(self, note_bug: Callable[[BaseException], None]) -> None:
+        """`note_bug` gets the exceptions that methods raise, except RpcError and DecodeError."""
         self._note_bug = note_bug
         self._methods: dict[str, RpcMethod] = {}
         self.find = self._methods.get
-        self.tallies: dict[str, Tally] = {} if tallies is None else tallies
+        self.tallies: dict[str, Tally] = {}
         """Path of a method -> the counts of its calls."""
 
     def add(self, path: str, method: RpcMethod) -> None:
-        """Register a method of another `Methods` object."""
+        """Register a method as it is, in the place of any other at this path. Its calls are not counted here."""
         self._methods[path] = method
 
     def bidirectional(self, path: str, begin: Callable[[Call], Receiver], loop: Loop | None = None) -> None:

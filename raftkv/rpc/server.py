@@ -218,20 +218,15 @@ class RpcServer:
     # ---- in the acceptor loop ----------------------------------------------------------------------------------------
 
     def _stop_listening(self) -> None:
-        if not self._is_pausing:
-            for listening in self._listening:
-                self._acceptor_loop.forget(listening)
-        self._close_listening()
-
-    def _close_listening(self) -> None:
+        self._pause()
         for listening in self._listening:
             listening.close()
         self._listening.clear()
 
     def _pause(self) -> None:
-        """Accept no connections until the next tick, because there are no file descriptors left."""
+        """Accept no connections until the next tick."""
         if self._is_pausing:
-            return  # already called for another socket in the same pass of the loop
+            return  # before the start, or already called for another socket in the same pass of the loop
         self._is_pausing = True
         for listening in self._listening:
             self._acceptor_loop.forget(listening)

@@ -76,8 +76,7 @@ class Calls:
     def admit(self, call: AnyCall) -> None:
         """Count a call until its end. Raises RpcError if there are too many."""
         self.enter(call)
-        leave = partial(self.leave, call)
-        at_end(call, leave)
+        at_end(call, partial(self.leave, call))
 
     def enter(self, call: AnyCall) -> None:
         """Count a call until `leave`. Raises RpcError if there are too many."""
@@ -106,7 +105,7 @@ class Calls:
         return call in self._waiting and self._keep(call, _Waiting(data, handler, time.monotonic()))
 
     def _keep(self, call: AnyCall, waiting: _Waiting) -> bool:
-        """Store a waiting request, or refuse it if there is no capacity. Returns False if the call's turn has come
+        """Store a waiting request, or refuse it if too many bytes wait. Returns False if the call's turn has come
         meanwhile."""
         with self._lock:
             if call not in self._waiting:

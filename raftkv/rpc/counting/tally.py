@@ -28,8 +28,7 @@ class Tally:
     def count(self, call: AnyCall) -> None:
         """Count a call that begins, and its end."""
         self.begin(call)
-        end = partial(self.end, call)
-        at_end(call, end)
+        at_end(call, partial(self.end, call))
 
     def begin(self, call: AnyCall) -> None:
         """Count a call that begins. `end` has to follow."""

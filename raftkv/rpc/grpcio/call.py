@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, cast
 from urllib.parse import unquote
 
 import grpc
@@ -22,13 +22,11 @@ from raftkv.rpc import StatusCode, frames
 from raftkv.rpc.call import DISCARD, Call, Receiver, fail_call
 from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.errors import TRAILER, RpcError
-from raftkv.rpc.headers import RequestHeaders
+from raftkv.rpc.headers import RequestHeaders, shortened
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import MEMBERS
 from raftkv.rpc.sockets.ports import SHARED
 
-_MAX_DETAILS_BYTES: Final = 2000
-"""As in headers.py: grpcio refuses a status of more than 8 KB, and encoding may triple the size."""
 _Response = tuple[bytes, Callable[[], None] | None]
 
 
@@ -91,7 +89,7 @@ class GrpcioCall:
         self._context.set_code(grpc.StatusCode[self.code.name])
         if self._details:
             self._context.set_trailing_metadata(((TRAILER, "none" if self._had_no_effect else "unknown"),))
-        self._context.set_details(self._details.encode(errors="replace")[:_MAX_DETAILS_BYTES].decode(errors="ignore"))
+        self._context.set_details(shortened(self._details))
 
     async def _read(self) -> None:
         """Read a request only when the receiver has processed the one before. Until then, grpcio's flow control makes

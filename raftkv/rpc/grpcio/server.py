@@ -120,7 +120,7 @@ class GrpcioServer(RpcServer):
         if calls := [task for task in self._calls if task is not None]:
             await asyncio.wait(calls, timeout=_CLOSE_TIMEOUT_S)
 
-    async def _serve(self, path: str, _: object, context: Any) -> None:
+    async def _serve(self, path: str, context: Any) -> None:
         method = self.find(path)
         if method is None:
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"there is no method {path}")
@@ -139,12 +139,12 @@ class GrpcioServer(RpcServer):
 class _Handlers(grpc.GenericRpcHandler):
     """On the wire all kinds of methods are alike, so each is served as a bidirectional one."""
 
-    def __init__(self, serve: Callable[[str, object, Any], Coroutine[Any, Any, None]]) -> None:
+    def __init__(self, serve: Callable[[str, Any], Coroutine[Any, Any, None]]) -> None:
         self._serve = serve
 
     def service(self, details: grpc.HandlerCallDetails) -> Any:
-        async def serve(requests: object, context: Any) -> None:
-            await self._serve(details.method, requests, context)
+        async def serve(_: object, context: Any) -> None:
+            await self._serve(details.method, context)
 
         return grpc.stream_stream_rpc_method_handler(serve)
 

@@ -8,6 +8,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, Final
 
@@ -124,7 +125,7 @@ class GrpcioStream:
         ca_certs, pair = self._tls.files
         trusted = ca_certs.path if ca_certs else ssl.get_default_verify_paths().cafile
         files = trusted, pair and pair.key.path, pair and pair.certificate.path
-        credentials = grpc.ssl_channel_credentials(*(_read(file) if file else None for file in files))
+        credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() if file else None for file in files))
         return grpc.secure_channel(target, credentials, [*self._options.items()])
 
     def _carry_out(self, channel: grpc.Channel, method: str, metadata: tuple[tuple[str, str], ...]) -> None:
@@ -160,11 +161,6 @@ class GrpcioStream:
                 sent += 1
                 sizes.append(len(data))
                 yield data
-
-
-def _read(file: Any) -> bytes:
-    with open(file, "rb") as opened:
-        return opened.read()
 
 
 def _status_of(call: grpc.Call) -> RpcError:

@@ -29,7 +29,7 @@ from raftkv.rpc.tls.secure_socket import SecureSocket
 MEMBER: Final = b"RAFTKV MEMBER\n"
 """The first bytes of a member's connection, before the TLS handshake. Members with a port of their own send none."""
 MEMBER_PROTOCOL: Final = "raftkv-member"
-"""Those offer this protocol beside h2 (ALPN), so that a member with a shared port can tell them from its clients."""
+"""Members that send no MEMBER offer this protocol beside h2 (ALPN), which tells them from clients at a shared port."""
 _UNKNOWN_HOST: Final = "the certificate is not for the host of any member (a new member needs ADD id=address first)"
 
 
