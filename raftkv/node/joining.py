@@ -28,7 +28,7 @@ while its nodes wait for one."""
 REPAIR_S: Final = 5.0
 """The same for a damaged node. The others may have been started together with it."""
 _DISTANT_CALLS: Final = 10
-"""Distant members get the time for so many more calls."""
+"""Distant members get the time for this many more calls."""
 
 Found = TypeVar("Found")
 

@@ -19,7 +19,7 @@ from raftkv.peers.status_poll import describe_members
 from raftkv.replica.replica import ReplicaStatus
 
 _VALID_S: Final = 10.0
-"""How long the word of other members counts. It has to expire, since a member may be removed."""
+"""How long the addresses that other members have named count. They have to expire, since a member may be removed."""
 _PAUSE_S: Final = 2.0
 """The least time between two rounds of questions."""
 

@@ -106,9 +106,7 @@ def build_node(
 
     with ExitStack() as undo:
         listener = listener_for(lambda: node, config, len(place.founders or ()) - 1, fail, tls)
-        undo.callback(listener.stop)
-        undo.callback(listener.drain, 0)
-        _listen(listener, config, place.address)
+        _listen(listener, config, place.address, undo)
         storage, node = _open_or_clear(start, place, create)
         undo.pop_all()
     if start.known is None and place.joined and place.founders is not None:
@@ -120,10 +118,7 @@ def build_node(
 def reserved(config: NodeConfig, address: str, fail: Fail) -> Iterator[None]:
     """Hold the ports of a node, so that no other process runs as that node meanwhile. Raises CannotListen."""
     with ExitStack() as held:
-        listener = listener_for(_no_node, config, 0, fail)
-        held.callback(listener.stop)
-        held.callback(listener.drain, 0)
-        _listen(listener, config, address)
+        _listen(listener_for(_no_node, config, 0, fail), config, address, held)
         yield
 
 
@@ -131,7 +126,9 @@ def _no_node() -> NodeRuntime:
     raise AssertionError("a listener that is not started serves nothing")
 
 
-def _listen(listener: Listener, config: NodeConfig, address: str) -> None:
+def _listen(listener: Listener, config: NodeConfig, address: str, undo: ExitStack) -> None:
+    undo.callback(listener.stop)
+    undo.callback(listener.drain, 0)
     for endpoint, port in plan_ports(config, address):
         (listener.listen_unix if endpoint.is_unix else listener.listen)(endpoint.address, port)
 

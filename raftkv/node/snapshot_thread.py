@@ -27,7 +27,7 @@ interpreter lock."""
 
 
 def pause_after(seconds: float) -> float:
-    """How long a background thread sleeps after a step that has taken so long."""
+    """How long a background thread sleeps after a step that has taken this long."""
     return min(_SLEEP_RATIO * seconds, _MAX_SLEEP)
 
 

@@ -64,19 +64,19 @@ def check_own_certificate(tls: ServerTls | None, address: str) -> None:
 
 
 def _client_access(config: NodeConfig) -> ClientAccess | None:
+    is_required = config.client_certs == "required"
     if config.tls_cert is None:
         for name, value in {"TLS_KEY": config.tls_key, "TLS_CA": config.tls_ca}.items():
             if value is not None and not config.has_peer_tls_settings:
                 raise ConfigError(f"{name} is set, but TLS_CERT is not: name the certificate's file too")
-        if config.client_certs == "required":
+        if is_required:
             raise ConfigError(
                 "CLIENT_CERTS = required needs TLS_CERT and TLS_CA: without TLS_CERT, clients connect without TLS"
             )
         return None
     ca_certs = None if config.tls_ca is None else PemFile("TLS_CA", config.tls_ca)
-    if ca_certs is None and config.client_certs == "required":
+    if ca_certs is None and is_required:
         raise ConfigError("CLIENT_CERTS = required needs TLS_CA, the CAs of the clients' certificates")
-    is_required = config.client_certs == "required"
     return ClientAccess(
         _pair("TLS", config.tls_cert, config.tls_key),
         None if config.client_certs == "off" else ca_certs,
