@@ -120,7 +120,7 @@ class _GatedMethod:
     def begin(self, call: Any) -> Receiver:
         if self._admission.is_serving and self.kind is not None and not _requires_leader(call):
             return self.serve(call)
-        # Without its request, a read may be of either kind. If it is served as linearizable, it is as local too.
+        # Without its request, a read may be of either kind. If linearizable ones are served, so are local ones.
         verdict = UNKNOWN_METHOD if self.kind is None else self._admission.verdict(self.kind, _requires_leader(call))
         if verdict is Rule.SERVE:
             return self.serve(call)

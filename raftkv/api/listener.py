@@ -201,7 +201,7 @@ class Listener:
         return partial(self._submit, name, self._fail)
 
     def drain(self, seconds: float, close_streams: Callable[[], None] = lambda: None) -> None:
-        """Accept no more connections, and wait until the calls of clients get a response, at most for `seconds`. Calls
+        """Accept no more connections, and wait until the calls of clients have ended, at most for `seconds`. Calls
         between members continue."""
         deadline = time.monotonic() + seconds
         self._rpc.go_away()

@@ -34,7 +34,7 @@ class OrderedStreamHandler:
         """For each request that has begun, and whose response was not passed to the call: its outcome, or nothing
         yet."""
         self._unsent = 0
-        """How many requests have begun, and their responses have not been sent."""
+        """The number of requests that have begun, and whose responses have not been sent."""
         self._is_running = False
         """Whether a thread is in the loop of `_go_on`. Others leave their work to it. So a request begins neither
         inside the method, where calls would nest ever deeper, nor inside `Call.send`, which may hold a lock."""

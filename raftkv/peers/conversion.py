@@ -71,7 +71,7 @@ def request_to_wire(request: Request, identity: wire.Identity, address: str = ""
 
 def request_from_wire(request: WireRequest, me: int, call: int) -> Request:
     """Convert a peer's request. `call` is the number of the call in which it arrived. The algorithm's reply has the
-    same number, to show which call to respond. Raises MalformedMessage."""
+    same number, to show which call it belongs to. Raises MalformedMessage."""
     require_possible(request.term)
     if request.term == 0:
         raise MalformedMessage("terms are counted from 1")

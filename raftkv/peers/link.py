@@ -36,7 +36,7 @@ class SilenceTimeout:
             self._set(max(MARGIN * waited, self.seconds * 0.5 ** (max(now - self._set_at, 0.0) / _HALF_LIFE_S)), now)
 
     def was_idle(self, seconds: float, now: float) -> None:
-        """Record that no reply was due for so long."""
+        """Record that no reply was due for this long."""
         if self.seconds > self._minimum:
             self._set(self.seconds * 0.5 ** (seconds / _HALF_LIFE_S), now)
 

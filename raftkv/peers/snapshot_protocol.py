@@ -71,7 +71,7 @@ class OutgoingSnapshot:
         """The reply of the follower's algorithm, which ends the stream."""
 
     def first(self) -> wire.InstallSnapshotRequest:
-        """The first request. The chunks follow in response to the follower's responses."""
+        """The first request. `on_reply` returns the chunks that follow it."""
         message, snapshot = self._message, self._message.snapshot
         return wire.InstallSnapshotRequest(
             term=message.term,

@@ -233,9 +233,8 @@ class _Transfer:
         waited = 0.0 if is_installing else now - began
         if isinstance(event, RpcError):
             self._timeout.failed(waited, now)
-            code, details = event.code, event.details
-            self.is_refused = code in REFUSALS
-            raise _TransferFailed(details or code.name)
+            self.is_refused = event.code in REFUSALS
+            raise _TransferFailed(event.details or event.code.name)
         self._timeout.replied(waited, now)
         if not self._host.leads(self._message.term):
             raise _TransferFailed(f"term {self._message.term} is over")
@@ -246,7 +245,7 @@ class _Transfer:
         self._events.put(RpcError(StatusCode.CANCELLED, why))
 
     def close(self) -> None:
-        """Close the stream and the file. Only the transfer's thread calls this."""
+        """Close the stream and the file. Once the transfer's thread runs, only it may call this."""
         if self._stream is not None:
             self._stream.cancel()
         self._reader.close()

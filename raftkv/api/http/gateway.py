@@ -235,7 +235,7 @@ class _JsonCall(HttpCaller):
         self.end()
 
     def end(self) -> None:
-        """The call has ended: it has got a response, or the client has disconnected."""
+        """The call has ended: it has been responded to, or the client has disconnected."""
         with self._lock:
             self._is_over = True
             callbacks, self._callbacks = self._callbacks, []

@@ -191,7 +191,7 @@ class Http1Connection:
         self.connection.break_off()
 
     def _go_on(self) -> None:
-        """Process the received requests. Each has to wait until the one before it gets a response."""
+        """Process the received requests. Each has to wait until the response to the one before it has ended."""
         with self._lock:
             if self._is_reading:
                 return  # another thread, or an outer call of this method, continues

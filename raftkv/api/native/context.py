@@ -20,7 +20,7 @@ class ExpiringCall(Protocol):
     def is_waiting(self) -> bool: ...
 
     def expire(self) -> None:
-        """Respond that the call has timed out, unless it has got a response."""
+        """Respond that the call has timed out, unless it has been responded to."""
 
 
 class ClientContext:
@@ -54,7 +54,7 @@ class ClientContext:
         self._stopping.set()
 
     def run_within_budget(self, work: Callable[[], None]) -> None:
-        """Like `run_long`, once there is capacity for a large response."""
+        """Like `run_long`, once the response budget allows a large response."""
         self.run_long(lambda: self._waiting_for_budget.append(work) if self.response_budget.is_short else work())
 
     def expire_later(self, call: ExpiringCall) -> None:

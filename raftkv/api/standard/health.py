@@ -27,7 +27,7 @@ def _check(request: wire.HealthCheckRequest, _: Call) -> wire.HealthCheckRespons
 
 def _begin_watch(call: Call) -> Receiver:
     """Report the state once, since it does not change. The request stays pending until the client ends the call or the
-    node stops. So no further one gets a response: if the client did not read these, they could fill the memory."""
+    node stops. So further requests get no response: responses that the client does not read could fill the memory."""
 
     def report(request: wire.HealthCheckRequest, _: object) -> None:
         response = wire.HealthCheckResponse
