@@ -22,7 +22,7 @@ from raftkv.raft.tracker.quorum_first import QuorumFirst
 from raftkv.raft.types import NO_INCARNATION, Entry, EntryKind, Leadership
 
 _RESIGNATION_INTERVAL: Final = 120
-"""A member that has resigned as too slow, and is handed the leadership again, keeps it until so many configured
+"""A member that has resigned as too slow, and is handed the leadership again, keeps it until this many configured
 election timeouts have passed. Perhaps the load makes every leader slow, and no transfer helps."""
 
 # ---- the candidate ---------------------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ Any number of votes may change in one entry: the voters stay the same, and no vo
 to another. So quorums of consecutive configurations share a server (dissertation, 4.1).
 
 Logs of earlier versions name no incarnations for the founding members. Such a vote is *unbound* until the leader has
-heard the member.
+heard from the member.
 """
 
 from __future__ import annotations

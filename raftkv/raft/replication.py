@@ -384,7 +384,7 @@ def follower_waits(member: Member, leader: Leader, peer: int) -> None:
 
 def _send_commit(member: Member, leader: Leader, peer: int) -> None:
     """Send the new commit index to a follower that wants to know it at once. Nothing is sent if the follower is about
-    to get entries, because they bring the index along. Nor is anything sent while it is about to respond to requests
+    to get entries, because they bring the index along. Nor is anything sent while it has yet to respond to requests
     that have entries: the last reply to them calls this function again."""
     progress, log = leader.progress[peer], member.log
     if (

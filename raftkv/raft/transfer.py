@@ -25,7 +25,7 @@ from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import Leadership
 
 _MUCH_FASTER: Final = 4
-"""A leader hands over to members whose own delays are so many times shorter than its own."""
+"""A leader hands over to members whose own delays are this many times shorter than its own."""
 
 
 class TransferRefused(Exception):

@@ -32,7 +32,7 @@ class EntryKind(IntEnum):
     INCREMENTS = 6
     """Like CHECKED, for a batch that has the operation INCREMENT. With the revision 0, it counts as a BATCH."""
     RENEWALS = 7
-    """The ids of clients' leases that begin their time again (`raftkv.state.etcd.leases`). Without ids, the entry only
+    """The ids of the clients' leases that are renewed (`raftkv.state.etcd.leases`). Without ids, the entry only
     records the log time."""
 
 
@@ -120,7 +120,7 @@ NOT_CAUGHT_UP: Final = 1 << 60
 """Stands for the index at which a member will have caught up, while that is not known (catch_up.py)."""
 
 NO_INCARNATION: Final = bytes(16)
-"""Stands for the incarnation of a founding member that no leader has heard yet."""
+"""Stands for the incarnation of a founding member that no leader has heard from yet."""
 LOST_INCARNATION: Final = b"\xff" * 16
 """Stands for the incarnation of a member that is being repaired. Earlier versions take both values for an incarnation
 that no member has, which has the right effect."""

@@ -155,7 +155,7 @@ class SeemsStopped:
 
 @dataclass(frozen=True, slots=True)
 class Paused:
-    """This process could not run for so many seconds."""
+    """This process could not run for this many seconds."""
 
     seconds: float
 

@@ -29,7 +29,7 @@ from raftkv.storage.segmented_log import SegmentedLog
 _DAMAGE: Final = {errno.ENOENT, errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
 """Other errors, such as a lack of file descriptors, say nothing about the file."""
 _STEP_BATCHES: Final = 200
-"""Checking so many small batches takes about a millisecond."""
+"""Checking this many small batches takes about a millisecond."""
 _LOOK_AHEAD: Final = 1 << 16
 
 

@@ -212,8 +212,8 @@ class LogStorage(LogStore, Protocol):
         Raises StorageError like `persist`."""
 
     def change_identity(self, identity: Identity) -> None:
-        """Make the changed identity durable. The cluster's id can't be changed once it is known. Raises StorageError
-        like `persist`."""
+        """Make the changed identity durable. The cluster's id can't be changed once it is known and the log has
+        entries. Raises StorageError like `persist`."""
 
     def replay(self) -> Iterator[Entry]:
         """The entries after the snapshot up to `commit_index`. A member that starts applies them to the state machine.
