@@ -1,14 +1,19 @@
-"""The commands GET, RANGE and WATCH."""
+"""The commands GET, RANGE and WATCH, and the scan of keys that LOCKS and RETRY need."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
+from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.keys.entries import Entries
 from raftkv.client.watches.feed import Event
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+_PAGE_KEYS: Final = 5000
 
 
 def get(client: Client, key: bytes, revision: int | None = None) -> bytes | None:
@@ -29,3 +34,15 @@ def watch(
 ) -> Iterator[Event]:
     changes = client.watch(end=end, prefix=key, **options) if prefix else client.watch(key, end, **options)
     return islice(changes, limit)
+
+
+def scan_keys(client: Client, prefix: bytes) -> Iterator[KeyValue]:
+    """Yield all keys with the prefix, without their values. Each page is read at the latest revision."""
+    start, end = range_of_prefix(prefix)
+    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE_KEYS)
+    while True:
+        found = client._portal.run(client._store.range(request))
+        yield from found.kvs
+        if not found.more:
+            return
+        request.key = found.kvs[-1].key + b"\0"

@@ -5,21 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from raftkv.cli.commands.keys import scan_keys
 from raftkv.cli.commands.programs import CHECK_INTERVAL_S, Held, NotFree, environment_of
 from raftkv.cli.responses import HeldLock, LockHolder, Value
 from raftkv.cli.words import UsageError
-from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.coordination.elections import Election
 from raftkv.client.coordination.locks import Lock
 from raftkv.client.errors import NotHeld
 from raftkv.protocol.lock_keys import key_of
 from raftkv.wire.etcd.kv_pb2 import KeyValue
-from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _TTL_S: Final = 10
-_PAGE: Final = 5000
-"""How many keys LOCKS reads at once."""
 
 
 def lock(
@@ -36,18 +33,11 @@ def lock(
 
 def locks(client: Client, prefix: bytes = b"") -> list[HeldLock]:
     """Nothing but its keys marks a lock, so this reads all keys with the prefix."""
-    start, end = range_of_prefix(prefix)
-    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE)
     lines: dict[bytes, list[KeyValue]] = {}
-    while True:
-        found = client._portal.run(client._store.range(request))
-        for item in found.kvs:
-            name = item.key.rpartition(b"/")[0]
-            if item.lease and item.key == key_of(name, item.lease):
-                lines.setdefault(name, []).append(item)
-        if not found.more:
-            break
-        request.key = found.kvs[-1].key + b"\0"
+    for item in scan_keys(client, prefix):
+        name = item.key.rpartition(b"/")[0]
+        if item.lease and item.key == key_of(name, item.lease):
+            lines.setdefault(name, []).append(item)
     holders = {name: min(places, key=lambda place: place.create_revision) for name, places in sorted(lines.items())}
     return [
         HeldLock(name, f"{holder.lease:x}", holder.create_revision, len(lines[name]) - 1)

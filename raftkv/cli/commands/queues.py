@@ -5,20 +5,17 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final, cast
 
+from raftkv.cli.commands.keys import scan_keys
 from raftkv.cli.responses import QueueRow
 from raftkv.cli.words import UsageError
-from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues import AsyncQueue, QueueStats
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.entries import Entry
 from raftkv.protocol.operations import OUTDATED
 from raftkv.protocol.queue_keys import FAILED
-from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 FAILED_SHOWN: Final = 100
-_PAGE: Final = 5000
-"""How many ids RETRY reads at once."""
 _RETRIED_AT_ONCE: Final = 200
 
 
@@ -69,12 +66,5 @@ async def _retry_together(queue: AsyncQueue[Any], ids: list[bytes]) -> list[bool
 
 def _failed_ids(client: Client, name: bytes) -> list[bytes]:
     """In the order in which the jobs have failed. All are read first, since a worker may set a job aside again."""
-    start, end = range_of_prefix(name + FAILED)
-    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE)
-    jobs: list[tuple[int, bytes]] = []
-    while True:
-        found = client._portal.run(client._store.range(request))
-        jobs += [(job.mod_revision, job.key.removeprefix(start)) for job in found.kvs]
-        if not found.more:
-            return [id for _, id in sorted(jobs)]
-        request.key = found.kvs[-1].key + b"\0"
+    jobs = sorted((job.mod_revision, job.key) for job in scan_keys(client, name + FAILED))
+    return [key.removeprefix(name + FAILED) for _, key in jobs]

@@ -1,6 +1,6 @@
 """The commands INCR, TTL and LOCKS."""
 
-from raftkv.cli.commands import locks
+from raftkv.cli.commands import keys
 
 
 def test_incr_adds_one_or_the_amount(say, values, refusal):
@@ -16,7 +16,7 @@ def test_ttl_shows_the_seconds_that_are_left(values):
 
 
 def test_locks_lists_holders_and_counts_those_who_wait(say, values, client, monkeypatch):
-    monkeypatch.setattr(locks, "_PAGE", 2)
+    monkeypatch.setattr(keys, "_PAGE_KEYS", 2)
     with client.lock("jobs/a") as lock, client.lock("b"), client.lease() as waiter:
         client.put(f"jobs/a/{waiter.id:x}", "", lease=waiter)
         client.put("jobs/a/data", "", lease=waiter)

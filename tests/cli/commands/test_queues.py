@@ -6,7 +6,7 @@ import pytest
 
 from raftkv import NotApplied, QueueStats
 from raftkv.cli.client import main
-from raftkv.cli.commands import queues
+from raftkv.cli.commands import keys, queues
 from raftkv.client.coordination.queues import AsyncQueue
 from raftkv.testing import RaftCluster
 from tests.support.processes import wait_until
@@ -68,7 +68,7 @@ def test_retry_puts_back_the_named_jobs(say, mail):
 
 
 def test_retry_of_all_keeps_the_order_of_the_failures(say, mail, monkeypatch):
-    monkeypatch.setattr(queues, "_PAGE", 2)
+    monkeypatch.setattr(keys, "_PAGE_KEYS", 2)
     monkeypatch.setattr(queues, "_RETRIED_AT_ONCE", 2)
     assert say("RETRY mail --all", "RETRY mail --all") == "3\n0\n"
     for id in "cab":
