@@ -3,6 +3,7 @@
 node.py, daemon/                       `raftkv-node`
 etcd/                                  `raftkv-etcd`
 client.py, shell/, commands/, top/     `raftkv`; responses.py writes its responses
+cert.py                                `raftkv cert`
 admin.py, dump.py, restore.py          `python -m raftkv.admin`, for the data directories of stopped nodes
 arguments.py, startup.py, words.py     what they share
 """

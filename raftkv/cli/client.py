@@ -1,4 +1,4 @@
-"""The program `client.py`: runs commands for the cluster, from an interactive prompt or from a script.
+"""The program `raftkv` (`client.py` in a clone): runs commands for the cluster, from a prompt or from a script.
 
 It reads commands from a terminal, a pipe, `-c` or the command line itself. shell/ parses and runs them, and
 responses.py writes the responses.
@@ -38,10 +38,7 @@ from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
 _HELP: Final = ["--help"], ["-h"]
-_OPTIONS_WITH_VALUES: Final = (
-    *("--timeout", "--cacert", "--cert", "--key"),
-    *("--user", "--password", "--password-file"),
-)
+_OPTIONS_WITH_VALUES: Final = ("--timeout", "--cacert", "--cert", "--key", "--user", "--password", "--password-file")
 _START: Final = """\
 start a server:
   serve                 one node on this machine, at {address}; --nodes 3: a cluster of three
@@ -111,7 +108,8 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         help=f"host:port of any member (default: those in RAFTKV_ADDRESSES, or {client_arguments.DEFAULT_ADDRESS})",
     )
     parser.add_argument(
-        *("-c", "--command"),
+        "-c",
+        "--command",
         action="extend",
         nargs="+",
         dest="commands",

@@ -13,13 +13,14 @@ from functools import cache
 from typing import Any, BinaryIO, Final
 
 from raftkv.cli.responses import JsonLines, shown_keys
-from raftkv.cli.words import UsageError, shown, to_text
+from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.entries import Entries
 from raftkv.client.keys.transactions import Put
 from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
+from raftkv.protocol.operations import MAX_TTL_S
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -27,7 +28,6 @@ _FEW_KEYS: Final = 4
 _PAGE_KEYS: Final = 256
 _PAGE_BYTES: Final = 4 << 20
 _BATCH_BYTES: Final = 512 << 10
-_MAX_TTL: Final = 9_000_000_000
 _BASE64: Final = "_base64"
 _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl"}
 
@@ -149,15 +149,15 @@ def _put_of(fields: Any) -> Put:
     key, ttl = _bytes_in(fields, "key"), fields.get("ttl")
     if not key:
         raise ValueError("the key is empty")
-    if ttl is not None and not (type(ttl) is int and 0 < ttl <= _MAX_TTL):
-        raise ValueError(f"ttl is not a whole number of seconds from 1 to {_MAX_TTL}")
+    if ttl is not None and not (type(ttl) is int and 0 < ttl <= MAX_TTL_S):
+        raise ValueError(f"ttl is not a whole number of seconds from 1 to {MAX_TTL_S}")
     return Put(key, _bytes_in(fields, "value"), ttl=ttl)
 
 
 def _bytes_in(fields: dict[str, Any], name: str) -> bytes:
     match fields.get(name), fields.get(name + _BASE64):
         case str(text), None:
-            return text.encode("utf-8", "surrogateescape")
+            return to_bytes(text)
         case None, str(text):
             return b64decode(text, validate=True)
     raise ValueError(f"expected a string in either {name} or {name}{_BASE64}")

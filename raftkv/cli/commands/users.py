@@ -153,13 +153,13 @@ def add_password(given: tuple[bytes, ...]) -> tuple[bytes, ...]:
         raise UsageError(f"no password is given for user {name}: in a script, write {name}:password")
     if ask_password("once more: ") != password:
         raise UsageError("you have typed two different passwords")
-    return given[0], given[1] + b":" + password.encode(errors="surrogateescape")
+    return given[0], given[1] + b":" + words.to_bytes(password)
 
 
 def ask_password(question: str) -> str:
-    """Ask on the terminal, which does not show what is typed. Returns an empty text if there is no terminal, or no
-    response. Call this in the main thread only: Ctrl-C raises KeyboardInterrupt only there, and `getpass` then makes
-    the terminal show typed text again."""
+    """Ask on the terminal, which does not show what is typed. Returns an empty text if there is no terminal, or the
+    user types nothing. Call this in the main thread only: Ctrl-C raises KeyboardInterrupt only there, and `getpass`
+    then makes the terminal show typed text again."""
     if sys.stdin is None or not sys.stdin.isatty():
         return ""
     from getpass import getpass

@@ -1,4 +1,4 @@
-"""Runs the commands of the program `client.py` one after the other, and shows on a terminal why a command waits."""
+"""Runs the commands of the program `raftkv` one after the other, and shows on a terminal why a command waits."""
 
 from __future__ import annotations
 

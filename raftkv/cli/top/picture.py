@@ -31,6 +31,7 @@ class Screen:
 class _MemberRow(NamedTuple):
     member: ObservedMember
     leader: ObservedMember | None
+    has_blocks: bool
 
     @property
     def is_up(self) -> bool:
@@ -49,8 +50,8 @@ def _lag(row: _MemberRow) -> str:
     return str(max(row.leader["log"]["last"] - progress["match"], 0))
 
 
-def _time_left(row: _MemberRow, has_blocks: bool) -> str:
-    member = row.member
+def _time_left(row: _MemberRow) -> str:
+    member, has_blocks = row.member, row.has_blocks
     if not row.is_up:
         return _clean(member["error"])
     if member["lease_wait"]:
@@ -70,22 +71,21 @@ def _bar(share: float, has_blocks: bool) -> str:
 
 class _Column(NamedTuple):
     heading: str
-    text: Callable[[_MemberRow, bool], str]
-    """Takes the row, and whether the output has blocks."""
-    leaves: int
+    text: Callable[[_MemberRow], str]
+    drop_order: int
     """If the screen is too narrow, the column with the highest number is left out first."""
     is_number: bool = True
 
 
 _COLUMNS: Final = (
-    _Column("id", lambda row, _: str(row.member["id"]), 0),
-    _Column("address", lambda row, _: _clean(row.member["address"]), 5, is_number=False),
-    _Column("role", lambda row, _: _role(row.member), 0, is_number=False),
-    _Column("term", lambda row, _: _figure(row, row.member["term"]), 1),
-    _Column("log", lambda row, _: _figure(row, row.member["log"]["last"]), 2),
-    _Column("committed", lambda row, _: _figure(row, row.member["log"]["committed"]), 6),
-    _Column("applied", lambda row, _: _figure(row, row.member["log"]["applied"]), 7),
-    _Column("behind", lambda row, _: _lag(row), 3),
+    _Column("id", lambda row: str(row.member["id"]), 0),
+    _Column("address", lambda row: _clean(row.member["address"]), 5, is_number=False),
+    _Column("role", lambda row: _role(row.member), 0, is_number=False),
+    _Column("term", lambda row: _figure(row, row.member["term"]), 1),
+    _Column("log", lambda row: _figure(row, row.member["log"]["last"]), 2),
+    _Column("committed", lambda row: _figure(row, row.member["log"]["committed"]), 6),
+    _Column("applied", lambda row: _figure(row, row.member["log"]["applied"]), 7),
+    _Column("behind", _lag, 3),
     _Column("time left", _time_left, 4, is_number=False),
 )
 
@@ -100,7 +100,7 @@ def draw(moment: Moment, screen: Screen, now: float, rate: float | None = None) 
     """Return the lines. `now` is when `moment` was taken, in seconds since 1970: the times in `moment` itself are on
     another clock. `rate` is the number of new entries per second."""
     leader = leader_of(moment)
-    rows = [_MemberRow(member, leader) for member in moment["members"]]
+    rows = [_MemberRow(member, leader, screen.has_blocks) for member in moment["members"]]
     lines = [_paint(_headline(moment, leader, rate)[: screen.width], "1", screen), ""]
     lines += _table(rows, screen)
     free_lines = screen.height - len(lines) - 1
@@ -127,11 +127,11 @@ def _headline(moment: Moment, leader: ObservedMember | None, rate: float | None)
 def _table(rows: Sequence[_MemberRow], screen: Screen) -> Iterator[str]:
     columns = [*_COLUMNS]
     while True:
-        cells = [[column.text(row, screen.has_blocks) for column in columns] for row in rows]
+        cells = [[column.text(row) for column in columns] for row in rows]
         widths = [max(map(len, words)) for words in zip(*cells, [column.heading for column in columns], strict=True)]
         if sum(widths) + 2 * (len(widths) - 1) <= screen.width or len(columns) <= 2:
             break
-        columns.remove(max(columns, key=lambda column: column.leaves))
+        columns.remove(max(columns, key=lambda column: column.drop_order))
 
     def join(words: Sequence[str]) -> str:
         padded = [
