@@ -133,7 +133,7 @@ def check_connections(view: ExaminedCluster) -> Iterator[Finding]:
             yield Finding(
                 WARNING,
                 "cut_off",
-                f"{member.name} responds to this program, but not the leader, {view.leader.name}",
+                f"{member.name} responds to this program, but not to the leader, {view.leader.name}",
                 advice,
                 [member.id],
             )

@@ -19,7 +19,7 @@ _SYNCS: Final = "etcd_disk_wal_fsync_duration_seconds"
 _HEARTBEATS: Final = "etcd_network_peer_round_trip_time_seconds"
 _DELAYS: Final = "raftkv_scheduling_delay_seconds"
 _MIN_DURATIONS: Final = 100
-"""Of fewer durations, a single slow one would be more than the 1% that may be slow. So most of them have to be."""
+"""With fewer durations, a single slow one would exceed the 1% that may be slow. Then half of them may be slow."""
 _FEW_DURATIONS: Final = 8
 """Fewer durations are not judged at all."""
 _STARVED_S: Final = 0.025
