@@ -61,10 +61,7 @@ def _steps(scene: Scene) -> Iterator[Step]:
     leader, earlier = scene.leader(), scene.requests[0]["number"]
     yield Step(
         f"Read the key pet at node {leader}, the leader.",
-        lambda: any(
-            request["kind"] == "read" and request["state"] == "done" and request["number"] > earlier
-            for request in scene.requests
-        ),
+        lambda: scene.has_done("read", after=earlier),
         lambda: "The pet is dog, the only one of the two writes that was confirmed.",
         "",
         ("State Machine Safety",),

@@ -11,7 +11,7 @@ def _steps(scene: Scene) -> Iterator[Step]:
     old, index = scene.leader(), scene[scene.leader()]["log"]["last"] + 1
     yield Step(
         f"Node {old} is the leader. Write pet=cat there, and watch the entry travel to the other logs.",
-        lambda: any(request["kind"] == "write" and request["state"] == "done" for request in scene.requests),
+        lambda: scene.has_done("write"),
         lambda: f"The entry at index {index} was dashed until a majority had it. Now it is committed.",
         "The leader adds the write to the end of its log, and sends this entry to the others. As soon as three of the "
         "five nodes have it on their disks, no crash of two nodes can lose it. Only then does the writer get a "
@@ -44,10 +44,7 @@ def _steps(scene: Scene) -> Iterator[Step]:
     index = scene[new]["log"]["last"] + 1
     yield Step(
         f"Four of five nodes are left. Write pet=dog at node {new}, the new leader.",
-        lambda: any(
-            request["kind"] == "write" and request["state"] == "done" and request["number"] > earlier
-            for request in scene.requests
-        ),
+        lambda: scene.has_done("write", after=earlier),
         lambda: f"The entry at index {index} is committed, although node {old} lacks it. A majority is enough.",
         "The new leader has every committed entry: a node refuses its vote to a candidate whose log is behind its own. "
         "So the cluster goes on where the old leader stopped.",

@@ -37,7 +37,7 @@ class Scene:
         return [member for member in self.members if member not in members]
 
     def voters(self, candidate: int) -> list[int]:
-        """Those who have voted for the member in its present term."""
+        """The members that have voted for the candidate in its present term, including itself."""
         term = self[candidate]["term"]
         votes = (e for e in self.events if e["kind"] == "vote" and (e["peer"], e["term"]) == (candidate, term))
         return sorted({candidate, *(event["member"] for event in votes)})
@@ -51,6 +51,10 @@ class Scene:
             if (request["node"], request["key"], request["value"]) == (node, key, value):
                 return request["state"] == "done"
         return False
+
+    def has_done(self, kind: str, after: int = 0) -> bool:
+        """Whether a read or a write (`kind`) with a number above `after` has succeeded."""
+        return any(r["kind"] == kind and r["state"] == "done" and r["number"] > after for r in self.requests)
 
 
 @dataclass(frozen=True)
