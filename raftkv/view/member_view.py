@@ -11,7 +11,7 @@ from bisect import bisect_left
 from typing import Final, TypedDict
 
 from raftkv.raft.log import Log
-from raftkv.raft.member import Candidate, Leader, Member, PreCandidate
+from raftkv.raft.member import Candidate, Leader, PreCandidate, Role
 from raftkv.raft.tracker.progress import ProgressState
 from raftkv.replica.replica import Replica
 from raftkv.view.moment import FollowerProgress, ObservedMember
@@ -54,7 +54,6 @@ def encode_view(replica: Replica, recorder: Recorder, address: str, now: float, 
 def describe_member(replica: Replica, address: str, now: float) -> ObservedMember:
     raft, status = replica.raft, replica.status()
     role, lease, config = raft.role, raft.lease, raft.config
-    is_leader = isinstance(role, Leader)
     return ObservedMember(
         id=raft.id,
         address=address,
@@ -65,7 +64,7 @@ def describe_member(replica: Replica, address: str, now: float) -> ObservedMembe
         term=status.term,
         voted_for=raft.voted_for,
         leader=status.leader_id,
-        votes=_votes(raft),
+        votes=_votes(role),
         log={
             "first": status.first_log_index,
             "last": status.last_log_index,
@@ -76,7 +75,7 @@ def describe_member(replica: Replica, address: str, now: float) -> ObservedMembe
             "terms": terms_of(raft.log),
         },
         serving=status.serving,
-        lease=max(lease.until - now, 0.0) if lease is not None and is_leader else None,
+        lease=max(lease.until - now, 0.0) if lease is not None and isinstance(role, Leader) else None,
         lease_duration=config.lease_duration,
         lease_wait=max(role.serve_from - now, 0.0) if isinstance(role, Leader) else 0.0,
         election=None if isinstance(role, Leader) else max(role.election_deadline - now, 0.0),
@@ -87,8 +86,7 @@ def describe_member(replica: Replica, address: str, now: float) -> ObservedMembe
     )
 
 
-def _votes(raft: Member) -> list[int]:
-    role = raft.role
+def _votes(role: Role) -> list[int]:
     if isinstance(role, PreCandidate | Candidate):
         return sorted([*role.granted_by])
     return sorted([*role.promised_until]) if isinstance(role, Leader) else []

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import ast
 from functools import cache
-from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple, TypedDict
 
@@ -94,7 +93,7 @@ class Explanations(TypedDict):
 
 @cache
 def explanations() -> Explanations:
-    functions = sorted(set(chain.from_iterable(event.functions for event in EVENTS.values())))
+    functions = sorted({function for event in EVENTS.values() for function in event.functions})
     return {"rules": RULES, "code": {function: code_of(function) for function in functions}, "events": EVENTS}
 
 

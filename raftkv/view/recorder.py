@@ -72,16 +72,14 @@ class Recorder:
         """Add an event. An event that repeats the last one replaces it, and `times` says how often it has happened. So
         repetitions do not push older events out of the list."""
         raft, events = self._replica.raft, self.events
-        term, times = raft.current_term, 1
+        term = raft.current_term
         if events:
             last = events[-1]
             known = {name: value for name, value in last.details.items() if name != "times"}
             if (last.kind, last.term, last.peer, known) == (kind, term, peer, details):
-                times = last.details.get("times", 1) + 1
+                details = {**details, "times": last.details.get("times", 1) + 1}
                 events.pop()
         self._last_number += 1
-        if times > 1:
-            details = {**details, "times": times}
         events.append(RecordedEvent(self._last_number, raft.now, kind, term, peer, details))
 
     def watch(self, now: float) -> None:
