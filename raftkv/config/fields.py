@@ -175,7 +175,7 @@ def show(field: Field[Any]) -> str:
     if unit == "seconds":
         return f"{default:g} s"
     if unit == "bytes":
-        units = (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1, "bytes")
+        units = (GIB, "GiB"), (MIB, "MiB"), (1 << 10, "KiB"), (1, "bytes")
         length, name = next(pair for pair in units if default >= pair[0] or pair[0] == 1)
         return f"{default / length:g} {name}"
     return "" if default is None else str(default)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.config.fields import MIB, other_unit
+from raftkv.config.fields import MIB, TIB, other_unit
 from raftkv.config.node_config import FIELDS, NodeConfig
 from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE, has_pure_python_protobuf
 from raftkv.protocol.units import show_seconds
@@ -19,7 +19,7 @@ _USUAL: Final = {
     "session_timeout": (60, 31 * 86400, "a client that writes nothing for that long needs a new session"),
     "max_key_bytes": (16, MIB, "longer keys are refused"),
     "max_value_bytes": (1024, 256 * MIB, "longer values are refused"),
-    "max_state_bytes": (MIB, 1 << 40, "writes are refused when keys and values take more than that"),
+    "max_state_bytes": (MIB, TIB, "writes are refused when keys and values take more than that"),
 }
 """The usual range of a setting, and the effect of its value for users."""
 
