@@ -143,7 +143,7 @@ def send_all(call: AnyCall, several: list[bytes], sent: Callable[[], None] | Non
 
 
 class Discard:
-    """Ignores the rest of a call that has ended or has got a response already."""
+    """Ignores the rest of a call that has ended or has its response already."""
 
     def received(self, data: bytes) -> None: ...
 
@@ -421,7 +421,7 @@ class Call(Http2Stream):
     def take(self, data: bytes, is_end: bool) -> None:
         """Process a piece of the requests. Only the thread that reads the connection calls this."""
         if self.is_ending:
-            return  # the call has got a response already
+            return  # the call has its response already
         self._taken = len(data)
         limit = self._connection.limits.max_message_bytes
         if not self.request.is_grpc:

@@ -67,7 +67,7 @@ class ClientStream:
         self._has_client_finished = False
         """The client sends no more requests."""
         self._has_ended = False
-        """No more requests can come, and all have got a response."""
+        """No more requests can come, and all have their responses."""
         self.is_over = False
         """The call has ended, so nothing more can be sent."""
         context.response_budget.watch(self)
@@ -161,7 +161,7 @@ class ClientStream:
             self._call.finish()
 
     def close(self) -> None:
-        """Accept no more requests, drop the waiting ones, and end the call once the others get a response."""
+        """Accept no more requests, drop the waiting ones, and end the call once the others have their responses."""
         with self._lock:
             self._is_closed = True
             self._waiting.clear()

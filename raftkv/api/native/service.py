@@ -60,7 +60,7 @@ class NativeApi:
             stream.flush()
 
     def close_streams(self) -> None:
-        """End each stream once its requests get a response."""
+        """End each stream once all its requests have their responses."""
         for stream in [*self.streams]:
             stream.close()
 
