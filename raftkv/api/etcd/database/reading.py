@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.api.etcd.database.auth_buckets import read_auth
 from raftkv.api.etcd.database.bolt_file import Database
+from raftkv.protocol.operations import MAX_TTL_S
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED, History
@@ -33,7 +34,6 @@ _REVISION: Final = struct.Struct(">Q")
 _REVISION_BYTES: Final = 17
 """The length of `encode_revision`. The name of a deletion is one byte longer."""
 _MAX_REVISION: Final = 1 << 62
-_MAX_TTL: Final = 9_000_000_000
 NOT_A_SNAPSHOT: Final = (
     "this is a member's own database, not a snapshot: it has no hash to check, and etcd's newest writes may be missing"
 )
@@ -142,7 +142,7 @@ def _read_leases(database: Database) -> dict[int, LeaseRecord]:
     for name, value in database.items(b"lease"):
         swapped = LeaseGrantRequest.FromString(value)  # etcd's record has the same two fields in the other order
         id, ttl = swapped.TTL, swapped.ID
-        if not id or name != struct.pack(">q", id) or not 0 < ttl <= _MAX_TTL:
+        if not id or name != struct.pack(">q", id) or not 0 < ttl <= MAX_TTL_S:
             raise ValueError("a lease is damaged")
         leases[id] = LeaseRecord(ttl)
     return leases
