@@ -239,7 +239,7 @@ class Http2(Generic[S]):
         if stream.is_ending:
             return
         stream.is_ending = is_last
-        if head:
+        if head and stream.head:  # another thread may have begun the response since the caller read `head`
             stream.head = b""
             self.out.write(self._header_frame(stream.id, 0, head))
         self._wait(stream, _Piece(data, b"" if is_last else None, sent, is_partial))

@@ -270,3 +270,15 @@ def test_new_stream_has_the_window_that_was_set_just_before() -> None:
     windows = [frames.settings((frames.INITIAL_WINDOW_SIZE, size)) for size in (100, 300, 200)]
     server.receive(b"".join(part for pair in zip(windows, begin, strict=True) for part in pair))
     assert [stream.send_window for stream in server.http2.streams.values()] == [200, 200, 200]
+
+
+def test_response_has_one_header_block_if_another_thread_begins_it_first() -> None:
+    client, server = End(is_server=False), End(is_server=True)
+    client.http2.begin(Http2Stream(1, headers.begin_call("/a", "b", "c")))
+    exchange(client, server, [])
+    stream = server.http2.streams[1]
+    head = stream.head
+    server.http2.send(stream, b"first")
+    server.http2.send_plain(stream, head, b"second", is_last=False, sent=None, is_partial=False)
+    exchange(client, server, [])
+    assert [kind for kind, *_ in client.events] == [frames.HEADERS, frames.DATA, frames.DATA]
