@@ -67,6 +67,18 @@ def test_native_write_takes_a_key_from_its_lease():
     assert (machine.get(b"a"), machine.get(b"b")) == (b"2", None)
 
 
+def test_end_of_a_lease_deletes_all_of_its_keys_in_one_revision():
+    for count in (1, 3):
+        machine = Machine()
+        machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=7, TTL=10)))
+        machine.write(b"other", b"v")
+        for number in range(count):
+            machine.write(b"k%d" % number, b"v", lease=7)
+        before = machine.revision
+        machine.run(request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=7)))
+        assert (machine.all_keys(), machine.revision) == ([b"other"], before + 1)
+
+
 def test_key_cannot_be_put_with_an_unknown_lease():
     result = Machine().write(b"k", lease=9)
     assert (result.status, result.value) == (Status.FAILED, errors.LEASE_NOT_FOUND.number)
