@@ -138,11 +138,11 @@ def test_members_of_each_released_version_show_their_data_without_a_leader(data,
     ("name", "fields", "state"),
     [
         ("caught-up", {"caught_up_at": 7, "token": hash_token("etcd-cluster")}, State.LEADERLESS),
-        ("catching-up", {"caught_up_at": NOT_CAUGHT_UP, "later_members": {4, 5}}, State.CATCHING_UP),
+        ("catching-up", {"caught_up_at": NOT_CAUGHT_UP, "later_members": frozenset({4, 5})}, State.CATCHING_UP),
         ("removed", {"removed_by": 1000}, State.REMOVED),
         (
             "restored",
-            {"is_restored": True, "former_peers": ("127.0.0.1:50054",), "founders_with_data": {2}},
+            {"is_restored": True, "former_peers": ("127.0.0.1:50054",), "founders_with_data": frozenset({2})},
             State.LEADERLESS,
         ),
     ],

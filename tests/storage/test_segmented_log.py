@@ -262,7 +262,8 @@ def test_frame_is_valid_only_where_it_was_written():
 def test_valid_frame_with_an_unknown_kind_of_entry_is_refused():
     disk, ends = small_log()
     segment = SegmentHeader(1, INCARNATION, 1, LogPosition(0, 0))
-    disk.overwrite(LOG, disk.content(LOG) + encode_frame(segment, ends[-1], 6, 5, [Entry(10, 2, 99, b"")])[1])
+    unknown = Entry(10, 2, int.__new__(EntryKind, 99))  # the compiled form checks the type
+    disk.overwrite(LOG, disk.content(LOG) + encode_frame(segment, ends[-1], 6, 5, [unknown])[1])
     with pytest.raises(StorageError, match="the entries of batch 6 can't be decoded"):
         open_storage(disk)
 
