@@ -11,6 +11,7 @@ import asyncio
 import logging
 import select
 import selectors
+import sys
 import threading
 import time
 from collections import deque
@@ -38,17 +39,23 @@ CALLING_THREAD: Final = ContextVar("calling_thread", default=0)
 """In a task that `Portal.run` has started, the identifier of the thread that waits for it."""
 
 
-def _swap_running_loop(loop: asyncio.AbstractEventLoop | None) -> asyncio.AbstractEventLoop | None:
-    """Make this loop the running one, and return the former one.
+def _swap_running(
+    loop: asyncio.AbstractEventLoop | None = None, task: asyncio.Task[Any] | None = None
+) -> tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]:
+    """Make this loop and this task the running ones, and return the former ones.
 
-    asyncio knows one running loop for each thread of the system, and refuses to run a second. But under gevent and
-    eventlet, the program's loop and those of all clients share one such thread. asyncio has no public function for
-    this; `_set_running_loop` is the one that it exports for event loops."""
-    former = None
+    asyncio knows one running loop for each thread of the system, and from Python 3.14 on one task, and refuses to run a
+    second. But under gevent and eventlet, the program's loop and those of all clients share one such thread. asyncio
+    has no public functions for this; these are the ones that it exports for event loops."""
+    former, former_task = None, None
     with suppress(RuntimeError):
         former = asyncio.get_running_loop()
+    if former is not None and sys.version_info >= (3, 14) and (former_task := asyncio.current_task()):
+        asyncio._leave_task(former, former_task)
     asyncio._set_running_loop(loop)
-    return former
+    if loop is not None and task is not None:
+        asyncio._enter_task(loop, task)
+    return former, former_task
 
 
 class _Selector(selectors.BaseSelector):
@@ -58,8 +65,8 @@ class _Selector(selectors.BaseSelector):
         # Not epoll, whose descriptor a forked process would share.
         self._selector = selectors.PollSelector() if hasattr(select, "poll") else selectors.SelectSelector()
         self._thread = thread
-        self.outer_loop: asyncio.AbstractEventLoop | None = None
-        """The loop that another greenlet was running when this one woke up."""
+        self.outer: tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None] = None, None
+        """The loop and the task that another greenlet was running when this one woke up."""
 
     def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         return self._selector.register(fileobj, events, data)
@@ -71,14 +78,14 @@ class _Selector(selectors.BaseSelector):
         return self._selector.get_map()
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        loop = _swap_running_loop(self.outer_loop)
+        own = _swap_running(*self.outer)
         try:
             events = self._selector.select(timeout)
             while self._thread.is_inherited():  # the loop has survived a fork or a patch, and another one replaces it
                 time.sleep(_FOR_EVER_S)
             return events
         finally:
-            self.outer_loop = _swap_running_loop(loop)
+            self.outer = _swap_running(*own)
 
 
 class _LoopThread(JobThread):
@@ -133,14 +140,14 @@ class _LoopThread(JobThread):
         self._loop = loop  # from now on callers wake it
         loop.call_soon(self._run_jobs)
         while True:
-            selector.outer_loop = _swap_running_loop(None)
+            selector.outer = _swap_running()
             try:
                 loop.run_forever()
                 break
             except BaseException:  # such as SystemExit in a callback: other callers still need the loop
                 _LOG.exception("a callback in a client's event loop has failed")
             finally:
-                _swap_running_loop(selector.outer_loop)
+                _swap_running(*selector.outer)
         loop.close()  # before `at_end`, so that a closed client has no file descriptors
 
 
