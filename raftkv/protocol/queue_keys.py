@@ -27,6 +27,11 @@ def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
     return key.rpartition(FAILED)
 
 
+def is_failed_job(name: bytes, key: bytes) -> bool:
+    """The prefix does not tell: the keys of a queue `<name>/.failed` begin with it too."""
+    return split_key(key)[:2] == (name, FAILED)
+
+
 def with_revision(failed: bytes, revision: int) -> bytes:
     """The key for a job that is set aside while an earlier one with its id still is. `revision` is that of its put."""
     return b"%s~%d" % (failed, revision)

@@ -12,8 +12,9 @@ from raftkv.client.client import Client
 from raftkv.client.coordination.queues import AsyncQueue, QueueStats
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
 from raftkv.client.keys.entries import Entry
+from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import OUTDATED
-from raftkv.protocol.queue_keys import FAILED
+from raftkv.protocol.queue_keys import FAILED, is_failed_job
 
 FAILED_SHOWN: Final = 100
 _RETRIED_AT_ONCE: Final = 200
@@ -36,8 +37,15 @@ def _row(name: bytes, stats: QueueStats) -> QueueRow:
 
 def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:
     """The key of each entry is the id of a job."""
-    jobs = client.range(prefix=name + FAILED, limit=limit)
-    return [job._replace(key=job.key.removeprefix(name + FAILED)) for job in jobs]
+    prefix, end = bounds(name + FAILED[:-1])
+    start, size = prefix, limit
+    jobs: list[Entry] = []
+    while True:
+        page = client.range(start, end, limit=size)
+        jobs += [job._replace(key=job.key.removeprefix(prefix)) for job in page if is_failed_job(name, job.key)]
+        if len(jobs) >= limit or len(page) < size:
+            return jobs[:limit]
+        start, size = page[-1].key + b"\0", FAILED_SHOWN
 
 
 def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
@@ -67,4 +75,4 @@ async def _retry_together(queue: AsyncQueue[Any], ids: list[bytes]) -> list[bool
 def _failed_ids(client: Client, name: bytes) -> list[bytes]:
     """In the order in which the jobs have failed. All are read first, since a worker may set a job aside again."""
     jobs = sorted((job.mod_revision, job.key) for job in scan_keys(client, name + FAILED))
-    return [key.removeprefix(name + FAILED) for _, key in jobs]
+    return [key.removeprefix(name + FAILED) for _, key in jobs if is_failed_job(name, key)]

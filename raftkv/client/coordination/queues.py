@@ -10,6 +10,7 @@ import asyncio
 import itertools
 import logging
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -39,7 +40,7 @@ from raftkv.client.portal import Blocking
 from raftkv.client.search import Backoff
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import Code, encode_numbers
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, decode_job, is_delayed
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, decode_job, is_delayed, is_failed_job
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse, WaitRequest
 
@@ -384,17 +385,22 @@ class AsyncQueue(Generic[V]):
 
     async def clear(self) -> int:
         """Cancel all jobs that wait or are delayed, and return their number. This is not atomic."""
-        start, end = bounds(self._jobs.name + JOBS[:-1])
+        return await self._remove_all(JOBS, lambda id: self.cancel(cast(str, id)))
+
+    async def _remove_all(self, part: bytes, remove: Callable[[bytes], Awaitable[bool]]) -> int:
+        """Call `remove` with each id under JOBS or FAILED, and count its successes."""
+        start, end = bounds(self._jobs.name + part[:-1])
         request, count = rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_CLEARED_AT_ONCE), 0
         while jobs := (await self._store.range(request)).kvs:
-            count += sum(await asyncio.gather(*[self.cancel(cast(str, job.key[len(start) :])) for job in jobs]))
+            count += sum(await asyncio.gather(*[remove(job.key[len(start) :]) for job in jobs]))
             request.key = jobs[-1].key + b"\0"
         return count
 
     @property
     def failed(self) -> AsyncView[V]:
         """As `Queue.failed`."""
-        return AsyncView(self._store.client, self._jobs.name + FAILED, self._jobs.tolerant_codec)
+        name = self._jobs.name
+        return AsyncView(self._store.client, name + FAILED, self._jobs.tolerant_codec, partial(is_failed_job, name))
 
     async def retry(self, id: str) -> bool:
         """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
@@ -417,6 +423,22 @@ class AsyncQueue(Generic[V]):
             job.give_back()
 
 
+class _FailedJobs(View[V]):
+    def __init__(self, queue: Queue[V]) -> None:
+        self._portal, self._queue, jobs = queue._portal, queue._twin, queue._twin._jobs
+        is_own = partial(is_failed_job, jobs.name)
+        super().__init__(self._queue._store.client, jobs.name + FAILED, jobs.tolerant_codec, is_own)
+
+    def clear(self) -> None:
+        """Discard all failed jobs. This is not atomic, since the prefix may cover the keys of other queues."""
+        self._portal.run(self._queue._remove_all(FAILED, self._discard))
+
+    async def _discard(self, id: bytes) -> bool:
+        key = self._prefix.prefix + id
+        request, _ = transaction_request((), [Delete(key)], ())  # `delete` takes only short keys
+        return self._prefix.lists(key) and (await self._queue._store.transact(request)).succeeded
+
+
 class Queue(Blocking[AsyncQueue[V]]):
     """Jobs for any number of workers, the oldest first. No job is lost, but one may be done more than once."""
 
@@ -437,7 +459,7 @@ class Queue(Blocking[AsyncQueue[V]]):
     def failed(self) -> View[V]:
         """The jobs that were set aside after `max_attempts`: id -> value, or its bytes if they can't be decoded.
         Deleting an item discards the job."""
-        return View(self._twin._store.client, self._twin._jobs.name + FAILED, self._twin._jobs.tolerant_codec)
+        return _FailedJobs(self)
 
     def take(
         self,

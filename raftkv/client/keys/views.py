@@ -14,13 +14,17 @@ V = TypeVar("V")
 T = TypeVar("T")
 _NO_DEFAULT: Final[Any] = object()
 
+Filter = Callable[[bytes], bool]
+"""Whether a view lists this key, which has its prefix."""
+
 
 class _Prefix(Generic[V]):
     """Converts keys and values. Bytes of a key that are not UTF-8 become surrogates, as in file names."""
 
-    def __init__(self, prefix: str | bytes, codec: Choice) -> None:
+    def __init__(self, prefix: str | bytes, codec: Choice, lists: Filter | None) -> None:
         self.prefix = as_bytes("prefix", prefix)
         self.codec = Codec[V](codec)
+        self.lists: Filter = lists or (lambda _: True)
 
     def key(self, name: str) -> bytes:
         check_type("the key of a view", name, str)
@@ -38,12 +42,14 @@ class _Prefix(Generic[V]):
         return default if data is None else self.codec.decode(self.key(name), data)
 
     def decoded(self, items: Iterable[tuple[bytes, bytes]]) -> dict[str, V]:
-        return {self.name(key): self.codec.decode(key, data) for key, data in items}
+        return {self.name(key): self.codec.decode(key, data) for key, data in items if self.lists(key)}
 
     def callback(self, on_change: Callable[[str, V | None], object] | None) -> Any:
         if not callable(on_change):
             return on_change  # the mirror refuses it, unless it is None
-        return lambda key, data: on_change(self.name(key), None if data is None else self.codec.decode(key, data))
+        return lambda key, data: (
+            self.lists(key) and on_change(self.name(key), None if data is None else self.codec.decode(key, data))
+        )
 
 
 class _Decoded(Mapping[str, V]):
@@ -77,7 +83,7 @@ class _Decoded(Mapping[str, V]):
         return f"<{type(self).__name__} of {self._prefix.prefix!r}>"
 
     def _keys(self) -> list[bytes]:
-        return [*self._source]
+        return [*filter(self._prefix.lists, self._source)]
 
     def _items(self) -> Iterable[tuple[bytes, bytes]]:
         return [*self._source.items()]
@@ -139,8 +145,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
     Each access is a call of the client.
     """
 
-    def __init__(self, client: Any, prefix: str | bytes, codec: Choice) -> None:
-        super().__init__(client, _Prefix[V](prefix, codec))
+    def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _lists: Filter | None = None) -> None:
+        super().__init__(client, _Prefix[V](prefix, codec, _lists))
 
     def set(self, key: str, value: V, ttl: Seconds | None = None) -> None:
         """Set the key. With `ttl`, it is deleted after so many seconds."""
@@ -183,7 +189,7 @@ class View(_Decoded[V], MutableMapping[str, V]):
         return ViewMirror(self._source.mirror(prefix.prefix, prefix.callback(on_change), max_age=max_age), prefix)
 
     def _keys(self) -> list[bytes]:
-        return [*self._source.keys(self._prefix.prefix)]
+        return [*filter(self._prefix.lists, self._source.keys(self._prefix.prefix))]
 
     def _items(self) -> Iterable[tuple[bytes, bytes]]:
         return [*self._source.items(self._prefix.prefix)]
@@ -192,9 +198,9 @@ class View(_Decoded[V], MutableMapping[str, V]):
 class AsyncView(Generic[V]):
     """`View` for asyncio. It has methods in place of a mapping's operators, which can't be awaited."""
 
-    def __init__(self, client: Any, prefix: str | bytes, codec: Choice) -> None:
+    def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _lists: Filter | None = None) -> None:
         self._client = client
-        self._prefix = _Prefix[V](prefix, codec)
+        self._prefix = _Prefix[V](prefix, codec, _lists)
 
     @overload
     async def get(self, key: str) -> V | None: ...

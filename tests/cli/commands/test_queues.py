@@ -62,6 +62,14 @@ def test_failed_lists_ids_and_values_up_to_a_limit(run, say, client, mail):
     assert (done.out.count(b"\n"), b"--limit" in done.errors) == (queues.FAILED_SHOWN, True)
 
 
+def test_failed_and_retry_leave_out_a_nested_queue(say, client, mail):
+    nested = client.queue("mail/.failed")
+    for number in range(3):
+        nested.put(number)
+    assert say("FAILED mail --limit 2", "RETRY mail --all", "FAILED mail") == "a a\nb b\n3\n"
+    assert nested.count() == 3
+
+
 def test_retry_puts_back_the_named_jobs(say, mail):
     assert say("RETRY mail b none a", "RETRY mail b") == "2\n0\n"
     assert ([*mail.failed], mail.count()) == (["c"], 2)

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import timedelta
+from queue import SimpleQueue
 from uuid import uuid4
 
 import pytest
@@ -410,6 +411,25 @@ def test_failed_job_whose_id_is_not_utf8_can_be_retried_and_cancelled(client, na
     client.set(name.encode() + b"/.failed/\xff", "1")
     [id] = queue.failed
     assert (queue.retry(id), queue.cancel(id), client.keys(name)) == (True, True, [])
+
+
+@pytest.mark.parametrize("suffix", ["/.failed", "/.failed/b"])
+def test_failed_jobs_exclude_the_keys_of_a_nested_queue(client, name, suffix):
+    outer, nested = client.queue(name, max_attempts=1), client.queue(name + suffix, max_attempts=1)
+    own, changed = {"a": 1, "c/" + "d" * 1022: 1}, SimpleQueue()
+    with outer.failed.mirror(lambda id, _: changed.put(id)) as mirror:
+        for queue, id in [(nested, "failed"), *((outer, id) for id in own)]:
+            queue.put(1, id=id)
+            queue.take(0).release()
+        assert [changed.get(timeout=30) for _ in own] == [*own]
+        assert [*mirror] == [*own]
+    nested.put("held")
+    nested.put("waiting")
+    with nested.take(0):
+        assert ([*outer.failed], dict(outer.failed.items())) == ([*own], own)
+        outer.failed.clear()
+        assert outer.stats() == QueueStats()
+        assert replace(nested.stats(), oldest_age=0) == QueueStats(waiting=1, running=1, failed=1)
 
 
 def test_jobs_of_one_transaction_keep_their_order(client, name):
