@@ -116,7 +116,7 @@ class Gateway:
             if len(request.body) < _LARGE_BYTES:
                 _carry_out(method, call, request.body, description)
             else:
-                self._run_in_background(lambda: _carry_out(method, call, request.body, description))
+                call.in_background(lambda: _carry_out(method, call, request.body, description))
 
 
 def _carry_out(method: RpcMethod, call: _JsonCall, body: bytes, description: MethodDescriptor) -> None:
@@ -186,7 +186,7 @@ class _JsonCall(HttpCaller):
         if len(data) < _LARGE_BYTES:
             convert()
         else:
-            self._run_in_background(convert)
+            self.in_background(convert)
 
     def json_pieces(self, response: LargeResponse) -> Iterator[bytes]:
         """Convert a large response piece by piece, for `send_json`. Ends the call after the last piece."""
@@ -207,6 +207,9 @@ class _JsonCall(HttpCaller):
     def send_json(self, piece: bytes, sent: Callable[[], None] | None) -> None:
         self._begin()
         self._response.send(piece, sent)
+
+    def in_background(self, work: Callable[[], None]) -> None:
+        self._run_in_background(lambda: self.attempt(work))
 
     def attempt(self, work: Callable[[], None]) -> None:
         try:

@@ -1,6 +1,7 @@
 """How the JSON gateway decodes the bodies of requests."""
 
 import json
+from unittest import mock
 
 import pytest
 
@@ -63,6 +64,21 @@ def test_large_response_is_encoded_in_the_background(server):
     (work,) = server.background
     work()
     assert server.statuses == [(200, None)]
+
+
+@pytest.mark.parametrize("large", ["request", "response"])
+def test_call_is_aborted_if_its_work_in_the_background_fails(server, large):
+    server.abort = mock.Mock()
+    if large == "request":
+        server.received = mock.Mock(side_effect=MemoryError)
+        server.post("lease/keepalive", b' {"ID": 7}' * 10_000)
+    else:
+        server.post("lease/leases", b"{}")
+        server.call.respond(b"\xff" * 100_000)
+    (work,) = server.background
+    work()
+    server.abort.assert_called_once()
+    assert not server.call.is_active()
 
 
 @pytest.mark.parametrize(
