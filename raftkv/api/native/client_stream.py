@@ -188,11 +188,18 @@ class ClientStream:
 
     # ---- responses ---------------------------------------------------------------------------------------------------
 
-    def respond(self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None) -> None:
-        """Send a response. `reserved` is the number of bytes that were reserved for it."""
+    def respond(
+        self, reply: wire.ClientReply, reserved: int = 0, encode: Encode | None = None, may_wait: bool = False
+    ) -> None:
+        """Send a response. `reserved` is the number of bytes that were reserved for it. One that `may_wait` is left to
+        the next `flush`, and is lost if the call ends before."""
         data = reply.SerializeToString() if encode is None else join_slowly(encode(reply))
         if not reserved and self._call.takes(len(data)):  # the client reads fast: the response counts as sent
-            self._call.send(data)
+            if may_wait:
+                with self._lock:
+                    self._delayed.append(data)
+            else:
+                self._call.send(data)
             self.sent(0)
             return
         with self._lock:
@@ -204,16 +211,6 @@ class ClientStream:
             self._unsent_bytes += size
         self._context.response_budget.charge(size, reserved, self.account)
         self._call.send(data, partial(self.sent, size))
-
-    def respond_later(self, reply: wire.ClientReply) -> None:
-        """Leave a short response to the next `flush`. It is lost if the call ends before."""
-        data = reply.SerializeToString()
-        if not self._call.takes(len(data)):  # it has to count until the client reads again
-            self.respond(reply)
-            return
-        with self._lock:
-            self._delayed.append(data)
-        self.sent(0)
 
     def flush(self) -> None:
         if self._delayed:

@@ -148,7 +148,6 @@ class StreamRequests(NativeRequests):
         has_numbers, has_requests = has_any(codes, _RETURN_NUMBERS), _REQUEST in codes and not is_forwarded
         waits = self._stream_waits() if has_any(codes, LOCKS) else None
         may_wait = is_forwarded and not refused and len(batch) <= _SMALL_BATCH_BYTES
-        respond = self.stream.respond_later if may_wait else self.stream.respond
 
         def finish(results: Sequence[Result]) -> None:
             if batch and self._waits is not None:
@@ -160,7 +159,8 @@ class StreamRequests(NativeRequests):
                 reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)
                 self.context.run_long(partial(self._respond_to_large_writes, [*results], reply_of))
             else:
-                respond(reply_with_results(id, refused, is_forwarded, has_numbers, results))
+                reply = reply_with_results(id, refused, is_forwarded, has_numbers, results)
+                self.stream.respond(reply, may_wait=may_wait)
 
         self._order.begin()
         if batch:
