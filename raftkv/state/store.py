@@ -335,11 +335,13 @@ class Store:
             records = self._records.pop_all(some)
             self.state_bytes -= count_state_bytes(len(some), sum(map(len, some)) + sum(map(len, records)))
             self._key_count -= len(some)
-            for key, record in zip(some, records, strict=True):
-                if record[FLAGS_AT] & 0x80 or IN_QUEUES in key:
-                    if (lease := lease_of(record)) in self.leases:
+            are_indexed = IN_QUEUES in b"".join(some) or not self.tickets.keys.isdisjoint(some)
+            if self.leases or are_indexed:
+                for key, record in zip(some, records, strict=True):
+                    if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
                         self.leases.detach(lease, key)
-                    self._update_indexes(key, record, None)
+                    if are_indexed:
+                        self._update_indexes(key, record, None)
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
             deleted += records
         if is_range:

@@ -133,7 +133,7 @@ def _position(store: Store, key: bytes, is_held: bool) -> Result:
 
 def _require_reserve(store: Store, key: bytes, value: bytes, is_counted: bool = True) -> None:
     """The keys by which workers hold jobs have no limit, so they must not use up the reserve."""
-    if is_counted and store.tickets.count < _SMALL_KEYS and len(key) + len(value) <= _SMALL_BYTES:
+    if is_counted and len(store.tickets.keys) < _SMALL_KEYS and len(key) + len(value) <= _SMALL_BYTES:
         return
     of_jobs = count_state_bytes(store.jobs.taken_keys, store.jobs.taken_bytes)
     if not store.fits(key, len(value) + LEASE_BYTES, RESERVE_BYTES + of_jobs):

@@ -20,8 +20,8 @@ class TicketIndex:
 
     def __init__(self) -> None:
         self._tickets: dict[bytes, list[Ticket]] = {}
-        self.count = 0
-        """The number of all tickets, and of the ticks of schedules."""
+        self.keys: set[bytes] = set()
+        """The keys of all tickets, and of the ticks of schedules."""
         self.changed: list[bytes] | None = None
         """The keys of the tickets that were written or deleted, if the server has put a list here."""
 
@@ -31,22 +31,24 @@ class TicketIndex:
 
     def add(self, key: bytes, record: bytes) -> None:
         """A key has got this record, which has a lease."""
-        if self._note(key, record, 1):
+        if self._note(key, record):
             insort(self._tickets.setdefault(name_of(key), []), (create_revision_of(record), key))
+            self.keys.add(key)
+        elif key.endswith(TICK):
+            self.keys.add(key)
 
     def remove(self, key: bytes, record: bytes) -> None:
         """A key has lost this record, which has a lease."""
-        if self._note(key, record, -1):
+        self.keys.discard(key)
+        if self._note(key, record):
             tickets = self._tickets[name := name_of(key)]
             del tickets[bisect_left(tickets, (create_revision_of(record), key))]
             if not tickets:
                 del self._tickets[name]
 
-    def _note(self, key: bytes, record: bytes, step: int) -> bool:
+    def _note(self, key: bytes, record: bytes) -> bool:
         """Returns whether the key is a ticket."""
         is_ticket = key.endswith(b"/%x" % lease_of(record))
-        if is_ticket or key.endswith(TICK):
-            self.count += step
         if is_ticket and self.changed is not None:
             self.changed.append(key)
         return is_ticket

@@ -166,7 +166,7 @@ def draw_operation(draw, machine):
 def indexes_of(machine):
     queues = {name: (each.jobs, each.failed, each.delayed, each.held) for name, each in machine.jobs.queues.items()}
     tickets = [[*machine.tickets.of(NAME + part)] for part in (b"", b"/queue", b"/holders")]
-    tickets.append(machine.tickets.count)
+    tickets.append(len(machine.tickets.keys))
     return queues, machine.jobs.oldest(NAME), machine.jobs.taken_keys, machine.jobs.taken_bytes, tickets
 
 
