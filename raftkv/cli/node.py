@@ -32,7 +32,7 @@ from raftkv.cli.daemon.arguments import AUTO, parse_arguments
 from raftkv.cli.daemon.node_log import JsonLog, Output, TextLog
 from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
-from raftkv.cli.startup import STOP_SIGNALS, missing_package
+from raftkv.cli.startup import STOP_SIGNALS, missing_package, require_packages_of_node
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
 from raftkv.node.discovery import find_id
 from raftkv.node.node import NodeRuntime
@@ -60,6 +60,8 @@ REDIRECT_S: Final = 0.5
 it stops."""
 _RESTART_PAUSE_S: Final = 0.5
 """The peer that has named another place for an empty node may be out of date, and do so again."""
+_CATCH_UP_S: Final = 1.0
+"""The time for which a node that has started leaves the interpreter to its catch-up, before it imports the rest."""
 _M_ARENA_MAX: Final = -8
 _SPARE_DESCRIPTORS: Final = 8
 """The number of file descriptors that are reserved for the node's files, since connections may use up all others.
@@ -123,6 +125,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     except (AddressError, ConfigError, WrongUsage) as error:
         print(f"{program.name}: {program.reword(error)}", file=sys.stderr)
         return 2
+    require_packages_of_node(has_tls=tls is not None)
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     signals = _StopSignals()
     fail: Callable[[BaseException], NoReturn] = partial(_fail, node_log, program.owns_process)
@@ -161,6 +164,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     manager.watch(node.responds)
     node_log.ready(f"node {arguments.id} ready on {place.address}")
     program.started(node)
+    if not signals.received.wait(_CATCH_UP_S):
+        node.apis.import_deferred()
     signals.received.wait()
     manager.tell("STOPPING=1")
     node.decline_leadership()

@@ -74,12 +74,12 @@ def missing_package(error: BaseException) -> str:
     return f"the package {missing} is not installed for {sys.executable}: {advice}"
 
 
-def require_packages_of_node() -> None:
-    """Raise ImportError here, before other processes are started that would each print a traceback."""
+def require_packages_of_node(has_tls: bool = False) -> None:
+    """Raise ImportError now: not in each process that is about to be started, nor in a node that already serves."""
     from importlib.util import find_spec
 
     require_posix()
-    for name in ("google.protobuf", "fastcrc", "h11", "bcrypt"):
+    for name in ("google.protobuf", "fastcrc", "h11", "bcrypt", *["cryptography"] * has_tls):
         if find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
 

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from raftkv.api.admission import Gate
@@ -12,8 +15,6 @@ from raftkv.api.etcd.service import EtcdApi
 from raftkv.api.guard import Guard
 from raftkv.api.http.exposition import Metric
 from raftkv.api.http.metrics import Metrics
-from raftkv.api.http.observation import Observation
-from raftkv.api.http.service import HttpApi
 from raftkv.api.listener import Listener
 from raftkv.api.native.service import NativeApi
 from raftkv.api.peer_calls import PeerApi, PeerCalls
@@ -28,6 +29,7 @@ from raftkv.server.states import State
 from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
+    from raftkv.api.http.service import HttpApi
     from raftkv.doctor.findings import Findings
 
 log = logging.getLogger("raftkv")
@@ -43,6 +45,7 @@ class Apis:
         of_node: Callable[[], list[Metric]],
     ) -> None:
         """For `of_node` see `Metrics`."""
+        self._config = config
         self._server = server
         self._listener = listener
         self.guard = guard = Guard(server)
@@ -56,10 +59,36 @@ class Apis:
         register_reflection(listener.methods, listener.client_loop)
         self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit)
         self.metrics = Metrics(server, listener.methods.tallies, of_node, certificate_files(config))
-        self._observation = Observation(server, lambda: self._findings.report())
-        web_page = self._observation.pages if config.web_page else {}
+        self._http: HttpApi | None = None
+        self._http_lock = threading.Lock()
+        self._close_observation: Callable[[], None] = lambda: None
+
+    @property
+    def http(self) -> HttpApi:
+        """Built at the first request, so that a member joins its cluster before it imports HTTP."""
+        with self._http_lock:
+            self._http = self._http or self._build_http()
+            return self._http
+
+    def _build_http(self) -> HttpApi:
+        from raftkv.api.http.observation import Observation
+        from raftkv.api.http.service import HttpApi
+
+        config, server, methods = self._config, self._server, self._listener.methods
+        observation = Observation(server, lambda: self._findings.report())
+        self._close_observation = observation.close
+        web_page = observation.pages if config.web_page else {}
         hosts = split_list(config.http_hosts)
-        self.http = HttpApi(server, listener.methods, self.metrics, web_page, config.cors, config.json_gateway, hosts)
+        return HttpApi(server, methods, self.metrics, web_page, config.cors, config.json_gateway, hosts)
+
+    def import_deferred(self) -> None:
+        """Import what the start has left out. Call this soon after it: else an event loop would wait for the imports,
+        and during an upgrade it would find the files of the next release."""
+        with suppress(OSError, ImportError):  # as without a free descriptor; the first request tries again
+            import_module("raftkv.api.http.observation")
+            import_module("raftkv.api.http.service")
+            if certificate_files(self._config):
+                import_module("cryptography.x509")
 
     def start(self) -> None:
         self.native.context.start()
@@ -114,7 +143,7 @@ class Apis:
         self.native.context.stop()
         self._server.admission.end_in(State.STOPPING)
         self.gate.tick()
-        self._observation.close()
+        self._close_observation()
         self.peers.close()
 
     def _warn_of_open_port(self) -> None:

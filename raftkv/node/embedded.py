@@ -187,6 +187,7 @@ class RaftNode:
         for note in (*unusual(start.config), *notes):
             log.warning(note)
         self._arguments = start
+        self._node.apis.import_deferred()  # not later in a thread, since the program may fork
         self._node.start()
         self._is_running = True
 

@@ -11,6 +11,8 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -202,9 +204,36 @@ def test_address_that_other_machines_can_not_reach_gives_a_warning(address, host
 
 def test_node_starts_without_the_imports_that_only_clients_pages_or_mistakes_need():
     unneeded = {"asyncio", "cryptography", "difflib", "grpc", "html", "http.client", "rich", "statistics", "yaml"}
-    unneeded |= {"raftkv.client.client", "raftkv.doctor", "raftkv.view.document"}
+    unneeded |= {"h11", "raftkv.api.http.gateway", "raftkv.client.client", "raftkv.doctor", "raftkv.view.document"}
     program = f"import sys; had = {{*sys.modules}}; import raft_node; print({unneeded} & {{*sys.modules}} - had)"
     assert subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True) == "set()\n"
+
+
+NEW_RELEASE_ON_DISK = """
+from raftkv.node.apis import Apis
+class OnlyStandardLibrary:
+    def find_spec(self, name, *_):
+        assert name.partition(".")[0] in sys.stdlib_module_names
+def import_then_upgrade(self, original=Apis.import_deferred):
+    original(self)
+    sys.meta_path.insert(0, OnlyStandardLibrary())
+    print("upgraded", flush=True)
+Apis.import_deferred = import_then_upgrade
+"""
+
+
+@slow_test
+def test_probes_and_metrics_need_no_import_while_an_upgrade_replaces_the_files(tmp_path: Path):
+    with start(tmp_path, NEW_RELEASE_ON_DISK) as process:
+        try:
+            address = process.stdout.readline().split()[-1]
+            assert process.stdout.readline() == "upgraded\n"
+            for method, page in [("GET", "/readyz"), ("GET", "/metrics"), ("POST", "/v3/maintenance/status")]:
+                with closing(HTTPConnection(address, timeout=20)) as connection:
+                    connection.request(method, page)
+                    assert connection.getresponse().status == 200
+        finally:
+            process.kill()
 
 
 def test_options_may_stand_among_the_addresses():

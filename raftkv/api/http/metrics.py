@@ -45,8 +45,6 @@ class Metrics:
         self._tallies = tallies
         self._of_node = of_node
         self._certificates = DiskReading(lambda: [_of_certificates(certificates)])
-        if certificates:
-            self._certificates.collect()  # now, or the event loop would wait for the import of cryptography
         self._call_times: dict[str, Durations] = {}
         """Path of a unary method -> how long some of its calls took."""
         self.health_checks = HealthChecks()
@@ -187,7 +185,7 @@ def _of_certificates(files: Mapping[str, Path]) -> Metric:
     check all of them. A file with CAs expires when the last of them does."""
     samples = {}
     for setting, path in files.items():
-        with suppress(OSError):
+        with suppress(OSError, ImportError):  # without a free descriptor, cryptography's library can't be loaded
             if ends := [*expiry_times(path)]:
                 samples[labels(certificate=setting)] = max(ends) if setting.endswith("_CA") else min(ends)
     return gauge(
