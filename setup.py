@@ -15,51 +15,34 @@ from tempfile import TemporaryDirectory
 from setuptools import Extension, setup
 
 GROUPS = {
-    "raftkv._rpc": [
-        *("raftkv/rpc/call.py", "raftkv/rpc/channel.py", "raftkv/rpc/connection.py", "raftkv/rpc/frames.py"),
-        *("raftkv/rpc/counting/calls.py", "raftkv/rpc/counting/limits.py", "raftkv/rpc/counting/tally.py"),
-        *("raftkv/rpc/headers.py", "raftkv/rpc/hpack.py", "raftkv/rpc/http2.py", "raftkv/rpc/loop.py"),
-        *("raftkv/rpc/messages.py", "raftkv/rpc/methods.py", "raftkv/rpc/stream.py"),
-    ],
-    "raftkv._replica": [
-        *("raftkv/peers/append_format.py", "raftkv/peers/conversion.py", "raftkv/peers/membership.py"),
-        "raftkv/peers/registry.py",
-        *("raftkv/peers/sender.py", "raftkv/peers/snapshot_protocol.py", "raftkv/peers/snapshot_receiver.py"),
-        *("raftkv/raft/core.py", "raftkv/raft/configuration.py", "raftkv/raft/configuration_change.py"),
-        *("raftkv/raft/invariants.py", "raftkv/raft/log.py", "raftkv/raft/member.py", "raftkv/raft/messages.py"),
-        *("raftkv/raft/reads.py", "raftkv/raft/replication.py", "raftkv/raft/types.py"),
-        *("raftkv/raft/tracker/lease.py", "raftkv/raft/tracker/progress.py", "raftkv/raft/tracker/quorum.py"),
-        *("raftkv/raft/tracker/quorum_first.py", "raftkv/replica/inputs.py", "raftkv/replica/replica.py"),
-        *("raftkv/replica/commit_times.py", "raftkv/replica/snapshots.py"),
-        *("raftkv/storage/durations.py", "raftkv/storage/entry_cache.py"),
-        *("raftkv/storage/interface.py", "raftkv/storage/log_index.py", "raftkv/storage/segment_format.py"),
-        *("raftkv/storage/segmented_log.py", "raftkv/storage/storage.py"),
-    ],
-    "raftkv._state": [
-        *("raftkv/state/copy_on_write_dict.py", "raftkv/state/history.py", "raftkv/state/key_index.py"),
-        *("raftkv/state/machine.py", "raftkv/state/record.py", "raftkv/state/store.py"),
-        *("raftkv/protocol/operations.py", "raftkv/protocol/protobuf.py"),
-        *("raftkv/protocol/checks.py", "raftkv/state/etcd/ranges.py", "raftkv/state/etcd/requests.py"),
-        *("raftkv/protocol/requests.py", "raftkv/state/etcd/transactions.py", "raftkv/state/etcd/writes.py"),
-        "raftkv/state/etcd/responses.py",
-        *(
-            "raftkv/state/etcd/key_values.py",
-            "raftkv/state/effects.py",
-            "raftkv/state/entries.py",
-            "raftkv/state/term_settings.py",
-        ),
-    ],
-    "raftkv._server": [
-        *("raftkv/server/range_reads.py", "raftkv/server/limits.py", "raftkv/server/methods.py"),
-        *("raftkv/api/admission.py", "raftkv/server/backend.py"),
-        *("raftkv/server/kv.py", "raftkv/api/etcd/methods.py", "raftkv/api/etcd/decoding.py"),
-    ],
-    "raftkv._node": [
-        *("raftkv/node/clock.py", "raftkv/node/node.py", "raftkv/node/replica_lock.py"),
-        *("raftkv/server/leader_link.py", "raftkv/server/watches/hub.py"),
-        *("raftkv/server/watches/responses.py", "raftkv/api/etcd/watch_stream.py"),
-        *("raftkv/server/watches/watchers.py", "raftkv/api/peer_calls.py"),
-    ],
+    "raftkv._rpc": """
+        rpc/call rpc/channel rpc/connection rpc/counting/calls rpc/counting/limits rpc/counting/tally rpc/frames
+        rpc/headers rpc/hpack rpc/http2 rpc/loop rpc/messages rpc/methods rpc/stream
+    """,
+    "raftkv._replica": """
+        peers/append_format peers/conversion peers/link peers/membership peers/registry peers/sender
+        peers/snapshot_protocol peers/snapshot_receiver raft/configuration raft/configuration_change raft/core
+        raft/invariants raft/log raft/member raft/messages raft/reads raft/replication raft/tracker/lease
+        raft/tracker/own_delays raft/tracker/progress raft/tracker/quorum raft/tracker/quorum_first raft/tracker/timeout
+        raft/types replica/commit_times replica/inputs replica/replica replica/snapshots storage/commit_mark
+        storage/durations storage/entry_cache storage/interface storage/log_index storage/segment_format
+        storage/segmented_log storage/storage
+    """,
+    "raftkv._state": """
+        protocol/checks protocol/operations protocol/protobuf protocol/requests state/copy_on_write_dict state/effects
+        state/entries state/etcd/key_values state/etcd/ranges state/etcd/requests state/etcd/responses
+        state/etcd/transactions state/etcd/writes state/history state/key_index state/machine state/record
+        state/sessions state/store state/term_settings
+    """,
+    "raftkv._server": """
+        api/admission api/etcd/decoding api/etcd/methods server/backend server/kv server/limits server/methods
+        server/range_reads
+    """,
+    "raftkv._node": """
+        api/etcd/watch_stream api/native/replies api/native/write_order api/peer_calls node/clock node/node
+        node/replica_lock peers/cluster_identity server/budgets server/leader_link server/server server/watches/hub
+        server/watches/responses server/watches/watchers
+    """,
 }
 """Library -> its modules. The libraries are compiled at the same time."""
 
@@ -68,9 +51,10 @@ def compiled_modules(directory: str) -> list[Extension]:
     """Generate 40 MB of C in `directory`, and return the extensions that setuptools builds from it."""
     from mypyc.build import mypycify  # only a build that compiles has it
 
+    files = {library: [f"raftkv/{name}.py" for name in modules.split()] for library, modules in GROUPS.items()}
     return mypycify(
-        ["--config-file=scripts/compile.ini", f"--cache-dir={directory}/cache", *chain(*GROUPS.values())],
-        separate=[(modules, library) for library, modules in GROUPS.items()],
+        ["--config-file=scripts/compile.ini", f"--cache-dir={directory}/cache", *chain(*files.values())],
+        separate=[(paths, library) for library, paths in files.items()],
         opt_level=os.environ.get("RAFTKV_OPTIMIZE", "2"),  # 3 gains nothing, nor does one library for all modules
         debug_level="0",
         target_dir=directory,

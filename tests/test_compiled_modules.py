@@ -6,7 +6,8 @@ from collections import defaultdict
 
 from tests.support.copies import ROOT
 
-MODULES = re.findall(r'"(raftkv/[\w/]+\.py)"', (ROOT / "setup.py").read_text())
+GROUPS = ast.literal_eval(re.search(r"GROUPS = (\{.*?\})", (ROOT / "setup.py").read_text(), re.DOTALL)[1])
+MODULES = [f"raftkv/{name}.py" for names in GROUPS.values() for name in names.split()]
 
 
 def renamed_exceptions(source: str) -> list[str]:
