@@ -40,7 +40,7 @@ GROUPS = {
     """,
     "raftkv._node": """
         api/etcd/watch_stream api/native/replies api/native/write_order api/peer_calls node/clock node/node
-        node/replica_lock peers/cluster_identity server/budgets server/leader_link server/server server/watches/hub
+        node/replica_lock peers/cluster_identity server/leader_link server/server server/watches/hub
         server/watches/responses server/watches/watchers
     """,
 }

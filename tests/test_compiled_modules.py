@@ -42,6 +42,23 @@ def test_methods_take_the_calls_of_both_transports() -> None:
     assert [module for module in methods if re.search(r"\w: Call\b", (ROOT / module).read_text())] == []
 
 
+def test_plain_classes_inherit_only_from_compiled_ones_that_allow_it() -> None:
+    """Else each creation of an object raises a TypeError. Protocols and exceptions stay classes of Python."""
+    trees = {path.relative_to(ROOT).as_posix(): ast.parse(path.read_text()) for path in ROOT.glob("raftkv/**/*.py")}
+    classes = [(name, node) for name in trees for node in ast.walk(trees[name]) if isinstance(node, ast.ClassDef)]
+    final = {
+        node.name
+        for module, node in classes
+        if module in MODULES
+        and not re.search(
+            "allow_interpreted_subclasses|Protocol|Exception|Error",
+            " ".join(map(ast.unparse, [*node.decorator_list, *node.bases])),
+        )
+    }
+    plain = [(module, node) for module, node in classes if module not in MODULES]
+    assert [(module, node.name) for module, node in plain if final & {*map(ast.unparse, node.bases)}] == []
+
+
 def test_a_second_type_is_found() -> None:
     clauses = "try: ...\n except A as e: ...\n except B as {}: ...\n"
     assert renamed_exceptions(f"def f():\n {clauses.format('e')}") == ["f"]
