@@ -102,6 +102,11 @@ def test_copy_of_a_client_has_its_arguments(kind: type[Client] | type[AsyncClien
     assert copy._cluster.access.arguments == client._cluster.access.arguments
 
 
+def test_view_can_be_pickled() -> None:
+    view = Client(["127.0.0.1:1"]).view("users/", "text")
+    assert repr(pickle.loads(pickle.dumps(view))) == "<View of b'users/'>"
+
+
 def test_client_that_the_previous_release_has_pickled_loads() -> None:
     data = (
         b"craftkv.client.inheritance\n_copy\n(craftkv.client.client\nClient\n(lV127.0.0.1:1\naF3.0\n(dVca\nNsVcert\nNs"

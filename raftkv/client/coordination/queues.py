@@ -406,8 +406,10 @@ class AsyncQueue(Generic[V]):
         """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
         with this id, or if the id has been put again and that job is still in the queue."""
         name, deadline = _id_bytes(id), time.monotonic() + self._store.timeout
+        if not is_failed_job(self._jobs.name, failed := self._jobs.name + FAILED + name):
+            return False
         key, self._jobs.seems_empty = self._jobs.name + JOBS + name, False
-        for job in (await self._store.range(rpc.RangeRequest(key=self._jobs.name + FAILED + name))).kvs:
+        for job in (await self._store.range(rpc.RangeRequest(key=failed))).kvs:
             move: list[Operation] = [Put(key, job.value), Delete(job.key)]
             request, _ = transaction_request([Unchanged(entry_of(job)), Absent(key)], move, ())
             return (await self._store.transact(request, deadline)).succeeded
@@ -436,7 +438,7 @@ class _FailedJobs(View[V]):
     async def _discard(self, id: bytes) -> bool:
         key = self._prefix.prefix + id
         request, _ = transaction_request((), [Delete(key)], ())  # `delete` takes only short keys
-        return self._prefix.lists(key) and (await self._queue._store.transact(request)).succeeded
+        return self._prefix.covers(key) and (await self._queue._store.transact(request)).succeeded
 
 
 class Queue(Blocking[AsyncQueue[V]]):

@@ -15,23 +15,29 @@ T = TypeVar("T")
 _NO_DEFAULT: Final[Any] = object()
 
 Filter = Callable[[bytes], bool]
-"""Whether a view lists this key, which has its prefix."""
+"""Whether a key with the prefix of a view belongs to it."""
 
 
 class _Prefix(Generic[V]):
     """Converts keys and values. Bytes of a key that are not UTF-8 become surrogates, as in file names."""
 
-    def __init__(self, prefix: str | bytes, codec: Choice, lists: Filter | None) -> None:
+    def __init__(self, prefix: str | bytes, codec: Choice, filter: Filter | None) -> None:
         self.prefix = as_bytes("prefix", prefix)
         self.codec = Codec[V](codec)
-        self.lists: Filter = lists or (lambda _: True)
+        self._filter = filter
+
+    def covers(self, key: bytes) -> bool:
+        return self._filter is None or self._filter(key)
 
     def key(self, name: str) -> bytes:
         check_type("the key of a view", name, str)
         try:
-            return self.prefix + name.encode(errors="surrogateescape")
+            key = self.prefix + name.encode(errors="surrogateescape")
         except UnicodeEncodeError as error:
             raise WrongValue(f"key can't be written as UTF-8: {error.reason}") from None
+        if not self.covers(key):
+            raise WrongValue(f"the key {key!r} does not belong to this view")
+        return key
 
     def name(self, key: bytes) -> str:
         return key[len(self.prefix) :].decode(errors="surrogateescape")
@@ -42,13 +48,13 @@ class _Prefix(Generic[V]):
         return default if data is None else self.codec.decode(self.key(name), data)
 
     def decoded(self, items: Iterable[tuple[bytes, bytes]]) -> dict[str, V]:
-        return {self.name(key): self.codec.decode(key, data) for key, data in items if self.lists(key)}
+        return {self.name(key): self.codec.decode(key, data) for key, data in items if self.covers(key)}
 
     def callback(self, on_change: Callable[[str, V | None], object] | None) -> Any:
         if not callable(on_change):
             return on_change  # the mirror refuses it, unless it is None
         return lambda key, data: (
-            self.lists(key) and on_change(self.name(key), None if data is None else self.codec.decode(key, data))
+            self.covers(key) and on_change(self.name(key), None if data is None else self.codec.decode(key, data))
         )
 
 
@@ -83,7 +89,7 @@ class _Decoded(Mapping[str, V]):
         return f"<{type(self).__name__} of {self._prefix.prefix!r}>"
 
     def _keys(self) -> list[bytes]:
-        return [*filter(self._prefix.lists, self._source)]
+        return [*filter(self._prefix.covers, self._source)]
 
     def _items(self) -> Iterable[tuple[bytes, bytes]]:
         return [*self._source.items()]
@@ -145,8 +151,8 @@ class View(_Decoded[V], MutableMapping[str, V]):
     Each access is a call of the client.
     """
 
-    def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _lists: Filter | None = None) -> None:
-        super().__init__(client, _Prefix[V](prefix, codec, _lists))
+    def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _filter: Filter | None = None) -> None:
+        super().__init__(client, _Prefix[V](prefix, codec, _filter))
 
     def set(self, key: str, value: V, ttl: Seconds | None = None) -> None:
         """Set the key. With `ttl`, it is deleted after so many seconds."""
@@ -189,7 +195,7 @@ class View(_Decoded[V], MutableMapping[str, V]):
         return ViewMirror(self._source.mirror(prefix.prefix, prefix.callback(on_change), max_age=max_age), prefix)
 
     def _keys(self) -> list[bytes]:
-        return [*filter(self._prefix.lists, self._source.keys(self._prefix.prefix))]
+        return [*filter(self._prefix.covers, self._source.keys(self._prefix.prefix))]
 
     def _items(self) -> Iterable[tuple[bytes, bytes]]:
         return [*self._source.items(self._prefix.prefix)]
@@ -198,9 +204,9 @@ class View(_Decoded[V], MutableMapping[str, V]):
 class AsyncView(Generic[V]):
     """`View` for asyncio. It has methods in place of a mapping's operators, which can't be awaited."""
 
-    def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _lists: Filter | None = None) -> None:
+    def __init__(self, client: Any, prefix: str | bytes, codec: Choice, _filter: Filter | None = None) -> None:
         self._client = client
-        self._prefix = _Prefix[V](prefix, codec, _lists)
+        self._prefix = _Prefix[V](prefix, codec, _filter)
 
     @overload
     async def get(self, key: str) -> V | None: ...

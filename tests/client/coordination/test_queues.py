@@ -424,7 +424,10 @@ def test_failed_jobs_exclude_the_keys_of_a_nested_queue(client, name, suffix):
         assert [changed.get(timeout=30) for _ in own] == [*own]
         assert [*mirror] == [*own]
     nested.put("held")
-    nested.put("waiting")
+    foreign = f"{suffix}/.jobs/{nested.put('waiting')}".removeprefix("/.failed/")
+    assert not outer.retry(foreign)
+    with pytest.raises(WrongValue, match="does not belong"):
+        del outer.failed[foreign]
     with nested.take(0):
         assert ([*outer.failed], dict(outer.failed.items())) == ([*own], own)
         outer.failed.clear()
