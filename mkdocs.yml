@@ -13,7 +13,7 @@ validation:
 not_in_nav: /repository/
 
 theme:
-  name: material
+  name: material # its successor, Zensical 0.1, does not run the hooks
   font: false # the site loads nothing from other hosts
   features: [content.code.copy, navigation.footer, search.highlight]
   palette:
