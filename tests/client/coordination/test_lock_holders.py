@@ -1,10 +1,12 @@
 """Locks held by other processes that are paused, killed or interrupted, and by etcd's clients."""
 
+import os
 import shutil
 import signal
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 
 import pytest
 
@@ -96,6 +98,8 @@ def test_lock_of_a_killed_program_is_free_when_its_lease_ends(client, hold):
 def test_ctrl_c_frees_the_lock_at_once(client, hold):
     holder = hold("ctrl-c", 600)
     holder.process.send_signal(signal.SIGINT)
+    with suppress(BrokenPipeError):  # Python notices a signal that comes just before a read only when the read returns
+        os.write(holder.process.stdin.fileno(), b"\n")
     assert client.lock("ctrl-c").acquire(timeout=20)
 
 
