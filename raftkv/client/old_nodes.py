@@ -24,7 +24,7 @@ from raftkv.client.store import RemoteStore, StoreCall, Wakeup
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, bounds, decode_claim, key_of
 from raftkv.protocol.operations import OPERATIONS, OUTDATED, TRY_NOW, Code
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed, with_revision
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed, is_failed_job, with_revision
 from raftkv.protocol.versions import QUEUES_VERSION
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -266,7 +266,8 @@ class _OldCall:
         ids = [(each.key.removeprefix(name + TAKEN), each.version) for each in taken]
         held = [is_delayed(versions[id], version) for id, version in ids if id in versions]
         queue = wire.QueuesResponse.Queue(name=name, waiting=len(jobs) - len(held), delayed=sum(held))
-        queue.running, queue.failed = held.count(False), (await self._under(name + FAILED, count_only=True)).count
+        failed = (await self._under(name + FAILED, keys_only=True)).kvs
+        queue.running, queue.failed = held.count(False), sum(is_failed_job(name, job.key) for job in failed)
         return wire.QueuesResponse(queues=[queue])
 
     async def put_job(self, delay: int) -> None:
