@@ -21,6 +21,8 @@ Filter = Callable[[bytes], bool]
 class _Prefix(Generic[V]):
     """Converts keys and values. Bytes of a key that are not UTF-8 become surrogates, as in file names."""
 
+    _filter: Filter | None = None  # for a view that 1.0.0 has pickled
+
     def __init__(self, prefix: str | bytes, codec: Choice, filter: Filter | None) -> None:
         self.prefix = as_bytes("prefix", prefix)
         self.codec = Codec[V](codec)
