@@ -18,7 +18,7 @@ from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, KnownMember, Searc
 from raftkv.client.threads import why_own_thread
 from raftkv.client.waiting import NEVER, Mailbox, Wakeup
 from raftkv.client.worker import Worker
-from raftkv.protocol.member_call import MemberCall
+from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply
@@ -149,21 +149,28 @@ class Cluster:
 
     def statuses(self, deadline: float) -> list[tuple[KnownMember, StatusReply | None]]:
         """Return the status of each member, or None for one that fails or falls silent. That takes a second or two, so
-        `deadline` only limits how slowly a member may respond."""
+        `deadline` only limits how slowly a member may respond. A slow name server gets CONNECT_S."""
         responses = Mailbox[tuple[KnownMember, StatusReply | None] | None]()
         replies: dict[KnownMember, StatusReply | None] = {}
+        again: list[KnownMember] = []
+        first_asked_at: dict[KnownMember, float] = {}
         missing, login = 0, self.access.login
         while True:
             # Each response may list more members. Ask these before the other responses arrive: some may never come.
-            if unasked := [member for member in self.search.members if member not in replies]:
+            if unasked := again + [member for member in self.search.members if member not in replies]:
                 for member in unasked:
                     ask = partial(self.search.ask, member, lambda *response: responses.put(response[:2]))
                     self._post(ask, NOT_READ)
+                    first_asked_at.setdefault(member, time.monotonic())
                 replies.update(dict.fromkeys(unasked))
                 missing += len(unasked)
+                again.clear()
             if missing and (received := self.worker.wait(responses, min(deadline, time.monotonic() + _LOOK_S))):
-                replies[received[0]] = received[1]
+                member, reply = received
+                replies[member] = reply
                 missing -= 1
+                if member.awaits_name_server and time.monotonic() < first_asked_at[member] + CONNECT_S:
+                    again.append(member)
             elif not missing or time.monotonic() >= deadline or self.worker.is_closed or (login and login.is_overdue):
                 return [*replies.items()]
 

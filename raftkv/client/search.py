@@ -31,13 +31,13 @@ from google.protobuf.message import DecodeError
 
 from raftkv.client.access.access import Access
 from raftkv.client.arguments import NO_TIMEOUT_S
-from raftkv.client.failures import CERTAIN, MemberFailure, count_refusals, member_failure
+from raftkv.client.failures import CERTAIN, UNRESOLVED, MemberFailure, count_refusals, member_failure
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
-from raftkv.rpc.sockets.connecting import avoid
+from raftkv.rpc.sockets.connecting import avoid, resolves_slowly
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2 import StatusReply
 
@@ -66,6 +66,9 @@ DISTANT_S: Final = 0.25
 NOT_ASKED: Final = "not asked yet"
 _NO_LOGIN: Final = "has not checked the password: it needs a leader for that"
 OTHER_CLUSTER: Final = "belongs to another cluster"
+_CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")
+"""What OpenSSL reports if this machine's clock, or the member's, is behind the other's certificate. After a boot, that
+lasts only until the clock is set."""
 
 OnStatus = Callable[["KnownMember", "StatusReply | None", bool], object]
 
@@ -111,6 +114,11 @@ class KnownMember:
         self.responded_at = 0.0
         self.silence_s = _FIRST_SILENCE_S
         """For its next call in a search."""
+
+    @property
+    def awaits_name_server(self) -> bool:
+        """Whether its last call has ended before the lookup of its name."""
+        return self.error == UNRESOLVED.format(host=self.address.rpartition(":")[0]) and resolves_slowly(self.address)
 
     @property
     def status_timeout_s(self) -> float:
@@ -200,6 +208,8 @@ class Search:
     def is_refused(self) -> bool:
         """Whether a search is pointless: the members that can be reached do not accept this client, or it does not
         accept them."""
+        if any(text in member.error for member in self.members for text in _CLOCK_IS_BEHIND):
+            return False
         has_all_responses = all(member.call is None for member in self.members)
         # Not the property `has_found_none`: it is False while a leader is known, even one that refuses the client now.
         return self._has_found_none and has_all_responses and self._refusing() is not None

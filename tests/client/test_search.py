@@ -31,6 +31,7 @@ from tests.support.fake_cluster import (
     then,
     wait_for,
 )
+from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import free_addresses, wait_until
 from tests.support.ways import UNLIKE
@@ -401,6 +402,33 @@ def test_proxy_in_the_environment_is_ignored(cluster: FakeCluster, monkeypatch: 
 
 
 # ---- names of hosts, and lists of members ----------------------------------------------------------------------------
+
+
+@slow_test
+@pytest.mark.parametrize("call", ["get", "status"])
+def test_dead_first_name_server_fails_no_call(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
+    """Each lookup ends only when its caller has given up, and the next one has begun."""
+    resolve, pending = socket.getaddrinfo, dict[int, threading.Event]()
+
+    def slowly(host: str, port: int, **more: Any) -> Any:
+        if host == f"{call}.test" and not more.get("flags"):
+            host, own = "127.0.0.1", threading.Event()
+            earlier, pending[port] = pending.get(port), own
+            if earlier:
+                earlier.set()
+            own.wait(20)
+        return resolve(host, port, **more)
+
+    monkeypatch.setattr(socket, "getaddrinfo", slowly)
+    for member in cluster.members.values():
+        member.address = member.address.replace("127.0.0.1", f"{call}.test")
+    with Client(cluster.addresses) as client:
+        if call == "get":
+            assert client.get("key") is None
+        else:
+            assert [member.error for member in client.status()] == [""] * 3
+    for lookup in [*pending.values()]:
+        lookup.set()
 
 
 def test_client_follows_host_names_to_new_addresses(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:

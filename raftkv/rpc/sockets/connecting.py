@@ -2,7 +2,8 @@
 
 Each connection resolves the name again, because a container that restarts may have another address. Another thread does
 this, since the system's resolver may take longer than the caller can wait. If it does not respond in time, the
-addresses of its last response are tried.
+addresses of its last response are tried. A late response counts too: while the first name server is down, each one
+takes five seconds.
 
 The addresses are tried in turn (RFC 8305): the next attempt begins as soon as one has failed, or is silent for a
 moment. The first connection that is established wins.
@@ -12,10 +13,10 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import socket
 import threading
 import time
-from collections import Counter
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as NotDone
 from contextlib import suppress
@@ -28,6 +29,10 @@ _HEAD_START_S: Final = 0.25
 """If an address is silent for this long, the next one is tried in parallel."""
 _MOST_LOOKUPS: Final = 4
 """The most threads that wait for the address of one name."""
+_SLOW_LOOKUP_S: Final = 1.0
+"""A caller that knows earlier addresses of a name waits at most this long for new ones."""
+_WHILE_SLOW_S: Final = 0.05
+"""The same after a slow lookup. A client opens several connections in a row, and their waits add up."""
 
 SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
 """An address, as `socket.getaddrinfo` returns it."""
@@ -53,6 +58,18 @@ def avoid(address: str) -> None:
     latest, _ = _names.latest.get((host, int(port)), ("", False))
     if latest:
         _names.latest[host, int(port)] = latest, False
+
+
+def resolves_slowly(address: str) -> bool:
+    """Whether the latest lookup for `host:port` was slow, so that a connection may have failed only for that reason."""
+    host, _, port = address.rpartition(":")
+    name = _names.by_place.get((host, int(port)))
+    return name is not None and name.is_slow
+
+
+def system_host(host: str) -> str:
+    """The host as the system's resolver takes it. In a URL, an IPv6 zone begins with %25 (RFC 6874)."""
+    return re.sub(r"%25(?=\D)", "%", host.strip("[]"))
 
 
 def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
@@ -99,13 +116,7 @@ class _Names:
     """Resolves host names. Safe from any thread."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._lookups: dict[tuple[str, int], Future[list[SocketAddress]]] = {}
-        """The latest lookup in progress for each name. All callers that need the name wait for it."""
-        self._threads: Counter[tuple[str, int]] = Counter()
-        """The number of lookups in progress for each name."""
-        self._known: dict[tuple[str, int], list[SocketAddress]] = {}
-        """The last response for each name."""
+        self.by_place: dict[tuple[str, int], _Name] = {}
         self.latest: dict[tuple[str, int], tuple[str, bool]] = {}
         """Name -> the address of the last connection, and whether it was the right one (see `avoid`). If it was, the
         next connection tries it first, so that all connections to a name lead to the same server. If not, the next
@@ -117,61 +128,76 @@ class _Names:
             return _look_up(host, port, socket.AI_NUMERICHOST)
         except socket.gaierror:
             key = host, port  # it is a name
-        known = self._known.get(key)
-        lookup = self._begin(key)
-        try:
-            places = lookup.result(seconds / 2 if known else seconds)
-            self._known[key] = places
-        except (NotDone, socket.gaierror) as error:
-            if isinstance(error, socket.gaierror) and error.errno != socket.EAI_AGAIN:
-                raise
-            self._give_up(key, lookup)
-            if known is None:
-                raise socket.gaierror(socket.EAI_AGAIN, "the name server does not respond") from None
-            places = known
+        places = self.by_place.setdefault(key, _Name(host, port)).resolve(seconds)
         hosts = [place[4][0] for place in places]
         latest, is_right = self.latest.get(key, ("", False))
         first = hosts.index(latest) + (not is_right) if latest in hosts else 0
         return places[first:] + places[:first]
 
-    def _begin(self, key: tuple[str, int]) -> Future[list[SocketAddress]]:
+
+class _Name:
+    """The lookups of one host name, and their last response. Safe from any thread."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self._place = host, port
+        self._lock = threading.Lock()
+        self._known: list[SocketAddress] = []
+        self._next: Future[list[SocketAddress]] | None = None
+        """All callers wait for this. The first of its lookups that ends gives it a result."""
+        self._lookups = 0
+        self.is_slow = False
+
+    def resolve(self, seconds: float) -> list[SocketAddress]:
+        if self._known:
+            seconds = min(seconds / 2, _WHILE_SLOW_S if self.is_slow else _SLOW_LOOKUP_S)
+        try:
+            return self._begin().result(seconds)
+        except NotDone:
+            self.is_slow = True
+        except socket.gaierror as error:
+            if error.errno != socket.EAI_AGAIN:
+                raise
+        if known := self._known:
+            return known
+        raise socket.gaierror(socket.EAI_AGAIN, "the name server does not respond")
+
+    def _begin(self) -> Future[list[SocketAddress]]:
         with self._lock:
-            lookup = self._lookups.get(key)
-            if lookup is None:
-                lookup = self._lookups[key] = Future()
+            response = self._next or Future()
+            # A slow lookup may have lost a packet, and then another one overtakes it.
+            if self._next is None or (self.is_slow and self._lookups < _MOST_LOOKUPS):
                 try:
-                    start_thread("resolve", self._run, key, lookup)
+                    start_thread("resolve", self._run, response)
                 except RuntimeError as error:  # the system cannot start another thread
-                    del self._lookups[key]
                     raise OSError(errno.EAGAIN, str(error)) from None
-                self._threads[key] += 1
-            return lookup
+                self._lookups += 1
+            self._next = response
+            return response
 
-    def _give_up(self, key: tuple[str, int], lookup: Future[list[SocketAddress]]) -> None:
-        """Let the next caller begin another lookup. After a lost packet, this one may take many seconds."""
-        with self._lock:
-            if self._lookups.get(key) is lookup and self._threads[key] < _MOST_LOOKUPS:
-                del self._lookups[key]
-
-    def _run(self, key: tuple[str, int], lookup: Future[list[SocketAddress]]) -> None:
+    def _run(self, response: Future[list[SocketAddress]]) -> None:
+        began = time.monotonic()
         places: list[SocketAddress] = []
         failure: Exception | None = None
         try:
-            places = _look_up(*key)
+            places = _look_up(*self._place)
         except Exception as error:
             failure = error
         with self._lock:
-            self._threads[key] -= 1
-            if self._lookups.get(key) is lookup:
-                del self._lookups[key]  # before the response is set: a later caller has to begin a new lookup
+            self._lookups -= 1
+            if response is not self._next:  # it was overtaken, perhaps by a failure
+                self._known = self._known or places
+                return
+            self._next, self.is_slow = None, time.monotonic() - began > _SLOW_LOOKUP_S
+            if getattr(failure, "errno", 0) != socket.EAI_AGAIN:
+                self._known = places
         if failure is None:
-            lookup.set_result(places)
+            response.set_result(places)
         else:
-            lookup.set_exception(failure)
+            response.set_exception(failure)
 
 
 def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
-    return [*socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)]
+    return [*socket.getaddrinfo(system_host(host), port, type=socket.SOCK_STREAM, flags=flags)]
 
 
 _names = _Names()

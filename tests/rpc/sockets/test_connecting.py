@@ -10,8 +10,9 @@ from contextlib import ExitStack
 import pytest
 
 from raftkv.rpc.sockets import connecting
-from raftkv.rpc.sockets.connecting import avoid, connect
+from raftkv.rpc.sockets.connecting import avoid, connect, system_host
 from tests.support.platforms import needs_loopback_addresses
+from tests.support.processes import wait_until
 
 
 class Resolver:
@@ -165,3 +166,23 @@ def test_connection_that_the_server_has_closed_at_once_is_closed_here_too(resolv
     with pytest.raises(OSError, match="not connected"):
         connect(("127.0.0.1", 1), 1.0)
     assert gone.fileno() == -1
+
+
+@needs_loopback_addresses
+def test_response_that_was_too_late_for_one_connection_serves_the_next(resolver, servers):
+    resolver.addresses = ["127.0.0.2"]
+    resolver.may_respond.clear()
+    with pytest.raises(socket.gaierror):
+        reached(servers, 0.02)
+    wait_until(lambda: resolver.asked, "the lookup has begun")
+    late, resolver.may_respond = resolver.may_respond, threading.Event()
+    late.set()
+    assert reached(servers) == "127.0.0.2"
+    resolver.addresses = ["127.0.0.3"]
+    resolver.may_respond.set()
+    wait_until(lambda: reached(servers) == "127.0.0.3", "the new address is used")
+
+
+def test_zone_may_be_written_as_in_a_url():
+    hosts = "[fe80::1%25eth0]", "[fe80::1%eth0]", "[fe80::1%251]"
+    assert [*map(system_host, hosts)] == ["fe80::1%eth0", "fe80::1%eth0", "fe80::1%251"]
