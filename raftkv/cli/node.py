@@ -152,7 +152,7 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
     signals.is_starting = False
     _tune_garbage_collection()
     node_log.start(arguments.log_level, program.log_outputs)
-    warnings = [*_address_warnings(place.address, server.hosts, members or {})]
+    warnings = [*_address_warnings(place.address, server.hosts, members or {}), *(tls.warnings if tls else ())]
     if warning := missing_tls(tls, server.open_ports):
         warnings.append(warning)
     for note in (*program.warnings, *map(program.reword, (*unusual(config), *warnings)), *notes):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import NamedTuple
 
@@ -44,6 +45,15 @@ class Authority:
         files = Files(*(self._folder / f"{name}-{self._count}.{end}" for end in ("crt", "key")))
         files.cert.write_bytes(made.certificate_pem())
         files.key.write_bytes(made.key_pem(password))
+        return files
+
+    def issue_early(self, name: str, seconds: float = 3600) -> Files:
+        """Write a certificate that becomes valid after this time, as if the clock were behind."""
+        files = self.issue(name)
+        old = x509.load_pem_x509_certificate(files.cert.read_bytes())
+        times = datetime.now(timezone.utc) + timedelta(seconds=seconds), old.not_valid_after_utc
+        builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), 1, *times, [*old.extensions])
+        files.cert.write_bytes(builder.sign(self.own.key, SHA256()).public_bytes(Encoding.PEM))
         return files
 
     def issue_without_digital_signature(self, name: str) -> Files:

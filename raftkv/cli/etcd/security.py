@@ -11,7 +11,7 @@ from raftkv.cli.arguments import WrongUsage
 from raftkv.cli.etcd.flags import duration
 from raftkv.cli.etcd.sources import Flags
 from raftkv.rpc.tls.contexts import own_certificate
-from raftkv.rpc.tls.files import Pair, PemFile, TlsError
+from raftkv.rpc.tls.files import NotYetValid, Pair, PemFile, TlsError
 from raftkv.storage.interface import StorageError
 
 SECURE: Final = ("https://", "unixs:")
@@ -86,7 +86,8 @@ def _self_signed(flags: Flags, side: str, urls: Sequence[str]) -> tuple[str, str
     folder = flags.directory / "fixtures" / side
     cert, key = folder / "cert.pem", folder / "key.pem"
     with suppress(TlsError):
-        own_certificate(Pair(PemFile("", cert), PemFile("", key)))
+        with suppress(NotYetValid):  # a new one might have expired once the clock is set
+            own_certificate(Pair(PemFile("", cert), PemFile("", key)))
         return str(cert), str(key)
     from raftkv.node.certificates import new_certificate  # here, because the import takes 30 ms
 

@@ -57,7 +57,8 @@ class ClientTls:
 
     def secure(self, connected: socket.socket, host: str) -> SecureSocket:
         self._reloading.refresh()
-        return SecureSocket(connected, self._reloading.current, self._server_name or host)
+        # A certificate names an IPv6 address without its zone.
+        return SecureSocket(connected, self._reloading.current, self._server_name or host.partition("%")[0])
 
     def may_be_plain(self, address: str, error: OSError) -> bool:
         return False

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
-from raftkv.rpc.tls.files import Pair, add_ca_certs, add_pair, reason_of, wrong
+from raftkv.rpc.tls.files import NotYetValid, Pair, PemFile, add_ca_certs, add_pair, reason_of, wrong
 
 
 class Policy(NamedTuple):
@@ -26,6 +26,10 @@ class Policy(NamedTuple):
 
 
 DEFAULT_POLICY: Final = Policy()
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
+_NOT_YET_VALID: Final = 9
+"""X509_V_ERR_CERT_NOT_YET_VALID."""
 _SELF_SIGNED: Final = 18
 """OpenSSL's X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT. Go leaves the authority key identifier out of a certificate with
 its CA's subject, and without it OpenSSL looks for no other issuer."""
@@ -66,7 +70,7 @@ def server_context(pair: Pair, policy: Policy = DEFAULT_POLICY) -> ssl.SSLContex
     return context
 
 
-def own_certificate(pair: Pair) -> dict[str, Any]:
+def own_certificate(pair: Pair, checks_time: bool = True) -> dict[str, Any]:
     """Return what `ssl.SSLSocket.getpeercert` would return about this certificate. Raises TlsError if every client
     would refuse it, for example because it has expired."""
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -74,26 +78,48 @@ def own_certificate(pair: Pair) -> dict[str, Any]:
     add_ca_certs(client, pair.certificate)
     client.check_hostname = False
     try:
-        _, certificate = certificates_of(server, client)
+        _, certificate = certificates_of(server, client, checks_time=checks_time)
     except ssl.SSLError as error:
+        raise_if_early(error, pair.certificate)
         raise wrong(pair.certificate, f"{why_refused(error)}; name a valid certificate, or set the clock") from None
     return certificate
 
 
+def raise_if_early(error: ssl.SSLError, file: PemFile) -> None:
+    """Raises NotYetValid if that is why the certificate in this file was refused."""
+    if getattr(error, "verify_code", 0) == _NOT_YET_VALID:
+        text = "the certificate is not yet valid, or its CA is not; connections may fail until it is: check the clock"
+        raise NotYetValid(*wrong(file, text).args) from None
+
+
+@contextmanager
+def _ignoring_time(contexts: Iterable[ssl.SSLContext]) -> Iterator[None]:
+    """Only for contexts that no connection uses yet."""
+    before = {context: context.verify_flags for context in contexts}
+    try:
+        for context in before:
+            context.verify_flags |= _NO_CHECK_TIME
+        yield
+    finally:
+        for context, flags in before.items():
+            context.verify_flags = flags
+
+
 def certificates_of(
-    server: ssl.SSLContext, client: ssl.SSLContext, name: str = ""
+    server: ssl.SSLContext, client: ssl.SSLContext, name: str = "", checks_time: bool = True
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Connect a client to a server in memory, because `ssl` checks certificates only in a handshake. Returns the
     client's and the server's certificate. Raises ssl.SSLError if one refuses the other."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = (
-        client.wrap_bio(to_client, to_server, server_hostname=name or None),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    )
-    for _ in range(3):
-        for end in ends:
-            with suppress(ssl.SSLWantReadError):
-                end.do_handshake()
+    with _ignoring_time(() if checks_time else (server, client)):
+        ends = (
+            client.wrap_bio(to_client, to_server, server_hostname=name or None),
+            server.wrap_bio(to_server, to_client, server_side=True),
+        )
+        for _ in range(3):
+            for end in ends:
+                with suppress(ssl.SSLWantReadError):
+                    end.do_handshake()
     return ends[1].getpeercert() or {}, ends[0].getpeercert() or {}
 
 

@@ -27,6 +27,10 @@ class TlsError(ValueError):
     """The TLS files or settings can't be used. The text is one line that names the file or setting, and what to do."""
 
 
+class NotYetValid(TlsError):
+    """The clock is behind the start of a certificate's validity, as it may be for a while after a boot."""
+
+
 class PemFile(NamedTuple):
     name: str
     """The setting or argument that names the file."""
@@ -126,9 +130,11 @@ class Reloading(Generic[T]):
         create: Callable[[], T],
         files: Iterable[PemFile],
         note: Note = lambda level, line: None,
+        create_early: Callable[[], T] | None = None,
     ) -> None:
         """`create` reads the files and returns the contexts, or raises TlsError. `note` gets a line for the log when
-        the files have changed."""
+        the files have changed. `create_early` is like `create`, but ignores the clock. It is used only if the first
+        files are not yet valid: later, the old ones are the better choice."""
         self._create = create
         self._files = [*files]
         self._note = note
@@ -138,7 +144,14 @@ class Reloading(Generic[T]):
         self._lock = threading.Lock()
         self.check: Callable[[T], None] = lambda new: None
         """Raises TlsError if new contexts must not be used."""
-        self.current = create()
+        self.warning = ""
+        """About the first files."""
+        try:
+            self.current = create()
+        except NotYetValid as error:
+            if create_early is None:
+                raise
+            self.current, self.warning = create_early(), str(error)
 
     def _stamp(self) -> list[tuple[int, ...]]:
         stamp: list[tuple[int, ...]] = []

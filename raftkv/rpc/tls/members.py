@@ -18,6 +18,7 @@ from raftkv.rpc.tls.contexts import (
     certificates_of,
     client_context,
     explain,
+    raise_if_early,
     server_context,
     why_refused,
 )
@@ -84,10 +85,11 @@ class MemberTls:
         self._server_name = "" if name.startswith(NAME_KINDS) else name
         """The name, if OpenSSL can check it."""
         self._policy = policy
-        self.reloading = Reloading(self._create, filter(None, [*pair, *(client_pair or ()), ca_certs]), note)
+        files = filter(None, [*pair, *(client_pair or ()), ca_certs])
+        self.reloading = Reloading(self._create, files, note, lambda: self._create(checks_time=False))
         self.revoked = Reloading(lambda: read_revoked(crl), [crl] if crl else [], note)
 
-    def _create(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    def _create(self, checks_time: bool = True) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the contexts for the server's and for the client's side."""
         server, client = server_context(self._pair, self._policy), client_context(self._policy)
         add_pair(client, self._client_pair)
@@ -101,10 +103,11 @@ class MemberTls:
             add_ca_certs(context, self._ca_certs)
             context.verify_mode = ssl.CERT_REQUIRED
         try:
-            own = certificates_of(server, client, self._server_name)
+            own = certificates_of(server, client, self._server_name, checks_time)
             for certificate in own if self._name else ():
                 require_name(certificate, self._name)
         except ssl.SSLError as error:
+            raise_if_early(error, self._pair.certificate)
             fix = f"name a valid certificate for server and client use, of a CA in {self._ca_certs.name}"
             text = f"other members would refuse the certificate: {why_refused(error)}; {fix}"
             if self._client_pair != self._pair:
@@ -121,7 +124,7 @@ class MemberTls:
         Raises TlsError."""
         if self.checks_hosts:
             self._own_address = own_address
-            self._create()
+            self._create(checks_time=False)
 
     def _check_own(self, certificate: Certificate, file: PemFile) -> None:
         host = host_of(self._own_address)

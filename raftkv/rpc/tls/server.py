@@ -58,8 +58,8 @@ class ClientAccess:
         signed; if `needs_certificates` is true, they must. A certificate must not be on the revocation list `crl`, and
         must be for one of the hosts in `names`, if there are any. `note` gets lines for the log. Raises TlsError."""
 
-        def create() -> ssl.SSLContext:
-            own_certificate(pair)
+        def create(checks_time: bool = True) -> ssl.SSLContext:
+            own_certificate(pair, checks_time)
             context = server_context(pair, policy)
             if ca_certs is not None:
                 add_ca_certs(context, ca_certs)
@@ -67,7 +67,8 @@ class ClientAccess:
             return context
 
         self.pair, self.ca_certs = pair, ca_certs
-        self.reloading = Reloading(create, [*pair, *([ca_certs] if ca_certs else [])], note)
+        files = [*pair, *([ca_certs] if ca_certs else [])]
+        self.reloading = Reloading(create, files, note, lambda: create(checks_time=False))
         self.revoked = Reloading(lambda: read_revoked(crl), [crl] if crl else [], note)
         self._names = names
         self._note = note
@@ -171,6 +172,11 @@ class ServerTls:
     def needs_proof(self) -> bool:
         """Whether only connections with a member's certificate may make the calls of members."""
         return self.needs_members and self.members is not None and self.members.authenticates
+
+    @property
+    def warnings(self) -> list[str]:
+        """For the log of a node that starts."""
+        return sorted({side.reloading.warning for side in (self.clients, self.members) if side} - {""})
 
     def start(self) -> None:
         """Check the files for changes from now on, in a thread of its own, since a disk may hang."""
