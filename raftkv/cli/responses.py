@@ -151,7 +151,8 @@ class TextPrinter:
 
         is_terminal = self._out.isatty()
         # Each member is one line, however long: to fit a narrow terminal, rich would cut digits off.
-        console = Console(file=self._out, width=1000, highlight=False, soft_wrap=False)
+        # In an IPv6 address, rich would take [fd00::1] for markup, and :ab: for an emoji.
+        console = Console(file=self._out, width=1000, markup=False, emoji=False, highlight=False, soft_wrap=False)
         # The box puts a blank between columns; with padding too, a row would be wider than 80 characters.
         box, padding = (SIMPLE_HEAD, 0) if is_terminal else (None, 1)
         table = Table(box=box, show_edge=False, pad_edge=False, padding=(0, padding))

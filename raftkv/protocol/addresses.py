@@ -74,7 +74,7 @@ def parse_members(words: Sequence[str]) -> dict[int, str]:
 def check_address(address: str, needs_host: bool = True) -> None:
     """Raises AddressError if the text is not `<host>:<port>`. Without `needs_host`, `:<port>` is valid too: a node can
     listen there."""
-    match = re.fullmatch(r"(\[[\w:.%]+\]|(?:[\w.-]|[^\x00-\x7f\s])*):(0|[1-9][0-9]*)", address)
+    match = re.fullmatch(r"(\[[\w:.%-]+\]|(?:[\w.-]|[^\x00-\x7f\s])*):(0|[1-9][0-9]*)", address)
     if match is None or (needs_host and not match[1]):
         raise AddressError(
             f"{address!r} is not of the form <host>:<port>, as in 127.0.0.1:50051 or [::1]:50051{_correction(address)}"

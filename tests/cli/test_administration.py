@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import sys
 
 import grpc
 import pytest
 
+from raftkv.cli.responses import TextPrinter
+from raftkv.client.administration import ClusterMember
 from tests.cli.test_client import json_replies, run
+from tests.support.addresses import IPV6_HOSTS
 from tests.support.fake_cluster import FakeCluster
 
 # ---- the program -----------------------------------------------------------------------------------------------------
@@ -31,6 +35,12 @@ def test_members_command_lists_the_members(cluster: FakeCluster):
         "is_leader": False,
         "is_wiped": False,
     }
+
+
+def test_table_shows_ipv6_addresses_unchanged(capsys):
+    addresses = [f"{host}:1" for host in IPV6_HOSTS]
+    TextPrinter(sys.stdout).value([ClusterMember(1, address, False, False) for address in addresses])
+    assert [line.split()[1] for line in capsys.readouterr().out.splitlines()[1:]] == addresses
 
 
 def test_add_and_remove_commands_change_the_members(cluster: FakeCluster):

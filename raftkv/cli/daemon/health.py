@@ -9,6 +9,7 @@ from contextlib import closing
 from raftkv.config import NodeConfig
 from raftkv.protocol.endpoints import Endpoint, parse_endpoints, split_list
 from raftkv.rpc.connection import PROBES
+from raftkv.rpc.sockets.connecting import system_host
 
 _TIMEOUT_S = 5.0
 
@@ -28,7 +29,7 @@ def check_health(address: str, config: NodeConfig, page: str = "/readyz") -> str
     if not address:
         return "it has not joined yet"
     host, _, port = address.rpartition(":")
-    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host).strip("[]")
+    host = system_host({"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host))
     try:
         if endpoint.is_unix:
             with socket.socket(socket.AF_UNIX) as connected:

@@ -72,7 +72,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         warnings,
         outputs,
         partial(settings.in_etcds_terms, flags),
-        partial(_started, config),
+        partial(_started, flags),
         partial(EtcdLog, outputs, asks_for_json),
         _token(flags),
         _state(flags),
@@ -170,8 +170,8 @@ def _check_address(known: Identity, flags: Flags, peers: Sequence[Peer], directo
         )
 
 
-def _started(config: NodeConfig, node: NodeRuntime) -> None:
-    announce(config.client_listen, node)
+def _started(flags: Flags, node: NodeRuntime) -> None:
+    announce(",".join(settings.client_urls(flags)), node)
     threading.Thread(target=_stop_once_removed, args=(node,), name="removal", daemon=True).start()
 
 

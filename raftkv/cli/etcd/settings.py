@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import socket
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -19,13 +18,16 @@ from raftkv.config import ConfigError, NodeConfig, load_config
 from raftkv.config.node_config import FIELDS
 from raftkv.config.sources import PREFIX
 from raftkv.peers.belonging import REMOVED, NotAMember
+from raftkv.protocol.addresses import is_wildcard
 from raftkv.protocol.checks import ENCODING_BYTES
+from raftkv.protocol.endpoints import split_list, split_url
+from raftkv.rpc.sockets.listening import bind_everywhere
 
 _DEFAULT_CLIENT_URL: Final = "http://localhost:2379"
 _DEFAULTS: Final = {"LOG_FORMAT": "json", "DB_SIZE_WITH_HISTORY": "on", "NOSPACE_ALARM": "on"}
 _NOTABLE: Final = ("enable-v2", "enable-v2v3", "wal-dir")
 """Flags without effect that get a warning of their own."""
-_PORT_0: Final = re.compile(r"(https?://[^,/]*):0\b")
+_PORT_0: Final = re.compile(r"(https?://[^,/\s]*):0(?=[,/\s]|$)")
 _URLS_OF_A_PORT: Final = (
     ("listen-client-urls", "advertise-client-urls"),
     ("listen-client-http-urls",),
@@ -63,8 +65,7 @@ def choose_free_ports(flags: Flags) -> None:
         for names in _URLS_OF_A_PORT:
             given = [name for name in names if _PORT_0.search(flags.get(name))]
             if given and given != ["listen-peer-urls"]:  # nobody is told that one, and a node binds it without a race
-                probe = reserved.enter_context(socket.socket())
-                probe.bind(("", 0))
+                probe = reserved.enter_context(bind_everywhere(0))
                 for name in given:
                     flags.values[name] = _PORT_0.sub(rf"\1:{probe.getsockname()[1]}", flags.get(name))
 
@@ -80,6 +81,8 @@ def node_config(flags: Flags, peers: Sequence[Peer], environment: Mapping[str, s
             except ValueError:
                 raise _invalid(flags, name) from None
     settings |= _for_history(flags) | security.for_tokens(flags) | _for_clients(flags) | _for_members(flags, peers)
+    for key in settings.keys() & {"LISTEN", "CLIENT_LISTEN", "MONITORING_LISTEN"}:
+        settings[key] = ",".join(map(_with_both_families, split_list(settings[key])))
     _lower_limits(flags, settings)
     defaults = _DEFAULTS | _limits_for_requests(settings.get("MAX_REQUEST_BYTES", ""))
     variables = {**_as_variables(defaults), **environment, **_as_variables(settings)}
@@ -121,8 +124,19 @@ def _invalid(flags: Flags, name: str) -> WrongUsage:
     return WrongUsage(f"{flags.spelling(name)}: {flags.get(name)!r} is not a valid value (--help tells more)")
 
 
+def _with_both_families(url: str) -> str:
+    """For Go, both 0.0.0.0 and [::] mean all addresses: those of IPv4, and those of IPv6 if the machine has it."""
+    endpoint = split_url(url)
+    return str(endpoint.at("")) if not endpoint.is_unix and is_wildcard(endpoint.address) else url
+
+
+def client_urls(flags: Flags) -> list[str]:
+    """Where the member listens for clients, as the user has written it."""
+    return [*flags.items("listen-client-urls", _DEFAULT_CLIENT_URL), *flags.items("listen-client-http-urls")]
+
+
 def _for_clients(flags: Flags) -> dict[str, str]:
-    urls = [*flags.items("listen-client-urls", _DEFAULT_CLIENT_URL), *flags.items("listen-client-http-urls")]
+    urls = client_urls(flags)
     for name in ("listen-client-urls", "listen-client-http-urls", "advertise-client-urls", "listen-metrics-urls"):
         if wrong := [url for url in flags.items(name) if not url.startswith(("http://", "unix:", *security.SECURE))]:
             raise WrongUsage(f"{flags.spelling(name)}: {wrong[0]!r} must begin with http://, https:// or unix://")

@@ -9,6 +9,8 @@ import stat
 from contextlib import suppress
 from typing import Any, Final
 
+from raftkv.rpc.sockets.connecting import system_host
+
 _BACKLOG: Final = 1024
 """The most connections that may wait to be accepted."""
 _MAPPED: Final = "::ffff:"
@@ -25,7 +27,7 @@ def bind(address: str) -> list[socket.socket]:
     host, _, port = address.rpartition(":")
     try:
         places = socket.getaddrinfo(
-            host.strip("[]") or None, int(port), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            system_host(host) or None, int(port), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
     except (OSError, UnicodeError) as error:
         fix = "correct the name, or give an address of this machine in its place"
@@ -66,6 +68,13 @@ def _bind(family: int, kind: int, protocol: int, _: str, place: Any, *, ipv6_onl
     return listening
 
 
+def bind_everywhere(port: int) -> socket.socket:
+    """Listen on all addresses of this machine with a single, blocking socket. Raises OSError."""
+    if socket.has_dualstack_ipv6():
+        return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
+    return socket.create_server(("", port))
+
+
 def bind_unix(path: str) -> socket.socket:
     """Listen on a Unix socket, in the place of one that a stopped process has left. Raises CannotListen."""
     listening = socket.socket(socket.AF_UNIX)
@@ -92,7 +101,7 @@ def _is_abandoned(path: str) -> bool:
 
 def show_host(place: tuple[Any, ...]) -> str:
     """The host of a socket's address, as it stands in `host:port`."""
-    host = str(place[0]).removeprefix(_MAPPED)
+    host: str = place[0].removeprefix(_MAPPED) if "." in place[0] else place[0]
     return f"[{host}]" if ":" in host else host
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.api.http.origins import Origins
+from raftkv.api.http.origins import Origins, names_one_of
 from raftkv.api.http.session import HttpRequest
 
 ADDRESSES = ["10.0.0.1:50051", "KV2.example.com:50051"]
@@ -81,3 +81,9 @@ def test_listed_origins_are_admitted():
 
 def test_star_admits_all_pages():
     assert admit(b"null", allowed="*")[0]
+
+
+@pytest.mark.parametrize(("listed", "fits"), [("fd00::1", True), ("[fd00:0::1]", True), ("fd00::1:2", False)])
+def test_listed_ipv6_host_needs_no_brackets(listed, fits):
+    request = HttpRequest("GET", "/", "", b"", [(b"host", b"[fd00::1]:2379")])
+    assert names_one_of(request, [listed]) == fits

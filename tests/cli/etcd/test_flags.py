@@ -16,6 +16,7 @@ from raftkv.node.tls import server_tls
 from raftkv.storage import Storage
 from tests.etcd.comparison import ETCD
 from tests.etcd.snapshots import SAMPLES, unpacked
+from tests.support.addresses import IPV6_HOSTS
 from tests.support.certificates import Authority
 from tests.support.processes import ROOT, free_addresses
 from tests.support.programs import run_main
@@ -91,7 +92,9 @@ def test_flag_has_one_or_two_dashes_and_precedes_its_variable(etcd):
         ("--experimental-watch-progress-notify-interval=500ms", {"watch_progress_interval": 0.5}),
         ("--corrupt-check-time=0s", {"state_check_interval": 300}),
         ("--cors=* --bcrypt-cost=4 --log-format=json", {"cors": "*", "bcrypt_cost": 4, "log_format": "json"}),
-        ("--listen-peer-urls=http://0.0.0.0:1/,http://[::1]:2", {"listen": "0.0.0.0:1,[::1]:2"}),
+        ("--listen-peer-urls=http://0.0.0.0:1/,http://[::1]:2", {"listen": ":1,[::1]:2"}),
+        ("--listen-client-urls=http://0.0.0.0:1,unix://0:2", {"client_listen": "http://:1,unix://0:2"}),
+        ("--listen-metrics-urls=http://[::]:1", {"monitoring_listen": "http://:1"}),
         ("--tls-min-version=TLS1.3 --cipher-suites=A,B", {"tls_min_version": "1.3", "tls_ciphers": "A,B"}),
         ("--listen-client-http-urls=http://h:1", {"client_listen": "http://localhost:2379,http://h:1"}),
     ],
@@ -445,3 +448,24 @@ def test_reported_version_suits_kubeadm_and_patroni_and_can_be_set(etcd):
     assert (3, 5, 24) <= tuple(map(int, version.split("."))) < (3, 5, 28)
     assert etcd("--version", status=0, RAFTKV_ETCD_VERSION="3.6.6").startswith("etcd Version: 3.6.6\n")
     assert "must be a version such as" in etcd(RAFTKV_ETCD_VERSION="v3.6")
+
+
+@pytest.mark.parametrize("host", IPV6_HOSTS)
+def test_ipv6_address_passes_unchanged(etcd, host):
+    peer, client = f"http://{host}:2380", f"http://{host}:2379"
+    node = etcd(
+        *(f"--{flag}-peer-urls={peer}" for flag in ("listen", "initial-advertise")),
+        *(f"--{flag}-client-urls={client}" for flag in ("listen", "advertise")),
+        f"--initial-cluster=default={peer}",
+        f"--listen-metrics-urls=http://{host}:0",
+    )
+    assert node.addresses == [node.config.listen] == [f"{host}:2380"]
+    assert node.config.client_listen == node.config.client_advertise == client
+    assert re.fullmatch(rf"http://{re.escape(host)}:[1-9][0-9]+", node.config.monitoring_listen)
+
+
+def test_auto_tls_keeps_its_certificate_while_the_clock_is_behind(etcd, tmp_path):
+    config, early = etcd(HTTPS, "--auto-tls").config, Authority(tmp_path).issue_early("early")
+    config.tls_cert.write_bytes(early.cert.read_bytes())
+    config.tls_key.write_bytes(early.key.read_bytes())
+    assert etcd(HTTPS, "--auto-tls").config.tls_cert.read_bytes() == early.cert.read_bytes()

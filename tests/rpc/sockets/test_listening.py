@@ -2,7 +2,7 @@
 
 import socket
 
-from raftkv.rpc.sockets.listening import bind
+from raftkv.rpc.sockets.listening import bind, show_host
 
 
 def test_address_that_the_system_names_twice_is_used_once(monkeypatch) -> None:
@@ -15,3 +15,7 @@ def test_address_that_the_system_names_twice_is_used_once(monkeypatch) -> None:
     [listening] = bind(f"localhost:{port}")
     assert listening.getsockname() == ("127.0.0.1", port)
     listening.close()
+
+
+def test_only_a_mapped_address_is_shown_as_ipv4() -> None:
+    assert [show_host((host, 1)) for host in ("::ffff:10.0.0.1", "::ffff:0:a:1")] == ["10.0.0.1", "[::ffff:0:a:1]"]
