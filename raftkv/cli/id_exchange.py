@@ -17,6 +17,9 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.cli.program import Failed
+from raftkv.protocol.addresses import is_loopback
+from raftkv.rpc.sockets.connecting import system_host
+from raftkv.rpc.sockets.listening import bind_everywhere, show_host
 
 EXCHANGE_TIMEOUT_S: Final = 900
 """How long the commands wait for each other."""
@@ -31,13 +34,17 @@ _WITHOUT: Final = "or restore without --together"
 
 def _host_and_port(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
-    return host.strip("[]"), int(port)
+    return system_host(host), int(port)
 
 
 def listen(address: str) -> socket.socket:
     """Raises Failed."""
     try:
-        family, *_, place = socket.getaddrinfo(*_host_and_port(address), type=socket.SOCK_STREAM)[0]
+        host, port = _host_and_port(address)
+        family, *_, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        if is_loopback(f"{show_host(place)}:{port}") and not is_loopback(address):
+            # Debian resolves a machine's own name to 127.0.1.1. The other machines get another address for it.
+            return bind_everywhere(port)
         return socket.create_server(place, family=family)
     except OSError as error:
         reason = str(error.strerror).partition(" (while")[0]

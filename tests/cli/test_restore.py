@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import socket
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -257,6 +258,20 @@ def test_members_restored_together_have_one_id_and_the_next_restore_has_another(
     addresses = free_addresses(3)
     [first], [second] = {*together(addresses, "first")}, {*together(addresses, "second")}
     assert len({first, second, SETTINGS.cluster_id}) == 3
+
+
+def test_restore_together_works_where_the_own_name_is_a_loopback_address(admin: Admin, backup: Path, monkeypatch):
+    resolve, machine = socket.getaddrinfo, threading.local()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest, **more: resolve(machine.sees, *rest, **more))
+    monkeypatch.setattr("raftkv.cli.id_exchange.EXCHANGE_TIMEOUT_S", 20)
+    addresses = [address.replace("127.0.0.1", "kv.test") for address in free_addresses(2)]
+
+    def restore(member: str, sees: str) -> int:
+        machine.sees = sees
+        return main(["restore", "backup", member, *addresses, "--together"])
+
+    with ThreadPoolExecutor() as pool:
+        assert [*pool.map(restore, "12", ["127.0.1.1", "127.0.0.1"])] == [0, 0]
 
 
 def test_id_goes_only_to_members_with_the_same_file_and_once_to_each(admin: Admin, backup: Path, driver: Driver):
