@@ -185,6 +185,8 @@ class PeerSender:
         """Of AppendEntries and their replies, for metrics. Changed under the lock."""
         self.state_version = 0
         """The latest version of the state machine that the peer supports, as of its last reply; 0: not known yet."""
+        self._version_term = 0
+        """The term of that reply."""
         self._needed_version = needed_version
         self.link = LinkEstimate()
         self._control = ControlStream(
@@ -309,6 +311,9 @@ class PeerSender:
             return
         if request.entries and 0 < self.state_version < STATE_VERSION and self.state_version < self._needed_version():
             # The previous release would skip an operation that it does not know, and its state would differ.
+            if 0 < self._version_term < request.term:  # it may have been upgraded since; the next heartbeat shows that
+                self._report_unreachable(self._peer)
+                return
             self._interrupted(self._entries, RpcError(StatusCode.FAILED_PRECONDITION, _LACKS_OPERATIONS), interruption)
             return
         data = encode_request(request, self._encoded_identity)
@@ -412,7 +417,7 @@ class PeerSender:
             self.link.add_request(size, sent_at, previous, now)
         else:
             self.round_trips.add(now - sent_at)
-        self.state_version = reply.state_version
+        self.state_version, self._version_term = reply.state_version, reply.term
         self._take_reply(reply, appends.path)
 
     def _stream_ended(self, appends: _AppendStream, status: RpcError) -> None:

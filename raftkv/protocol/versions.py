@@ -35,13 +35,11 @@ TOO_OLD: Final = (
 
 def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bool | None:
     """Whether all members can apply this version; None if that is not known yet. `recorded` is the version in the log,
-    and `reported` has those of the followers that have responded. A member that was added later may have a lower
-    one."""
-    if version <= OLDEST_VERSION:
+    and `reported` has those of the followers that have responded. A report never lowers the recorded version:
+    it may date from before the follower's upgrade, and a follower that really is older gets no entries."""
+    if version <= max(recorded, OLDEST_VERSION):
         return True
-    if any(each < version for each in reported):
-        return False
-    return True if version <= recorded else None
+    return False if any(each < version for each in reported) else None
 
 
 def version_of_operations(recorded: int) -> int:

@@ -72,6 +72,20 @@ def test_peer_that_lacks_operations_of_the_log_gets_no_entries(bench: Bench) -> 
     assert "lacks operations" in bench.notes[0]
 
 
+def test_version_from_an_earlier_term_is_checked_again_before_the_peer_is_called_outdated(bench: Bench) -> None:
+    bench.needed_version = 7
+    with peer_at(bench.address) as peer:
+        bench.sender.send(BULK)
+        wait_until(lambda: bench.replies, "the first response")
+        bench.sender.state_version = 6
+        for count, requests in enumerate([(BULK, HEARTBEAT), (BULK,)], 2):
+            for request in requests:
+                bench.sender.send(replace(request, term=3))
+            wait_until(lambda count=count: len(bench.replies) == count, "the next response")
+        assert [bool(request.entries) for request in peer.requests] == [True, False, True]
+    assert not bench.notes
+
+
 def test_unreachable_peer_is_reported_once_and_not_called_for_a_while(bench: Bench) -> None:
     bench.sender.send(HEARTBEAT)
     wait_until(lambda: bench.failures, "the failure")

@@ -145,10 +145,10 @@ def test_code_is_documented(code):
         (7, [8, 8], None),
         (0, [], None),
         (7, [8, 7], False),
-        (8, [8, 7], False),
+        (8, [8, 7], True),
     ],
 )
-def test_new_version_is_used_once_it_is_recorded_unless_a_member_lacks_it(recorded, reported, is_supported):
+def test_new_version_is_used_once_it_is_recorded_whatever_members_have_reported(recorded, reported, is_supported):
     assert cluster_supports(8, recorded, reported) is is_supported
 
 
