@@ -7,8 +7,8 @@ returns, until that is None, and reports with `carried_out` how long that took. 
 `heartbeat_during_apply`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
-configuration_change.py and incarnations.py. Numbers in comments are sections of the Raft paper, unless they say
-"dissertation".
+configuration_change.py, incarnations.py and founders.py. Numbers in comments are sections of the Raft paper, unless
+they say "dissertation".
 """
 
 from __future__ import annotations

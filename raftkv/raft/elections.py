@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from raftkv.raft.configuration import encode_configuration
+from raftkv.raft import founders
 from raftkv.raft.member import Candidate, Follower, Leader, Member, PreCandidate
 from raftkv.raft.messages import RequestVote, RequestVoteReply
 from raftkv.raft.replication import commit_by_quorum, has_lost_quorum, use_configuration
@@ -19,7 +19,7 @@ from raftkv.raft.tracker.lease import Rounds
 from raftkv.raft.tracker.progress import Progress
 from raftkv.raft.tracker.quorum import is_quorum, quorum_size
 from raftkv.raft.tracker.quorum_first import QuorumFirst
-from raftkv.raft.types import NO_INCARNATION, Entry, EntryKind, Leadership
+from raftkv.raft.types import Entry, EntryKind, Leadership
 
 _RESIGNATION_INTERVAL: Final = 120
 """A member that has resigned as too slow, and is handed the leadership again, keeps it until this many configured
@@ -32,31 +32,32 @@ def start_pre_vote(member: Member) -> None:
     """Ask for pre-votes, because the election timeout has passed without a message from a leader."""
     member.timeout.age(member.now)
     if not _may_start_election(member):
+        if member.log.last_index and member.id in member.configuration.voters and not member.has_vote:
+            member.note_once("hears no leader, and can't be elected: only a leader can give its data directory a vote")
         member.role = Follower(member.draw_election_deadline())
         return
     # Failed pre-votes do not lengthen the timeout. Late replies still count for the next attempt, and a member that was
     # cut off for long has to take part in an election soon after it returns.
     if isinstance(member.role, Candidate) or (isinstance(member.role, Follower) and member.role.awaits_winner):
         member.back_off()
-    explanation = ""
-    if isinstance(member.role, PreCandidate):
-        explanation = _explain_failure(member, member.role)
-        if explanation and explanation != member.role.explanation:
-            member.note(explanation)
-    else:
-        member.note(f"hears no leader in term {member.current_term}, asks for pre-votes")
+    if member.responders:
+        member.note_once(_explain_failure(member))
+    if not isinstance(member.role, PreCandidate):
+        member.note_once(f"hears no leader in term {member.current_term}, asks for pre-votes")
         member.report("timeout")
-    member.role = PreCandidate(member.draw_election_deadline(), {member.id}, {member.id}, explanation)
+    member.role = PreCandidate(member.draw_election_deadline(), {member.id})
+    member.responders = {member.id}
     _request_votes(member, member.current_term + 1, pre_vote=True)
     if is_quorum(member.configuration.voters, member.role.granted_by):
         start_election(member)
 
 
-def _explain_failure(member: Member, attempt: PreCandidate) -> str:
-    """Why an attempt has failed, if voters have lost their data; otherwise empty."""
+def _explain_failure(member: Member) -> str:
+    silent = member.configuration.voters - member.voteless - member.responders
+    if is_quorum(member.configuration.voters, member.responders):
+        return "can't be elected: other members hear a leader, have a later log, or have no vote yet"
     if not member.voteless:
-        return ""
-    silent = member.configuration.voters - member.voteless - attempt.responders
+        return f"can't be elected without a majority: no response from {_named(silent, 'and')}"
     advice = f"waits for {_named(silent, 'or')}: start it" if silent else "all other members run"
     return (
         f"no vote counts from the new data directory of {_named(member.voteless, 'and')} until a leader has brought it "
@@ -89,6 +90,7 @@ def start_election(member: Member, released: Leadership | None = None) -> None:
     allowances = sorted(map(member.allowance_for, member.configuration.voters))
     deadline = member.draw_election_deadline() + allowances[quorum_size(member.configuration.voters) - 1]
     member.role = Candidate(deadline, member.now, released=released)
+    member.responders.clear()
     member.note(f"stands for election in term {member.current_term}")
     member.report("candidate", released.leader if released else 0)
     _request_votes(member, member.current_term, pre_vote=False, released=released)
@@ -223,12 +225,13 @@ def _longest_silence(member: Member, follower: Follower) -> float:
 
 def handle_vote_reply(member: Member, reply: RequestVoteReply) -> None:
     role = member.role
+    founders.note_reply(member, reply)
     if not member.configuration.allows_incarnation(reply.sender, reply.incarnation):
-        if isinstance(role, PreCandidate):
+        if member.responders:
             member.voteless.add(reply.sender)
         return
-    if isinstance(role, PreCandidate):
-        role.responders.add(reply.sender)
+    if member.responders:
+        member.responders.add(reply.sender)
     if not reply.granted:
         return
     if reply.pre_vote:
@@ -257,9 +260,9 @@ def count_vote(member: Member, candidate: Candidate, voter: int) -> None:
 def _become_leader(member: Member, candidate: Candidate) -> None:
     last, log_time_ms = member.log.last_index, member.log.last_time_ms
     if not last and member.incarnation and len(member.configuration.voters) > 1:
-        _name_first_incarnations(member, candidate)
+        founders.append_first_entry(member, candidate.incarnations)
     term_start_index = member.log.last_index + 1
-    member.voteless.clear()
+    member.found_leader()
     member.timeout.back_off(member.now - candidate.began_at, member.now)  # its first round takes as long as the votes
     promised_until = {**candidate.promised_until, member.id: member.promises.until(candidate.released)}
     serve_from = _end_of_promises(member, promised_until)
@@ -286,17 +289,6 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
     if serve_from > member.now:
         wait = serve_from - member.now
         member.note(f"waits {wait:.3f} s for an earlier leader's lease to run out before it commits or serves")
-
-
-def _name_first_incarnations(member: Member, candidate: Candidate) -> None:
-    """Begin the log with a configuration that names the incarnations of the electors. So nothing is ever committed with
-    the help of an incarnation that the log does not name."""
-    known = {**candidate.incarnations, member.id: member.incarnation}
-    incarnations = {
-        voter: incarnation for voter in member.configuration.voters if (incarnation := known.get(voter, NO_INCARNATION))
-    }
-    payload = encode_configuration(replace(member.configuration, incarnations=incarnations))
-    member.log.append([Entry(1, member.current_term, EntryKind.CONFIGURATION, payload)])
 
 
 def _end_of_promises(member: Member, promised_until: Mapping[int, float]) -> float:

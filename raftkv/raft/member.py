@@ -44,10 +44,6 @@ class PreCandidate:
 
     election_deadline: float
     granted_by: set[int] = field(default_factory=set)
-    responders: set[int] = field(default_factory=set)
-    """The voters that have responded at all."""
-    explanation: str = ""
-    """What the member has logged about its earlier attempts."""
 
 
 @dataclass(slots=True)
@@ -244,6 +240,14 @@ class Member:
         """The state machine may be shown once it has applied the entry at this index (catch_up.py)."""
         self.voteless: set[int] = set()
         """The voters that have responded from an incarnation without a vote, since this member last had a leader."""
+        self.responders: set[int] = set()
+        """The voters that have responded since this member last asked for pre-votes, itself included. Empty once a term
+        has begun or a leader is known."""
+        self.supporters: dict[int, bytes] = {}
+        """Founder -> the incarnation that has granted a vote or pre-vote while this log was empty (founders.py)."""
+        self.first_heard_at: dict[int, float] = {}
+        """Voter -> when it first responded to a request for a vote, or while its vote was vacant."""
+        self._noted: set[str] = set()
         self.hard_state = hard_state
         """Replaced by a new object if, and only if, a value changes."""
         self.durable_hard_state = hard_state
@@ -379,6 +383,18 @@ class Member:
         """Add a line to the node's own log, for its operator."""
         self.notes.append(text)
 
+    def note_once(self, text: str) -> None:
+        """Like `note`, unless the member has said the same since it last had a leader."""
+        if text not in self._noted:
+            self._noted.add(text)
+            self.note(text)
+
+    def found_leader(self) -> None:
+        """Forget why elections have failed."""
+        self.voteless.clear()
+        self.responders.clear()
+        self._noted.clear()
+
     def report(self, kind: str, peer: int = 0, **details: Any) -> None:
         """Report a rare event, for people who watch the cluster. `raftkv.view.moment` has the kinds."""
         self.on_event(kind, peer, details)
@@ -413,6 +429,7 @@ class Member:
             deadline = self.role.election_deadline  # a newer term alone is no sign of a leader (5.2)
         if term > self.current_term:
             self.hard_state = replace(self.hard_state, term=term, voted_for=0)
+            self.responders.clear()
             self.report("term")
         self.role = follower = Follower(deadline)
         return follower

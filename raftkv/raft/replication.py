@@ -21,7 +21,7 @@ from raftkv.raft.reads import renew_lease
 from raftkv.raft.tracker.progress import Progress, ProgressState
 from raftkv.raft.tracker.quorum import reached_by_quorum
 from raftkv.raft.tracker.quorum_first import ENTRY_BYTES
-from raftkv.raft.types import NOT_CAUGHT_UP, ORIGIN, Entry, payload_bytes
+from raftkv.raft.types import NO_INCARNATION, NOT_CAUGHT_UP, ORIGIN, Entry, payload_bytes
 
 MAX_APPEND_ENTRIES: Final = 4096
 """The most entries in one AppendEntries. Small entries take much longer to read and to encode than their bytes suggest,
@@ -80,7 +80,7 @@ def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> None:
         member.timeout.observe(follower.leader_heard_at + member.config.heartbeat_interval, member.now)
     else:
         follower.leader_id, follower.awaits_winner = request.sender, False
-        member.voteless.clear()
+        member.found_leader()
         member.note(f"follows {request.sender}, the leader of term {member.current_term}")
     if not member.hard_state.voted_for and not member.may_vote():
         # This member belongs to no configuration yet. Perhaps it was a voter, voted for this leader, lost its disk, and
@@ -293,9 +293,11 @@ def _comes_from_known_incarnation(
         return True
     configuration, log = member.configuration, member.log
     if configuration.is_vacant(peer):
+        member.first_heard_at.setdefault(peer, member.now)
         # In a log of an earlier version, the first entries name no incarnation. A new incarnation must not vote by
         # these entries while a member that does not know of the vacancy can still be elected.
-        if not log.configurations.at(log.committed_index).is_vacant(peer):
+        has_had_vote = configuration.incarnation_of(peer) != NO_INCARNATION
+        if has_had_vote and not log.configurations.at(log.committed_index).is_vacant(peer):
             return False
         if progress.incarnation:
             leader.distrust(peer, reply.incarnation, log.last_index)

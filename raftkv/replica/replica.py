@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.operations import Operation
-from raftkv.raft import catch_up, core, incarnations
+from raftkv.raft import catch_up, core, founders, incarnations
 from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import Diverged, InvariantBroken
 from raftkv.raft.member import ROLE_NAMES, Leader
@@ -152,6 +152,8 @@ class Replica:
         self._writers: dict[int, tuple[int, ReplicaCaller]] = {}
         """Log index -> (term, caller). All have the same term, because a leader that steps down responds to all of
         them."""
+        self._held: list[Write | FollowerWaits] = []
+        """A new cluster's first writes, while its founders get their votes (raft/founders.py)."""
         self._readers: dict[int, Query] = {}
         """Token -> query. The algorithm returns the token when the query may be served."""
         self._local_readers: list[tuple[int, int, LocalQuery]] = []
@@ -209,6 +211,9 @@ class Replica:
         # timeout.
         self.step(inputs, now)
         self.raft.tick(now)
+        if self._held and not self._awaits_founders():
+            held, self._held = self._held, []
+            self.step(held, now)
         ready = self.raft.ready()
         is_more = False
         if ready is not None:
@@ -245,8 +250,19 @@ class Replica:
         if not write.caller.is_waiting():
             write.caller.respond(NotLeader(self.raft.leader_id))
             return
+        if self._held or self._awaits_founders():
+            self._held.append(write)
+            return
         position = self.raft.propose(write.proposal, now)
         self._writers[position.index] = (position.term, write.caller)
+
+    def _awaits_founders(self) -> bool:
+        return not self.machine.revision and founders.are_awaited(self.raft)
+
+    def _process_follower_waits(self, item: FollowerWaits, now: float) -> None:
+        self.raft.follower_waits(item.peer, now)
+        if self._held:  # it may wait for one of these writes
+            self._held.append(item)
 
     def _process_change(self, item: ConfigurationChange, now: float) -> None:
         try:
@@ -379,6 +395,9 @@ class Replica:
     def abandon(self, reason: str) -> None:
         """Respond to all callers that still wait. Call this once the member has stopped."""
         self._abandon_writers(reason)
+        held, self._held = self._held, []
+        for item in held:
+            respond_not_leader(item, 0)
         self._snapshots.refuse_requests(reason)
         readers, self._readers = self._readers, {}
         for query in readers.values():
@@ -441,7 +460,7 @@ _PROCESSED_BY: Final[dict[type[Input], Callable[[Replica, Any, float], None]]] =
     TransferRequest: Replica._process_transfer,
     Unreachable: lambda replica, item, now: replica.raft.unreachable(item.peer, now),
     Reachable: lambda replica, item, now: replica.raft.reachable(item.peer, now),
-    FollowerWaits: lambda replica, item, now: replica.raft.follower_waits(item.peer, now),
+    FollowerWaits: Replica._process_follower_waits,
     SeemsStopped: lambda replica, item, now: replica.raft.seems_stopped(item.peer, now),
     Paused: lambda replica, item, now: replica.raft.was_paused(item.seconds, now),
     Wake: lambda replica, item, now: None,

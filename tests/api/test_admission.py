@@ -230,7 +230,6 @@ def test_wiped_member_shows_its_data_only_after_its_repair_and_then_also_without
         return {outcome_of(channel, path, request, token)[1] for path, request in calls.items()}
 
     with members_with_users(3) as members:
-        members.wait_until_all_vote()
         token = token_of(members, "root")
         members.stop(2, 3)
         shutil.rmtree(members._directory / "3")

@@ -20,8 +20,8 @@ CLIENTS = [
             Patch(
                 _ELECTIONS,
                 "start_pre_vote",
-                "PreCandidate(member.draw_election_deadline(), {member.id},",
-                "PreCandidate(member.draw_election_deadline(), set(member.configuration.voters),",
+                "PreCandidate(member.draw_election_deadline(), {member.id})",
+                "PreCandidate(member.draw_election_deadline(), set(member.configuration.voters))",
             ),
         ),
         ("tests/raft/test_dissertation_9_6.py",),

@@ -44,7 +44,7 @@ INCARNATIONS = [
     one_change(
         "the first leader names no incarnations",
         *(_ELECTIONS, "_become_leader"),
-        *("_name_first_incarnations(member, candidate)", "pass"),
+        *("founders.append_first_entry(member, candidate.incarnations)", "pass"),
         _TESTS,
     ),
     one_change(
@@ -86,7 +86,7 @@ INCARNATIONS = [
     one_change(
         "a new incarnation gets entries before the vacancy is committed",
         *(_REPLICATION, "_comes_from_known_incarnation"),
-        *("if not log.configurations.at(log.committed_index).is_vacant(peer):", "if False:"),
+        *("not log.configurations.at(log.committed_index).is_vacant(peer)", "False"),
         _TESTS,
     ),
     one_change(

@@ -34,7 +34,6 @@ def test_three_nodes_in_one_process_survive_the_end_of_their_leader(tmp_path):
         nodes = [stack.enter_context(RaftNode(id, addresses, tmp_path / str(id))) for id in (1, 2, 3)]
         client = nodes[0].client(30)
         client.set("k", "v")
-        wait_until(lambda: not any(row.error or row.lacks_vote for row in client.status()), "three votes", 30)
         leader = wait_until(lambda: max(row.leader_id for row in client.status()), "a leader", 30)
         nodes.pop(leader - 1).close()
         assert nodes[0].client(30).compare_and_set("k", "v", "w")

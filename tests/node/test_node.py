@@ -174,7 +174,6 @@ def test_watches_follow_new_changes_before_the_same_entry_compacts_them(
 def test_stopped_leader_is_replaced_and_catches_up_later(three: Members) -> None:
     three.start()
     three.ask_leader("SET a 1")
-    three.wait_until_all_vote()
     old = three.leader().membership.me
     three.stop(old)
     three.ask_leader("SET b 2")

@@ -29,6 +29,8 @@ class Member(SavingReplica):
     def __init__(self, directory, size=1, writes_after_snapshot=6):
         self.directory = directory
         super().__init__(size, ON_REQUEST, self.open())
+        if size > 1:
+            self.idle(1.0)  # the first write waits for the third founder
         self.fill(6)
         self.snapshot().close()
         self.fill(writes_after_snapshot)

@@ -107,18 +107,8 @@ class Members:
         leader = self.leader()
         return [node for node in self.nodes.values() if node is not leader]
 
-    def wait_until_all_vote(self) -> None:
-        """A founding member that has not helped to elect the first leader gets its vote a little later."""
-
-        def all_vote() -> bool:
-            configurations = [node.status().configuration for node in self.nodes.values()]
-            return all(c.incarnations and not any(map(c.is_vacant, c.voters)) for c in configurations)
-
-        wait_until(all_vote, "all members know that all have their votes")
-
     def wait_until_settled(self) -> None:
         """Wait until a new leader has applied all that it writes by itself: votes, version and settings."""
-        self.wait_until_all_vote()
         leader = self.leader()
 
         def is_settled() -> bool:
