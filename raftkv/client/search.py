@@ -64,7 +64,7 @@ left. With less, a call might be sent and then time out: a definite failure woul
 DISTANT_S: Final = 0.25
 """A member whose status takes longer than this is so far away that each round trip counts."""
 NOT_ASKED: Final = "not asked yet"
-_NO_LOGIN: Final = "has not checked the password: it needs a leader for that"
+_NO_LOGIN: Final = "cannot confirm the password, which may be wrong or new: it needs a leader for that"
 OTHER_CLUSTER: Final = "belongs to another cluster"
 _CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")
 """What OpenSSL reports if this machine's clock, or the member's, is behind the other's certificate. After a boot, that

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 
 from raftkv.protocol import errors
 from raftkv.protocol.requests import AUTH_CHANGES, MESSAGES, request_operation
+from raftkv.protocol.status_login import TOKEN_PREFIX
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.passwords import Passwords, decode_hash
@@ -57,6 +58,18 @@ class UserService:
         if not is_correct:
             return WRONG_PASSWORD
         return rpc.AuthenticateResponse(header=self._backend.header(), token=self._tokens.make(request.name, auth))
+
+    @stepwise
+    def authenticate_for_status(self, request: rpc.AuthenticateRequest, caller: Caller) -> Steps[object]:
+        """For a member without a leader. A password that it does not know may be new, so only a leader refuses it."""
+        auth = caller.state.auth
+        user = auth.users.get(request.name)
+        if auth.enabled and (
+            yield partial(self._passwords.check, request.password, user.password or None if user else None)
+        ):
+            token = self._tokens.make(request.name, auth, TOKEN_PREFIX)
+            return rpc.AuthenticateResponse(header=self._backend.header(), token=token)
+        return (yield partial(self.authenticate, request, caller))
 
     def show(self, request: Message, caller: Caller, respond: Respond) -> None:
         self._kv.read(lambda machine: _describe(machine.auth, request), caller, respond)

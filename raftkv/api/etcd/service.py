@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, cast
 
 from google.protobuf.message import Message
@@ -16,7 +17,8 @@ from raftkv.api.etcd.watch_stream import WatchStream
 from raftkv.api.guard import Guard
 from raftkv.api.listener import Listener
 from raftkv.api.ordered_stream import OrderedStreamHandler
-from raftkv.rpc.call import Call, Receiver, at_end
+from raftkv.protocol import status_login
+from raftkv.rpc.call import AnyCall, Call, Receiver, at_end
 from raftkv.server.access.authorize import Authorization, serve_authorized
 from raftkv.server.access.permissions import Administer, permissions_of
 from raftkv.server.methods import Method, Respond
@@ -43,6 +45,7 @@ class EtcdApi:
         self._listener = listener
         self._cluster, self._maintenance = ClusterService(server, listener.has_tls), Maintenance(server)
         self.large_responses = large = LargeResponseSender(server.response_budget, listener.pool("responses"))
+        self._status_login = UnaryMethod(LOGIN, server.users.authenticate_for_status, server, guard, large)
 
         methods, loop = listener.methods, listener.client_loop
         for name, (request_type, method) in self._unary_methods().items():
@@ -50,7 +53,8 @@ class EtcdApi:
             unary = UnaryMethod(path, method, server, guard, large)
             calls = listener.logins if path == LOGIN else listener.long_calls if path in LONG else listener.calls
             kind = "server_stream" if path == RANGE_STREAM else "unary"
-            methods.unary(path, request_type, unary.respond, None, calls, loop, kind)
+            respond = partial(self._log_in, unary) if path == LOGIN else unary.respond
+            methods.unary(path, request_type, respond, None, calls, loop, kind)
         methods.bidirectional(_KEEP_ALIVE, self._begin_keep_alive, loop)
         methods.bidirectional(_OBSERVE, self._begin_observe, loop)
         methods.bidirectional(_WATCH, self._begin_watch, loop)
@@ -92,6 +96,10 @@ class EtcdApi:
             "v3electionpb.Election/Leader": (elections.LeaderRequest, server.locks.leader),
             "v3electionpb.Election/Resign": (elections.ResignRequest, server.locks.resign),
         }
+
+    def _log_in(self, ordinary: UnaryMethod, request: Message, call: AnyCall) -> None:
+        is_local = status_login.HEADER.encode() in call.request.fields and not self._server.host.status().leader_id
+        (self._status_login if is_local else ordinary).respond(request, call)
 
     def _begin_keep_alive(self, call: Call) -> Receiver:
         caller = self._guard.identify(_KEEP_ALIVE, call)

@@ -36,6 +36,7 @@ class NativeApi:
         self.context = ClientContext(server, listener.run_in_background, listener.pool("lists"))
         self.streams: set[ClientStream] = set()
         self._callers = server.callers
+        self._tokens = server.tokens
         self._guard = guard
         self._listener = listener
         self._cluster = cluster = ClusterCalls(server)
@@ -85,7 +86,8 @@ class NativeApi:
         client_calls.UnaryCall(self.context, call, self._identify(client_calls.PATH, request, call), request).serve()
 
     def _status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
-        self._identify(_STATUS, request, call)
+        if not self._tokens.is_for_status(call.metadata("token")):
+            self._identify(_STATUS, request, call)
         return self._cluster.status(request, call)
 
     def _begin_stream(self, call: Call) -> Receiver:

@@ -13,9 +13,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from raftkv.client.failures import FailureKind, is_token_refused, kind_of
+from raftkv.protocol import status_login
 from raftkv.protocol.member_call import MemberCall, OpenedStream
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -43,6 +45,8 @@ class Login:
         self._open = open_stream
         self._token: str | None = None
         """None: not known. Empty: the cluster needs none."""
+        self._status_token = ""
+        """Takes the place of the token in status calls, if a member without a leader has checked the password."""
         self._refused: set[str] = set()
         """The addresses of members that have refused a call for lack of a valid token, and will be asked for one."""
         self.asked: set[str] = set()
@@ -99,8 +103,8 @@ class Login:
 
         token = self._token
         if token is None and method == _STATUS and address not in self._refused:
-            token = ""
-        return open_with(token) if token is not None else _StreamAfterLogin(self, address, open_with, ended)
+            token = self._status_token
+        return open_with(token) if token is not None else _StreamAfterLogin(self, address, method, open_with, ended)
 
     def forget_token(self) -> None:
         """Forget the token, so that the next stream gets a new one."""
@@ -123,14 +127,21 @@ class Login:
         if not is_first:
             self._responded.wait(_TOKEN_WAIT_S)
 
-    def authenticate(self, address: str, done: Callable[[str | None, RpcError], object]) -> MemberCall | None:
-        """Ask the member at `address` for a token. `done` gets it (empty: the cluster needs none), or None with the
-        status of the failure."""
+    def authenticate(
+        self, address: str, method: str, done: Callable[[str | None, RpcError], object]
+    ) -> MemberCall | None:
+        """Ask the member at `address` for a token that is good for `method`. `done` gets it (empty: the cluster needs
+        none), or None with the status of the failure."""
 
         def on_response(message: bytes, status: RpcError) -> None:
             token = None
             if status.code is StatusCode.OK:
-                token = self._token = AuthenticateResponse.FromString(message).token
+                token = AuthenticateResponse.FromString(message).token
+                if token.startswith(status_login.TOKEN_PREFIX):
+                    self._status_token = token
+                    self._refused.clear()
+                else:
+                    self._token = token
             elif kind_of(status.details) is FailureKind.AUTH_DISABLED:
                 token = self._token = ""
             elif kind_of(status.details) is FailureKind.WRONG_PASSWORD:
@@ -153,20 +164,23 @@ class Login:
         self._asked_at = time.monotonic()
         self.asked.add(address)
         request = AuthenticateRequest(name=self._user, password=password).SerializeToString()
-        return MemberCall(address, _AUTHENTICATE, request, on_response, open_stream=self._open)
+        open_stream = partial(self._open, metadata=((status_login.HEADER, "1"),)) if method == _STATUS else self._open
+        return MemberCall(address, _AUTHENTICATE, request, on_response, open_stream=open_stream)
 
 
 class _StreamAfterLogin:
     """A stream that is opened when the client has a token. Until then, messages wait."""
 
-    def __init__(self, login: Login, address: str, open_with: Callable[[str], OpenedStream], ended: Ended) -> None:
+    def __init__(
+        self, login: Login, address: str, method: str, open_with: Callable[[str], OpenedStream], ended: Ended
+    ) -> None:
         self._open = open_with
         self._ended = ended
         self._lock = threading.Lock()
         self._waiting: list[bytes] = []
         self._is_cancelled = False
         self._stream: OpenedStream | None = None
-        self._call = login.authenticate(address, self._authenticated)
+        self._call = login.authenticate(address, method, self._authenticated)
 
     def send(self, data: bytes) -> None:
         with self._lock:

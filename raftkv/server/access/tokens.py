@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from raftkv.protocol.status_login import TOKEN_PREFIX
 from raftkv.rpc.errors import RpcError
 from raftkv.server.failures import INVALID_TOKEN
 from raftkv.state.auth.auth import Auth
@@ -51,10 +52,15 @@ class Tokens:
         """Digest of a token -> its last use that another member has reported."""
         self._removed_at = 0.0
 
-    def make(self, user: str, auth: Auth) -> str:
-        """Make a token for a user whose password was correct according to `auth`."""
+    def make(self, user: str, auth: Auth, prefix: str = "") -> str:
+        """Make a token for a user whose password was correct according to `auth`. `prefix` restricts its use."""
         content = _MADE_AT.pack(self._now()) + user.encode()
-        return urlsafe_b64encode(_sign(content, user, auth) + content).decode()
+        return prefix + urlsafe_b64encode(_sign(content, user, auth, prefix) + content).decode()
+
+    def is_for_status(self, token: str) -> bool:
+        """Whether this is a valid token of protocol/status_login.py. Its use does not prolong it."""
+        checked = _check(token.removeprefix(TOKEN_PREFIX), self._auth(), TOKEN_PREFIX)
+        return checked is not None and not self._is_expired(checked[1], self._now())
 
     def user_of(self, token: str) -> str | RpcError:
         """Return the user, and count this as a use of the token."""
@@ -104,7 +110,7 @@ class Tokens:
         return abs(now - since) > self.ttl
 
 
-def _check(token: str, auth: Auth) -> tuple[str, float] | None:
+def _check(token: str, auth: Auth, prefix: str = "") -> tuple[str, float] | None:
     """Return the user, and when the token was made; None if the signature is wrong."""
     try:
         data = urlsafe_b64decode(token.encode())
@@ -115,10 +121,12 @@ def _check(token: str, auth: Auth) -> tuple[str, float] | None:
         return None
     if urlsafe_b64encode(data) != token.encode():
         return None  # the decoder skips invalid characters: many spellings of one token could fill `_known`
-    is_valid = auth.enabled and user in auth.users and hmac.compare_digest(signature, _sign(content, user, auth))
+    is_valid = (
+        auth.enabled and user in auth.users and hmac.compare_digest(signature, _sign(content, user, auth, prefix))
+    )
     return (user, made_at) if is_valid else None
 
 
-def _sign(content: bytes, user: str, auth: Auth) -> bytes:
-    signed = b"token" + content + b"\0" + auth.users[user].password
+def _sign(content: bytes, user: str, auth: Auth, prefix: str) -> bytes:
+    signed = prefix.encode() + b"token" + content + b"\0" + auth.users[user].password
     return hmac.digest(auth.token_key, signed, "sha256")[:_SIGNATURE_BYTES]

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.protocol.status_login import TOKEN_PREFIX
 from raftkv.server.access.tokens import Tokens
 from raftkv.server.failures import INVALID_TOKEN
 from raftkv.state.auth.auth import Auth, User
@@ -30,6 +31,15 @@ def member():
 
 def test_token_is_valid_at_all_members(member):
     assert Member().tokens.user_of(member.token()) == "ann"
+
+
+def test_token_for_the_status_identifies_no_user_and_expires(member):
+    token = member.tokens.make("ann", member.auth, TOKEN_PREFIX)
+    assert member.tokens.is_for_status(token)
+    assert member.tokens.user_of(token) == member.tokens.user_of(token.removeprefix(TOKEN_PREFIX)) == INVALID_TOKEN
+    assert not member.tokens.is_for_status("")
+    member.now += TTL_S + 1
+    assert not member.tokens.is_for_status(token)
 
 
 def test_token_ends_some_time_after_its_last_use(member):
