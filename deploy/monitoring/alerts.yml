@@ -146,6 +146,16 @@ groups:
           description: >-
             Start the members that are down, so that a majority can decide. If all run, DOCTOR says what to do.
 
+      # Each cluster may acknowledge writes that the other lacks. A member that gives way by itself does so in seconds.
+      - alert: RaftkvTwoClusters
+        expr: max by (job) (raftkv_peers_in_other_cluster{job=~"raftkv.*"}) > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: another cluster runs at the address of a member"
+          description: >-
+            Clients may reach either cluster. Run DOCTOR, and keep one of them, as "Two clusters" in the manual says.
+
       # The member replaces the file by itself, but its disk may be failing.
       - alert: RaftkvFileDamaged
         expr: increase(raftkv_damaged_files_total{job=~"raftkv.*"}[1h]) > 0

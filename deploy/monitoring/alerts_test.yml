@@ -287,6 +287,20 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvStateDisputed"}', value: 1 }
 
+  # Another cluster has a member's address.
+  - interval: 15s
+    input_series:
+      - series: 'raftkv_peers_in_other_cluster{job="raftkv",instance="1"}'
+        values: '0x4 1x6'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 150s
+        exp_samples:
+          - { labels: '{alertname="RaftkvTwoClusters"}', value: 1 }
+
   # A file is damaged.
   - interval: 15s
     input_series:

@@ -48,7 +48,7 @@ from raftkv.cli.restore import (
     read_backup,
     read_survivor,
 )
-from raftkv.peers.belonging import former_peers
+from raftkv.peers.belonging.succession import former_peers
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.raft.log import configurations_of
 from raftkv.raft.types import Configuration

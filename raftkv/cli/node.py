@@ -38,7 +38,7 @@ from raftkv.node.discovery import find_id
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
-from raftkv.peers.belonging import CannotJoin, Misplaced, State
+from raftkv.peers.belonging.types import CannotJoin, Misplaced, State
 from raftkv.protocol.addresses import (
     AddressError,
     are_same,
@@ -83,6 +83,7 @@ class NodeProgram:
     token: bytes = b""
     state: State = State.NEW
     node_type: type[NodeRuntime] = NodeRuntime
+    ignored_force: str = ""
     """As in `Start`."""
     owns_process: bool = False
     """Whether the process's own command line starts this node, so that the node can start itself again."""
@@ -136,7 +137,13 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         OS_DISK.reserve_descriptors(_SPARE_DESCRIPTORS)
         members = members and _as_known(members, known, directory)
         start = Start(arguments.id, directory, found, members, given.values(), config, tls)
-        start = replace(start, token=program.token, state=program.state, node_type=program.node_type)
+        start = replace(
+            start,
+            token=program.token,
+            state=program.state,
+            node_type=program.node_type,
+            ignored_force=program.ignored_force,
+        )
         place = locate(start)
         node, server, notes = build_node(start, place, fail, _ReplayProgress(node_log))
     except CannotListen as error:

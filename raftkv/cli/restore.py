@@ -33,7 +33,7 @@ from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.config import NodeConfig
 from raftkv.node.settings import full_settings
-from raftkv.peers.belonging import former_peers, is_copy
+from raftkv.peers.belonging.succession import former_peers, is_copy
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.cluster_ids import is_made_for, successor_id
 from raftkv.raft.configuration import Configurations, encode_configuration

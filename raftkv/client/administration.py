@@ -19,7 +19,7 @@ from raftkv.client.arguments import check_type
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import NO_EFFECT, plain, received_error, split_details
-from raftkv.client.search import DISTANT_S, NOT_ASKED, Backoff, KnownMember, same_cluster
+from raftkv.client.search import DISTANT_S, NOT_ASKED, OTHER_CLUSTER, Backoff, KnownMember, same_cluster
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_INCARNATION
 from raftkv.rpc import StatusCode
@@ -104,6 +104,15 @@ def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
     }
 
 
+def _newest(replies: Collection[wire.StatusReply], given: Collection[wire.StatusReply]) -> wire.StatusReply:
+    """The status that knows most about the user's cluster: the one that responds at most of the `given` addresses.
+    The terms of another cluster, which may have a member's address, say nothing about it."""
+    ids = [reply.cluster_id for reply in given if reply.cluster_id]
+    return max(
+        replies, key=lambda each: (ids.count(each.cluster_id), each.role == "leader", each.term, each.last_log_index)
+    )
+
+
 class Administration:
     """Safe from any thread. `Client` has methods of the same names, which document what each call does and raises."""
 
@@ -115,9 +124,11 @@ class Administration:
         replies = [reply for _, reply in statuses if reply is not None]
         if not replies:
             return [NodeStatus(m.id, m.address, "unreachable", error=self._error_of(m)) for m, _ in statuses]
-        newest = max(replies, key=lambda reply: (reply.role == "leader", reply.term, reply.last_log_index))
+        newest = _newest(replies, [reply for member, reply in statuses if reply is not None and member.is_given])
         by_id = {reply.id: reply for reply in replies if same_cluster(reply, newest)}
         errors = {member.id: self._error_of(member) for member, reply in statuses if reply is None}
+        foreign = {member.address for member, reply in statuses if reply and not same_cluster(reply, newest)}
+        errors |= {member.id: OTHER_CLUSTER for member in newest.members if member.address in foreign}
         voteless = without_vote(by_id.values())
         return [
             replace(_row(m.id, m.address, by_id.get(m.id), errors.get(m.id, "")), lacks_vote=m.id in voteless)

@@ -45,7 +45,8 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.silent:
         is_last = member.id in voters and working == needed
         more = "; the cluster stops if one more fails" if is_last else ""
-        problem = f"{member.name} does not respond: {member.error}{more}"
+        what = OTHER_CLUSTER if member.error == OTHER_CLUSTER else f"does not respond: {member.error}"
+        problem = f"{member.name} {what}{more}"
         yield Finding(WARNING, "unreachable", problem, _advice_on([member]), [member.id])
     if not silent and len(voters) == needed:
         yield Finding(
@@ -74,7 +75,7 @@ def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str
     if any(member.error == UNRESOLVED.format(host=member.address.rpartition(":")[0]) for member in silent):
         return "Correct the name in DNS or /etc/hosts, or give the member another address (ADD id=address)."
     if OTHER_CLUSTER in errors:
-        return "A node of another cluster listens there: start the right one, with its own data directory."
+        return 'A node of another cluster listens there. Before you stop it, see "Two clusters" in the manual.'
     return "Check whether the node runs, what its log says, and whether the network or a firewall is in the way."
 
 

@@ -16,6 +16,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_clusters,
     cluster_checks.check_majority,
     cluster_checks.check_leader,
+    member_checks.check_force_flags,
     member_checks.check_states,
     member_checks.check_alarms,
     cluster_checks.check_clock_speed,

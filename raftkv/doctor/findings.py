@@ -9,9 +9,10 @@ from dataclasses import asdict
 from queue import Empty, SimpleQueue
 from typing import Any, Final
 
+from raftkv.client.search import OTHER_CLUSTER
 from raftkv.client.threads import start
 from raftkv.doctor.diagnosis import report_on
-from raftkv.doctor.view import ExaminedCluster, examine
+from raftkv.doctor.view import ExaminedCluster, ExaminedMember, examine
 from raftkv.protocol.member_call import Done
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -27,7 +28,10 @@ CallStatus = Callable[[int, StatusRequest, Done], Callable[[], object]]
 class Findings:
     """Safe from any thread. It does nothing between requests."""
 
-    def __init__(self, members: Callable[[], Mapping[int, str]], call: CallStatus) -> None:
+    def __init__(
+        self, members: Callable[[], Mapping[int, str]], call: CallStatus, cluster_id: Callable[[], bytes]
+    ) -> None:
+        self._cluster_id = cluster_id
         self._members = members
         self._call = call
         self._lock = threading.Lock()
@@ -42,9 +46,14 @@ class Findings:
             return self._report
 
     def _diagnose(self) -> dict[str, Any]:
-        asked = [start(examine, id, address, self._status) for id, address in sorted(self._members().items())]
+        asked = [start(self._examine, id, address) for id, address in sorted(self._members().items())]
         report = report_on(ExaminedCluster([each.result() for each in asked]))
         return {"summary": report.summary, "findings": [asdict(finding) for finding in report.findings]}
+
+    def _examine(self, id: int, address: str) -> ExaminedMember:
+        member, ours = examine(id, address, self._status), self._cluster_id()
+        is_foreign = ours and member.reply.cluster_id not in (b"", ours)
+        return ExaminedMember(id, address, error=OTHER_CLUSTER) if is_foreign else member
 
     def _status(self, id: int, request: StatusRequest) -> bytes:
         ends: SimpleQueue[tuple[bytes, RpcError]] = SimpleQueue()

@@ -27,6 +27,13 @@ def check_clusters(view: ExaminedCluster) -> Iterator[Finding]:
             return
 
 
+def check_force_flags(view: ExaminedCluster) -> Iterator[Finding]:
+    for member in view.responding:
+        if view.leader is None and (warning := member.reply.examination.ignored_force):
+            problem = f"{member.name} was started with --force-new-cluster, but has made no new cluster"
+            yield Finding(WARNING, "force_ignored", problem, sentence(f"it {warning}"), [member.id])
+
+
 def check_alarms(view: ExaminedCluster) -> Iterator[Finding]:
     alarms = {name for member in view.members for name in _labelled(member, "raftkv_alarm", "alarm")}
     for alarm in sorted(alarms):

@@ -116,8 +116,8 @@ def look(client: Client) -> ExaminedCluster:
     rows = client.status()
     responding = [member for member in client._cluster.search.members if member.id and not member.error]
     # A node that was started with a wrong id claims the id of another member, which is known by its address.
-    listed = {(row.id, row.address) for row in rows}
-    known = {member.id: member for member in sorted(responding, key=lambda m: (m.id, m.address) in listed)}
+    listed = {row.address: row.id for row in rows}
+    known = {listed.get(m.address, m.id): m for m in sorted(responding, key=lambda m: m.address in listed)}
     failures = {str(member.failure): member.failure for member in client._cluster.search.members}
 
     def call(id: int, request: StatusRequest) -> bytes:

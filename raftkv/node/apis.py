@@ -162,4 +162,5 @@ class Apis:
         return Findings(
             self._server.directory.client_addresses,
             lambda id, request, done: call_member(host, host.membership.address_of(id), "Status", request, done).cancel,
+            lambda: host.membership.cluster_id,
         )

@@ -23,7 +23,7 @@ from raftkv.node import node
 from raftkv.node.log_queue import QueuedLogger
 from raftkv.node.opening import Start, build_node, locate, reserved
 from raftkv.node.tls import check_members_can_connect, server_tls
-from raftkv.peers.belonging import CannotJoin, Misplaced
+from raftkv.peers.belonging.types import CannotJoin, Misplaced
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.storage.data_directory import read_identity

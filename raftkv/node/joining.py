@@ -1,4 +1,4 @@
-"""Asks the members of a cluster on behalf of a node that starts. peers/belonging.py decides with their responses."""
+"""Asks the members of a cluster on behalf of a node that starts. peers/belonging/ decides with their responses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftkv.client.access.access import Access
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.search import Backoff, KnownMember
-from raftkv.peers.belonging import CannotJoin, NoLeader, Search
+from raftkv.peers.belonging.types import CannotJoin, NoLeader, Search
 from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER, entry_of
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.tls.client import Connector

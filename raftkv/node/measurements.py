@@ -13,6 +13,7 @@ from raftkv.api.listener import Listener
 from raftkv.api.peer_calls import PeerCalls
 from raftkv.config import NodeConfig
 from raftkv.node.checks_thread import ChecksThread
+from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.sender import PeerSender
 from raftkv.peers.snapshot_sender import SnapshotSenders
 from raftkv.raft.core import Raft
@@ -74,6 +75,11 @@ def of_disk(storage: LogStorage, snapshots: Snapshots) -> Iterator[Metric]:
     yield gauge(
         "raftkv_log_growth_bytes", snapshots.unsaved_bytes, "How much the log has grown since the latest snapshot."
     )
+
+
+def of_rivals(cluster: ClusterIdentity) -> Metric:
+    text = "The number of peers' addresses at which a member of another cluster responds."
+    return gauge("raftkv_peers_in_other_cluster", len(cluster.errors), text)
 
 
 def of_checks(checks: ChecksThread, storage: LogStorage) -> Iterator[Metric]:

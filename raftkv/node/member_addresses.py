@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.client.errors import NotApplied
 from raftkv.node.joining import RemotePeers
 from raftkv.peers.membership import Membership
-from raftkv.peers.status_poll import describe_members
+from raftkv.peers.status_poll import status_for_peers
 from raftkv.replica.replica import ReplicaStatus
 
 _VALID_S: Final = 10.0
@@ -49,9 +49,14 @@ class MemberAddresses:
             with suppress(RuntimeError):  # the system can't start another thread
                 threading.Thread(target=self._ask, name="addresses", daemon=True).start()
 
-    def describe(self) -> str:
-        index, configuration = self._status().committed_configuration
-        return describe_members(self._membership().cluster_id, index, configuration.members)
+    def describe(self) -> tuple[str, bytes]:
+        status = status_for_peers(self._membership(), self._status())
+        if not (status.cluster_id and status.committed_members):
+            return "", b""
+        index, members = status.committed_members_index, " ".join(map(str, status.committed_members))
+        # Members of version 1.1.0 parse this text.
+        text = f", as of entry {index} cluster {status.cluster_id.hex()} has the members {members}"
+        return text, status.SerializeToString()
 
     def _ask(self) -> None:
         membership = self._membership()

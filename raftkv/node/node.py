@@ -36,7 +36,8 @@ from raftkv.node.ports import own_profile
 from raftkv.node.replica_lock import ReplicaLock
 from raftkv.node.settings import SettingsProposer, core_config, sending_limits, service_limits, snapshot_policy
 from raftkv.node.snapshot_thread import SnapshotThread
-from raftkv.peers import belonging, status_poll
+from raftkv.peers import status_poll
+from raftkv.peers.belonging import types as belonging
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.control_stream import PING_INTERVAL_S
 from raftkv.peers.conversion import WireRequest
@@ -116,6 +117,7 @@ class NodeRuntime:
         others: Sequence[str] = (),
         state: belonging.State = belonging.State.NEW,
         listens: bool = False,
+        ignored_force: str = "",
     ) -> None:
         """Recover the state machine from `storage`; for `progress` see `recover`. `listener` listens already
         (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return.
@@ -123,7 +125,8 @@ class NodeRuntime:
         log. `is_new`: this founding member starts for the first time. Most likely there is no leader to wait for, so it
         asks for votes at once. `others` has addresses of members that the log may not have yet. `state`: what the
         command line says of the cluster. `listens`: if it is empty and misses a founder, it first listens for a
-        cluster."""
+        cluster. `ignored_force`: as in `Examination`."""
+        self._ignored_force = ignored_force
         self.now: Callable[[], float] = clock.now
         self._config, self._storage, self._listener, self._fail, self._others = config, storage, listener, fail, others
         self._has_started, self._stopping = False, threading.Event()
@@ -194,7 +197,9 @@ class NodeRuntime:
         self.member_addresses = MemberAddresses(lambda: self.membership, self.status, self._others)
         self._learn_cluster()
         listen_s = max(config.peer_backoff, PING_INTERVAL_S) + _LISTEN_MARGIN if listens else 0.0
-        self._cluster = ClusterIdentity(storage, raft, self._peers, state, listen_s)
+        self._cluster = ClusterIdentity(
+            storage, raft, self._peers, state, listen_s, config.peer_timeout if listens else 0.0
+        )
         self._poll = status_poll.StatusPoll(2 * config.peer_timeout, self._on_peer_status)
 
     def start(self) -> None:
@@ -209,14 +214,15 @@ class NodeRuntime:
         self._replica_lock.start()
         self.server.start()
         self.server.directory.introduce([*self.membership.addresses.values(), *self._others])
-        if self._cluster.action is belonging.Action.LISTEN:
-            self._ask_peers()  # the first election waits for the responses
+        self._ask(self._cluster.awaited_peers())
         threading.Thread(target=self._run_ticks, name="ticks", daemon=True).start()
         self._checks.start()
 
     def await_vote(self) -> None:
         if self._was_empty:
             start_and_stop.await_vote(self._replica.raft, self._config, self.server, self._cluster)
+        elif self._replica.raft.configuration.voters == {self.member_id}:
+            start_and_stop.await_check(self._replica.raft, self._config, self.server)
 
     def decline_leadership(self) -> None:
         """From now on, do not take over from a leader that stops, since this node is about to stop too."""
@@ -261,8 +267,12 @@ class NodeRuntime:
     def _tick(self) -> None:
         self.propose_settings()
         self.apis.tick()
-        if self.now() >= self._poll_at or self._cluster.action is belonging.Action.LISTEN:
+        if self.now() >= self._poll_at:
             self._ask_peers()
+        else:
+            self._ask(self._cluster.awaited_peers())
+        if self._cluster.needs_update:
+            self.delegate(Wake())
         if self.now() >= self._grace_period_end:
             self.server.tick()
 
@@ -270,7 +280,10 @@ class NodeRuntime:
         self._poll_at = self.now() + status_poll.INTERVAL_S
         senders, cluster = self._peers.senders_in_use, self._cluster
         refusing = [peer for peer, sender in senders.items() if sender.is_refused or not sender.is_connected]
-        self._poll.ask(self.membership, {peer: cluster.address_of(peer) for peer in cluster.peers_to_ask(refusing)})
+        self._ask(cluster.peers_to_ask(refusing))
+
+    def _ask(self, peers: set[int]) -> None:
+        self._poll.ask(self.membership, {peer: self._cluster.address_of(peer) for peer in peers})
 
     # ---- the interface for the server and the APIs (server.host.Host) ------------------------------------------------
 
@@ -306,6 +319,7 @@ class NodeRuntime:
             *measurements.of_disk(self._storage, replica.snapshots),
             *self._space.collect(),
             *measurements.of_checks(self._checks, self._storage),
+            measurements.of_rivals(self._cluster),
             *measurements.of_followers(replica.raft, senders),
             *measurements.of_links(senders, self._snapshots, self._peer_calls, self.member_id, id_format),
             *measurements.of_clients(self._listener, self.apis.native.context.refused),
@@ -314,6 +328,7 @@ class NodeRuntime:
     def examine(self) -> wire.Examination:
         found = examine(self._config, self._listener, self._replica.machine, self.apis.metrics.collect(), self.now())
         found.two_clusters.extend(self._cluster.errors)
+        found.ignored_force = self._ignored_force
         return found
 
     def view(self, request: wire.ViewRequest) -> bytes:
@@ -490,7 +505,7 @@ class NodeRuntime:
 
     def _on_peer_status(self, peer: int, status: wire.StatusReply | None) -> None:
         self._cluster.on_status(peer, status)
-        if status is not None:
+        if status is not None or self._cluster.is_asking:
             self.delegate(Wake())
 
     def _announce(self, members: list[wire.Member]) -> None:

@@ -19,16 +19,8 @@ from raftkv.node.node import Fail, NodeRuntime
 from raftkv.node.ports import plan_ports
 from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
-from raftkv.peers.belonging import (
-    Action,
-    CannotJoin,
-    CommandLine,
-    Place,
-    State,
-    decide_repair,
-    decide_start,
-    identity_at,
-)
+from raftkv.peers.belonging.start import decide_repair, decide_start, identity_at
+from raftkv.peers.belonging.types import Action, CannotJoin, CommandLine, Place, State
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory, check_owner
@@ -59,6 +51,8 @@ class Start:
     state: State = State.NEW
     """It counts only if `founders` are given."""
     node_type: type[NodeRuntime] = NodeRuntime
+    ignored_force: str = ""
+    """As in `Examination`."""
 
     @property
     def command(self) -> CommandLine:
@@ -102,6 +96,7 @@ def build_node(
             others=place.others,
             state=State.JOIN if start.founders is None else start.state,
             listens=True,
+            ignored_force=start.ignored_force,
         )
 
     with ExitStack() as undo:
@@ -111,7 +106,7 @@ def build_node(
         undo.pop_all()
     if start.known is None and place.joined and place.founders is not None:
         storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
-    return node, listener, storage.notes
+    return node, listener, [*filter(None, [place.warning, start.ignored_force]), *storage.notes]
 
 
 @contextmanager

@@ -48,6 +48,15 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
         )
 
 
+def await_check(raft: Raft, config: NodeConfig, server: Server) -> None:
+    """For the only voter: if it was forced or restored, it is not ready until it has asked its former peers."""
+    deadline = time.monotonic() + 2 * config.peer_timeout
+    while server.host.membership.former_peers and not raft.leader_id and time.monotonic() < deadline:
+        if server.admission.state is State.STOPPING:
+            return
+        time.sleep(0.01)
+
+
 def hand_over(raft: Raft, config: NodeConfig, peers: PeerRegistry, submit: Callable[[Input], None]) -> bool:
     """If this node leads, transfer the leadership, so that the cluster need not wait for an election timeout when
     this node stops. Returns whether another member has taken over. Takes at most the time of two transfers."""

@@ -1,8 +1,6 @@
-"""Passes the peers' requests and statuses to belonging.py while a member runs, and carries out what it decides.
+"""Passes the peers' requests and statuses to belonging/ while a member runs, and carries out what it decides.
 
-* A member is removed if a peer has committed a configuration without it, later than the one that added it.
-* A member with data reports a peer that has the data of another cluster at the same address, if neither cluster
-  succeeds the other. Neither gives way.
+A member is removed if a peer has committed a configuration without it, later than the one that added it.
 """
 
 from __future__ import annotations
@@ -14,11 +12,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from raftkv.peers.belonging import Action, EmptyMember, State, check_peer, is_related
+from raftkv.peers.belonging.empty_member import EmptyMember
+from raftkv.peers.belonging.rivals import describe_rival
+from raftkv.peers.belonging.succession import Phase, Succession, has_begun, is_new_cluster
+from raftkv.peers.belonging.types import Action, State
 from raftkv.peers.conversion import WireRequest
-from raftkv.peers.membership import entry_of, has_member, sender_of
+from raftkv.peers.membership import sender_of
 from raftkv.peers.registry import PeerRegistry
-from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE, succeeds
+from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE, share_origin
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Follower
 from raftkv.raft.messages import AppendEntries
@@ -37,13 +38,24 @@ class ClusterIdentity:
     """Only the thread that holds the replica's lock may call `update` and `accepts`. Any thread may call the rest."""
 
     def __init__(
-        self, storage: LogStorage, raft: Raft, peers: PeerRegistry, state: State = State.NEW, listen_s: float = 0.0
+        self,
+        storage: LogStorage,
+        raft: Raft,
+        peers: PeerRegistry,
+        state: State = State.NEW,
+        listen_s: float = 0.0,
+        ask_s: float = 0.0,
     ) -> None:
-        """`listen_s` is as for `EmptyMember`."""
+        """`listen_s` is as for `EmptyMember`, and `ask_s` is the timeout of `Succession`."""
         self._storage = storage
         self._raft = raft
         self._peers = peers
         self._empty = EmptyMember(storage.identity, state, listen_s)
+        self._succession = Succession(
+            is_new_cluster(storage.identity, raft.configuration, raft.voted_for), ask_s, raft.now
+        )
+        if not raft.log.last_index:  # only a leader can give it data
+            self._succession.phase = Phase.ESTABLISHED
         self._now = raft.now
         self._news: deque[Callable[[], None]] = deque()
         self._claims: dict[int, bytes] = {}
@@ -69,7 +81,23 @@ class ClusterIdentity:
     @property
     def errors(self) -> list[str]:
         """One line for each peer that runs another cluster at a member's address."""
-        return [text for _, text in sorted([*self._rivals.items()])]
+        return [text for peer, text in sorted([*self._rivals.items()]) if self.address_of(peer)]
+
+    @property
+    def is_asking(self) -> bool:
+        """Whether the member's vote waits for its peers' responses."""
+        return self._succession.phase is Phase.ASKING
+
+    @property
+    def needs_update(self) -> bool:
+        """Whether `update` should not wait for the replica's next round, which may be that of an election."""
+        return self.is_asking or (self._succession.phase is Phase.ELECTING and bool(self._news))
+
+    def awaited_peers(self) -> set[int]:
+        """Those of `peers_to_ask` that hold up an election."""
+        if self.is_asking:
+            return {peer for peer in self.peers_to_ask() if self._succession.awaits(self.address_of(peer))}
+        return self.peers_to_ask() if self.action is Action.LISTEN else set()
 
     def peers_to_ask(self, refusing: Iterable[int] = ()) -> set[int]:
         """The peers whose status is needed now; none in a healthy cluster. `refusing` have refused this member, or have
@@ -93,6 +121,7 @@ class ClusterIdentity:
         names_another_incarnation = False
         if isinstance(request, wire.RequestVoteRequest):
             self._knows_candidate = True
+            self._note_contact(sender)
             names_another_incarnation = is_another_incarnation(request.voter_incarnation, self._raft.incarnation)
         elif request.identity.incarnation:
             self._claims[sender] = cluster_id
@@ -114,11 +143,16 @@ class ClusterIdentity:
     def pinged(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
         """A member that was added later may send nothing else, and this one has no address at which to ask it."""
         if self._raft.log.last_index:
-            return
-        if not is_admitted:
+            if is_admitted:
+                self._note_contact(request.candidate_id)
+        elif not is_admitted:
             self._news.append(partial(self._take_refused, request.identity))
         elif request.candidate_id not in self._peers.membership.addresses:
             self.admitted(request)
+
+    def _note_contact(self, peer: int) -> None:
+        if self._succession.phase is not Phase.ESTABLISHED and (address := self.address_of(peer)):
+            self._news.append(partial(self._take_contact, address))
 
     def on_status(self, peer: int, status: wire.StatusReply | None) -> None:
         """Queue a peer's status for the next `update`. None: the peer has not responded."""
@@ -136,6 +170,8 @@ class ClusterIdentity:
             self._tell_algorithm()
         if self.action is not Action.SERVE:
             self._tell_algorithm()
+        if self._succession.phase is not Phase.ESTABLISHED:
+            self._check_succession()
 
     def accepts(self, item: Input) -> bool:
         """False for a request that was admitted just before this member adopted the id of another cluster."""
@@ -158,6 +194,16 @@ class ClusterIdentity:
         if is_first_election and not self._knows_candidate and isinstance(raft.role, Follower):
             raft.role.election_deadline = self._now  # there is no leader to wait for
 
+    def _check_succession(self) -> None:
+        raft = self._raft
+        self._succession.decide(self._peers.membership, bool(raft.leader_id), self._now)
+        is_released, raft.abstains = raft.abstains and not self.is_asking, self.is_asking
+        if is_released and raft.configuration.voters == {raft.id} and isinstance(raft.role, Follower):
+            raft.role.election_deadline = self._now
+
+    def _take_contact(self, address: str) -> None:
+        self._succession.take_contact(address, self._now)
+
     def _take_request(self, sender: int, header: wire.Identity) -> None:
         if not self._raft.log.last_index:
             self._store(self._empty.take_request(self._storage.identity, sender, header))
@@ -167,18 +213,15 @@ class ClusterIdentity:
         self._log_warning()
 
     def _take_status(self, peer: int, status: wire.StatusReply | None) -> None:
-        if self._former_peers and len(self._raft.log.committed_configuration[1].voters) > 1:
+        if self._former_peers and self._raft.leader_id and len(self._raft.log.committed_configuration[1].voters) > 1:
             self._former_peers = {}
             self._peers.change_identity(replace(self._storage.identity, former_peers=()))
         membership = self._peers.membership
         if not self._raft.log.last_index:
             self._store(self._empty.take_status(self._storage.identity, membership, peer, status, self._now))
-        elif status is not None and (address := self.address_of(peer)):
-            check_peer(membership, peer, address, status)
-        if status is None or status.id != peer:
-            self._rivals.pop(peer, None)
-        elif self._raft.log.last_index:
-            self._check_rival(peer, status)
+        elif address := self.address_of(peer):
+            self._succession.take_status(address, status, self._now)
+            self._check_rival(peer, address, status)
         if status is not None and peer > 0 and membership.cluster_id and status.cluster_id == membership.cluster_id:
             self._check_removal(peer, status)
 
@@ -208,33 +251,20 @@ class ClusterIdentity:
 
     # ---- two clusters ------------------------------------------------------------------------------------------------
 
-    def _check_rival(self, peer: int, status: wire.StatusReply) -> None:
-        membership = self._peers.membership
-        is_other = bool(membership.cluster_id) and status.cluster_id not in (b"", membership.cluster_id)
-        # A cluster that the founding members have begun anew lacks the members that were added later.
-        is_in_place = is_related(membership, status) or has_member(status, peer, membership.address_of(peer))
-        gives_way = succeeds(membership.cluster_id, status.cluster_id) and not status.leader_id
-        if gives_way or not (is_other and is_in_place and status.last_log_index):
+    def _check_rival(self, peer: int, address: str, status: wire.StatusReply | None) -> None:
+        stored, has_leader = self._storage.identity, bool(self._raft.leader_id)
+        if status is None or not (text := describe_rival(self._peers.membership, has_leader, peer, address, status)):
             self._rivals.pop(peer, None)
-            self._logged.pop(peer, None)
             return
-        ours, theirs = membership.cluster_id.hex()[:8], status.cluster_id.hex()[:8]
-        is_older = self._is_older(peer, status)
-        age = "the older one is not known" if is_older is None else f"{ours if is_older else theirs} is the older one"
-        text = self._rivals[peer] = (
-            f"there are two clusters: node {membership.me} belongs to {ours}, but node {peer} at "
-            f"{membership.address_of(peer)} to {theirs}, and {age}"
-        )
-        if self._logged.get(peer) != text:
+        # A cluster that has not begun gives way by itself. If the operator overrules that, it is a successor.
+        both_have_served = has_leader and has_begun(status)
+        if (
+            both_have_served
+            and share_origin(stored.cluster_id, status.cluster_id)
+            and status.cluster_id not in stored.rivals
+        ):
+            self._peers.change_identity(replace(stored, rivals=(*stored.rivals, status.cluster_id)))
+        self._rivals[peer] = text
+        if self._logged.get(peer) != text and not self.is_asking:
             self._logged[peer] = text
             log.error("%s; %s", text, TWO_CLUSTERS_ADVICE)
-
-    def _is_older(self, peer: int, status: wire.StatusReply) -> bool | None:
-        """Whether this member's cluster is older than the peer's; None: not known. No clock is needed: the older one
-        has known an earlier directory of the other member. And the younger one has taken a majority from it."""
-        configuration, own = self._raft.configuration, entry_of(self._raft.id, status)
-        has_known_peer = peer in configuration.members and configuration.incarnation_of(peer) != NO_INCARNATION
-        is_known_to_peer = own is not None and own.disk != NO_INCARNATION
-        if has_known_peer != is_known_to_peer:
-            return has_known_peer
-        return None if bool(self._raft.leader_id) == bool(status.leader_id) else bool(status.leader_id)

@@ -82,7 +82,8 @@ class Membership:
     """The incarnations that the latest configuration names."""
     is_restored: bool = False
     former_peers: tuple[str, ...] = ()
-    """Both as in the stored `Identity`."""
+    rivals: tuple[bytes, ...] = ()
+    """All three as in the stored `Identity`."""
     digest: bytes = field(init=False)
     """A hash of `founders`, which distinguishes clusters that have no id yet. Empty if there are no founders."""
 
@@ -253,6 +254,19 @@ def tokens_differ(one: bytes, other: bytes) -> bool:
 
 def entry_of(member: int, status: wire.StatusReply) -> wire.Member | None:
     return next((m for m in status.members if m.id == member), None)
+
+
+def entry_at(address: str, status: wire.StatusReply) -> wire.Member | None:
+    return next((member for member in status.members if canonical(member.address) == canonical(address)), None)
+
+
+def is_related(membership: Membership, status: wire.StatusReply) -> bool:
+    """False for a node of an unrelated cluster, to which a peer's host name may lead."""
+    return (
+        (bool(membership.cluster_id) and status.cluster_id == membership.cluster_id)
+        or (bool(membership.digest) and status.members_digest == membership.digest)
+        or has_member(status, membership.me, membership.address_of(membership.me))
+    )
 
 
 def has_member(status: wire.StatusReply, member: int, address: str) -> bool:

@@ -76,6 +76,7 @@ class PeerRegistry:
             token=identity.token,
             is_restored=identity.is_restored,
             former_peers=identity.former_peers,
+            rivals=identity.rivals,
         )
         self.senders: dict[int, PeerSender] = {}
         self._old_senders: dict[int, PeerSender] = {}
@@ -135,6 +136,7 @@ class PeerRegistry:
             directory_joined=identity.joined,
             token=identity.token,
             former_peers=identity.former_peers,
+            rivals=identity.rivals,
         )
         for sender in self._all_senders():
             sender.update_identity(self.membership)

@@ -5,14 +5,14 @@ The algorithm's messages do not suffice: learners and members without a vote sen
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raftkv.peers.membership import JOINING, MEMBER_HEADER, Membership
+from raftkv.peers.membership import JOINING, MEMBER_HEADER, Membership, members_to_wire
+from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream, stream_type
@@ -22,22 +22,27 @@ INTERVAL_S: Final = 1.0
 _MAX_REPLY_BYTES: Final = 1 << 20
 _METADATA: Final = ((MEMBER_HEADER, JOINING),)
 """An empty or removed member has no valid proof of membership."""
-_MEMBERS: Final = re.compile(r", as of entry ([0-9]{1,19}) cluster ([0-9a-f]{32}) has the members((?: [0-9]{1,19})+)$")
 
 
-def describe_members(cluster_id: bytes, index: int, members: Collection[int]) -> str:
-    """The end of the text with which TLS refuses a host that has no member. A removed member gets no other response,
-    so it reads the committed members from here."""
-    if not cluster_id or not members:
-        return ""
-    return f", as of entry {index} cluster {cluster_id.hex()} has the members {' '.join(map(str, sorted(members)))}"
-
-
-def _status_in_refusal(details: str) -> wire.StatusReply | None:
-    if (found := _MEMBERS.search(details)) is None:
-        return None
-    index, cluster_id, members = int(found[1]), bytes.fromhex(found[2]), map(int, found[3].split())
-    return wire.StatusReply(cluster_id=cluster_id, committed_members=members, committed_members_index=index)
+def status_for_peers(membership: Membership, status: ReplicaStatus) -> wire.StatusReply:
+    """The fields of a member's status by which other nodes decide where they belong."""
+    index, committed = status.committed_configuration
+    return wire.StatusReply(
+        id=membership.me,
+        role=status.role,
+        leader_id=status.leader_id,
+        serving=status.serving,
+        commit_index=status.commit_index,
+        last_log_index=status.last_log_index,
+        cluster_id=membership.cluster_id,
+        members=members_to_wire(membership, status.configuration, status.wiped),
+        members_digest=membership.digest,
+        committed_members=sorted(committed.members),
+        committed_members_index=index,
+        token=membership.token,
+        former_peers=membership.former_peers,
+        rivals=membership.rivals,
+    )
 
 
 class StatusPoll:
@@ -64,10 +69,11 @@ class StatusPoll:
         messages: list[bytes] = []
 
         def end(status: RpcError) -> None:
-            reply = _status_in_refusal(status.details) if status.code is StatusCode.PERMISSION_DENIED else None
-            if status.code is StatusCode.OK and messages:
+            reply = None
+            # If TLS refuses this host since it has no member, the status is attached to the refusal.
+            if data := messages[0] if status.code is StatusCode.OK and messages else status.attachment:
                 with suppress(DecodeError):
-                    reply = wire.StatusReply.FromString(messages[0])
+                    reply = wire.StatusReply.FromString(data)
             self._on_status(peer, reply)
             self._waiting.discard(peer)
 

@@ -1,13 +1,13 @@
-"""Shows from their ids whether two clusters have the same origin, and which succeeds the other.
+"""Shows from their ids whether two clusters have the same origin, and whether one was forced or restored.
 
 A cluster's id has 16 bytes; those of a founded cluster are random. One that is made from the data of another one keeps
 four of them, its *origin*, and has a *generation*, which is higher than that of the former cluster:
 
     checksum (3) | random (1) | origin (4) | generation (4) | is a copy (1) | mark (3)
 
-The generation is the time of the restore in seconds, so that of two restores of one backup the later one counts. The
-mark is a hash of the bytes before it, and tells a generation from random bytes. The checksum is for cli/restore.py. So
-whatever carries the id carries the succession: snapshots, refusals, and members of earlier versions.
+The generation is the time of the restore in seconds. It gives two restores of one backup different ids, but orders
+nothing, since a clock may be wrong; only members of version 1.1.0 compare it. The mark is a hash of the bytes before
+it, and tells a generation from random bytes. The checksum is for cli/restore.py.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ _GENERATION: Final = slice(8, 12)
 _IS_COPY: Final = 12
 _HASH_BYTES: Final = 3
 TWO_CLUSTERS_ADVICE: Final = (
-    "both keep their data, and they can't be merged: stop the clients, save a backup of each cluster, then keep one of "
-    'them as "Two clusters" in the manual says'
+    "both keep their data, and they can't be merged: if both have served clients, stop these and save a backup of each "
+    'cluster; then keep one of them, as "Two clusters" in the manual says'
 )
 
 
@@ -56,15 +56,19 @@ def is_made_for(cluster_id: bytes, contents: bytes) -> bool:
     return cluster_id == _sealed(cluster_id, contents)
 
 
-def succeeds(one: bytes, other: bytes) -> bool:
-    """Whether the cluster `one` was made later than `other`, of data with the same origin."""
-    is_kin = bool(generation_of(one)) and origin_of(one) == origin_of(other)
-    return is_kin and (generation_of(one), one) > (generation_of(other), other)
+def share_origin(one: bytes, other: bytes) -> bool:
+    """Whether these are two different clusters whose data have the same origin."""
+    return one != other and origin_of(one) == origin_of(other)
 
 
-def is_later_copy(one: bytes, other: bytes) -> bool:
-    """Whether `one` succeeds `other`, and was made at other addresses than those that its data had."""
-    return succeeds(one, other) and one[_IS_COPY] == 1
+def is_derived(cluster_id: bytes) -> bool:
+    """Whether force-new-cluster or a restore has made the cluster."""
+    return generation_of(cluster_id) > 0
+
+
+def is_marked_as_copy(cluster_id: bytes) -> bool:
+    """Whether the cluster was made at other addresses than those that its data had."""
+    return is_derived(cluster_id) and cluster_id[_IS_COPY] == 1
 
 
 def generation_of(cluster_id: bytes) -> int:

@@ -75,7 +75,7 @@ def _may_start_election(member: Member) -> bool:
     4.2.2)."""
     if member.is_removal_committed:
         return False
-    if member.is_listening and not member.log.last_index:
+    if member.abstains or (member.is_listening and not member.log.last_index):
         return False
     if member.id in member.configuration.voters:
         return member.has_vote
@@ -122,6 +122,8 @@ def handle_request_vote(member: Member, request: RequestVote) -> None:
 
 
 def _has_vote_for(member: Member, request: RequestVote) -> bool:
+    if member.abstains:
+        return False
     if request.voter_incarnation:
         return request.voter_incarnation == member.incarnation
     # An empty disk may be a first start, or the rest of a member that has acknowledged entries. If the candidate can't

@@ -234,6 +234,8 @@ class Member:
         self.knows_cluster = knows_cluster
         self.is_listening = False
         """Whether it does not stand for election yet, because it is empty and may yet hear of a cluster."""
+        self.abstains = False
+        """Whether it neither votes nor stands for election yet, because its cluster may have been replaced."""
         self.removed_by = 0
         """A committed entry at which, according to a peer, this member was removed; 0: none."""
         self.caught_up_at = NOT_CAUGHT_UP

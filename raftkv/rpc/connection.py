@@ -21,7 +21,7 @@ from raftkv.rpc.call import DISCARD, Call, Http2Connection, Receiver, fail_call
 from raftkv.rpc.counting.limits import Limits
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.frames import ProtocolError, frame
-from raftkv.rpc.headers import RequestHeaders, begin_response
+from raftkv.rpc.headers import RequestHeaders, attach, begin_response, end_with
 from raftkv.rpc.http2 import ERROR, Event
 from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import Account
@@ -124,10 +124,10 @@ class _Refusing:
     tls: ServerTls | None = None
     handshake_loop: Loop | None = None
 
-    def __init__(self, host: ConnectionHost, reason: str) -> None:
+    def __init__(self, host: ConnectionHost, reason: str, attachment: bytes = b"") -> None:
         self.default_loop, self.speak_http1, self.pinged = host.default_loop, host.speak_http1, host.pinged
         self.note_bug, self.admit, self.forget = host.note_bug, host.admit, host.forget
-        self._reason = reason
+        self._reason, self._attachment = reason, attachment
 
     def find(self, path: str) -> RpcMethod:
         return RpcMethod(self._refuse, self.default_loop)
@@ -140,7 +140,8 @@ class _Refusing:
 
     def _refuse(self, call: Call) -> Receiver:
         if call.request.is_grpc:
-            raise RpcError(StatusCode.PERMISSION_DENIED, self._reason)
+            call.finish_with(end_with(StatusCode.PERMISSION_DENIED, self._reason) + attach(self._attachment))
+            return DISCARD
         body = b"" if call.metadata(":method") == "HEAD" else f"{self._reason}\n".encode()
         call.send_plain(begin_response(400, [("content-type", "text/plain")]), body, is_last=True)
         return DISCARD
@@ -390,8 +391,8 @@ class ServerConnection(Http2Connection):
             self._beginning = None
             with self.lock:
                 self.http2.greet()
-            if tls is not None and (refusal := tls.refusal(self.socket, self.port)):
-                self._host = _Refusing(self._host, refusal)
+            if tls is not None and (refusal := tls.refusal(self.socket, self.port)).reason:
+                self._host = _Refusing(self._host, refusal.reason, refusal.attachment)
             self._take(beginning[size:])
             self.push()
         elif beginning in _PROBE_REQUESTS:
@@ -402,7 +403,7 @@ class ServerConnection(Http2Connection):
         elif frames.PREFACE.startswith(beginning) or any(word.startswith(beginning) for word in _BEGINNINGS):
             self._beginning = beginning
         elif beginning.startswith(_HTTP1):
-            self._speak_http1(beginning, "" if tls is None else tls.refusal(self.socket, self.port))
+            self._speak_http1(beginning, "" if tls is None else tls.refusal(self.socket, self.port).reason)
         else:
             self.end()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.rpc import StatusCode
 
@@ -10,6 +10,15 @@ TRAILER: Final = "call-effect"
 """Its value is `none` for `RpcError.had_no_effect`, and else `unknown`."""
 _NO_EFFECT: Final = "; nothing has been done"
 """For people, and for clients of earlier releases, which do not know the trailer."""
+
+
+class Refusal(NamedTuple):
+    """Why a server does not accept a connection."""
+
+    reason: str = ""
+    """Empty if it does."""
+    attachment: bytes = b""
+    """For the program that calls, in a trailer."""
 
 
 class RpcError(Exception):
@@ -31,6 +40,8 @@ class RpcError(Exception):
         and RESOURCE_EXHAUSTED also end calls that were carried out in part."""
         self.denial = ""
         """Set if the caller was not authorized: the explanation for clients that do not expect etcd's exact text."""
+        self.attachment = b""
+        """`Refusal.attachment`, if the server has refused the connection."""
         self._kind: RpcError | None = None
 
     @property

@@ -9,6 +9,7 @@ request is cached.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain
@@ -20,6 +21,7 @@ from raftkv.rpc.errors import TRAILER, RpcError, no_effect
 from raftkv.rpc.hpack import ENTRY_BYTES, Decoder, Field
 from raftkv.rpc.messages import ENCODINGS, MAX_HEADER_BYTES
 
+_ATTACHMENT: Final = "refusal-attachment"
 _MAX_DETAILS_BYTES: Final = 2000
 """The longest details of a status. Their encoded form may be three times as long, and if a status has more than 8 KB,
 grpcio reports RESOURCE_EXHAUSTED instead."""
@@ -213,6 +215,11 @@ def end_with(code: StatusCode, details: str, had_no_effect: bool = False) -> byt
     return _encode(fields)
 
 
+def attach(data: bytes) -> bytes:
+    """Encode a further trailer, for `RpcError.attachment`; none if the caller could not receive it."""
+    return _encode([(_ATTACHMENT, data.hex())]) if 0 < len(data) < MAX_HEADER_BYTES // 3 else b""
+
+
 def shortened(details: str) -> str:
     return details.encode(errors="replace")[:_MAX_DETAILS_BYTES].decode(errors="ignore")
 
@@ -258,7 +265,11 @@ def status_in(pairs: Iterable[Field]) -> RpcError | None:
     fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in pairs}
     if "grpc-status" in fields:
         code = _CODES.get(fields["grpc-status"], StatusCode.UNKNOWN)
-        return RpcError(code, unquote(fields.get("grpc-message", "")), had_no_effect=fields.get(TRAILER) == "none")
+        error = RpcError(code, unquote(fields.get("grpc-message", "")), had_no_effect=fields.get(TRAILER) == "none")
+        if _ATTACHMENT in fields:
+            with suppress(ValueError):
+                error.attachment = bytes.fromhex(fields[_ATTACHMENT])
+        return error
     status, kind = fields.get(":status", "200"), fields.get("content-type", _GRPC)
     if status.startswith("1") or (status == "200" and kind.startswith(_GRPC)):
         return None

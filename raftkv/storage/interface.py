@@ -84,8 +84,10 @@ class Identity:
     founders_with_data: frozenset[int] = frozenset()
     """The founding members at whose addresses this empty member has found data, while it knows no cluster's id."""
     former_peers: tuple[str, ...] = ()
-    """If this member alone was made of a cluster's data: the addresses of that cluster's other members, until there is
-    a second voter."""
+    """If this member was made of a cluster's data: those of that cluster's addresses that the new one lacks, until it
+    has a leader and a second voter."""
+    rivals: tuple[bytes, ...] = ()
+    """The ids of other clusters of the same origin that this member has met while its own had a leader."""
     is_restored: bool = False
     """Whether a restore of several members has made this directory."""
 

@@ -119,6 +119,7 @@ def encode_identity(identity: Identity) -> bytes:
         "caught_up_at": identity.caught_up_at,
         "founders_with_data": sorted(identity.founders_with_data),
         "former_peers": identity.former_peers,
+        "rivals": [rival.hex() for rival in identity.rivals],
         "is_restored": identity.is_restored,
     }
     return _encode("identity", fields | {name: value for name, value in later.items() if value})
@@ -148,6 +149,7 @@ def _identity(fields: dict[str, Any]) -> Identity:
         caught_up_at=number(fields.get("caught_up_at", 0)),
         founders_with_data=frozenset(map(number, fields.get("founders_with_data", ()))),
         former_peers=tuple(map(text, fields.get("former_peers", ()))),
+        rivals=tuple(map(bytes.fromhex, fields.get("rivals", ()))),
         is_restored=bool(fields.get("is_restored")),
     )
 

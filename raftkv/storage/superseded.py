@@ -1,7 +1,7 @@
 """The file `superseded`, which marks the directory of a member whose cluster has given way to another one.
 
-No node starts in such a directory until the operator deletes the file. Otherwise the old cluster would serve again
-whenever it can't reach the new one.
+No node starts in such a directory until the operator deletes the file. Otherwise a service manager would start it
+again and again, until it once fails to reach the other cluster, and serves.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ class SupersededDirectory(StorageError):
         super().__init__(
             f"{directory}: {reason}",
             "its data are kept, and may have writes that the other cluster lacks; to join that cluster, move the "
-            "directory aside, add this member, and start it; to go on with this cluster instead, stop the other one "
+            "directory aside, add this member if that cluster lacks it, and start it with --join (or "
+            "--initial-cluster-state=existing); to go on with this cluster instead, stop the other one "
             f"for good, and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
         )
 

@@ -13,7 +13,8 @@ from raftkv import Client
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.local.certificates import make_certificate, tls_settings
 from raftkv.node import joining
-from raftkv.peers.belonging import CannotJoin, CommandLine, decide_repair
+from raftkv.peers.belonging.start import decide_repair
+from raftkv.peers.belonging.types import CannotJoin, CommandLine
 from raftkv.rpc import stream
 from raftkv.rpc.sockets.connecting import connect
 from raftkv.rpc.tls.client import ClientTls

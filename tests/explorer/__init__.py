@@ -1,1 +1,1 @@
-"""Runs the real algorithm and peers/belonging.py through the orders of an operator's moves."""
+"""Runs the real algorithm and peers/belonging/ through the orders of an operator's moves."""

@@ -1,21 +1,22 @@
 """What has to hold after each move. A violation's text begins with the number of its check:
 
-1. Two clusters of one origin that reach each other do not both acknowledge writes. No cluster is founded beside a
-   reachable member that has data (`Site.on_founding`).
+1. No cluster begins to serve beside one of the same origin that it reaches, and two that have begun apart report each
+   other when they meet. No cluster is founded beside a reachable member that has data (`Site.on_founding`).
 2. No move that the cluster accepts takes away a majority that was healthy.
 3. The manual's procedure leads back to one serving cluster, and the logs advise its steps.
 4. Nothing deletes or hides the only copy of a write, and no restore is silently undone.
+5. An intact majority serves (liveness.py).
 """
 
 from __future__ import annotations
 
 from itertools import permutations
 
-from raftkv.peers.belonging import REMOVED
+from raftkv.peers.belonging.types import REMOVED
 from raftkv.protocol.cluster_ids import origin_of
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Applied, Write
-from tests.explorer import moves
+from tests.explorer import liveness, moves
 from tests.explorer.process import Process
 from tests.explorer.site import Machine, Site
 from tests.simulation.world import Violation
@@ -26,18 +27,33 @@ _NEW_DIRECTORY = ("directory aside", "move the folder", "empty directory", "new 
 
 
 def step(site: Site, move: str) -> None:
-    """Make the move, and apply checks 1, 2 and 4. Raises Violation."""
+    """Make the move, and apply all checks but 3. Raises Violation."""
     verb, served, copies = move.split()[0], bool(site.leaders), _kept(site)
     is_blind = _leader_removes_itself_between_cut_links(site, move)
+    established = {each for each in site.running if each.has_known_leader}
+    met = {rival for each in site.machines if each.directory for rival in each.directory.storage.identity.rivals}
+    before = {each.machine.cluster: each for each in site.leaders}
     moves.make(site, move)
     if served and verb in moves.ASKS_THE_CLUSTER:
         _await_election(site)
+    stuck = _await_service(site)
     writers = _acknowledging(site)
     for one, other in permutations(writers, 2):
         if origin_of(one.machine.cluster) == origin_of(other.machine.cluster) and _reaches(site, one, other):
-            raise Violation(f"1: both {one.machine.name} and {other.machine.name} acknowledge writes")
+            if not one.cluster.errors:
+                raise Violation(f"1: {one.machine.name} does not report the cluster of {other.machine.name}")
+            if (
+                other in before.values()
+                and other.machine.cluster not in met
+                and one.machine.cluster not in before
+                and _has_to_give_way(site, one, other, established)
+            ):
+                raise Violation(f"1: both {one.machine.name} and {other.machine.name} acknowledge writes")
+    liveness.note_meetings(site)
     if served and not writers and verb in moves.ASKS_THE_CLUSTER and not is_blind:
         raise Violation("2: the cluster has accepted the move, and serves no more")
+    if stuck:
+        raise Violation(f"5: {' and '.join(each.machine.name for each in stuck)} elect no leader")
     if verb != "wipe" and (lost := (copies & site.acknowledged.keys()) - _kept(site)):
         raise Violation(f"4: no directory has the write {min(lost).decode()} any more")
     for machine in site.machines:
@@ -46,8 +62,26 @@ def step(site: Site, move: str) -> None:
     for leader in writers:
         directory = leader.machine.directory
         own = {key for key, cluster in site.acknowledged.items() if cluster == directory.cluster}
-        if directory.cluster != site.restored_id and (hidden := own - directory.writes()):
+        if directory.cluster not in site.restored_ids and (hidden := own - directory.writes()):
             raise Violation(f"4: {leader.machine.name} serves without its cluster's write {min(hidden).decode()}")
+
+
+def _await_service(site: Site) -> list[Process]:
+    """Returns a majority that stays without a leader, if there is one."""
+    until = site.now + 10 * max((each.raft.election_timeout for each in site.running), default=0.0)
+    while (majority := liveness.leaderless_majority(site)) and site.now <= until:
+        site.settle()
+    return majority
+
+
+def _has_to_give_way(site: Site, one: Process, other: Process, established: set[Process]) -> bool:
+    """For the leader of a cluster that has just begun to serve beside that of `other`. The `established` members have
+    known a leader before."""
+    ours = one.machine.cluster
+    if ours in site.began_at and [*site.acknowledged.values()].count(ours) == 1:
+        return one.machine.address in _voters(other)
+    members = _members(site, one)
+    return ours not in site.began_at and established.isdisjoint(members)
 
 
 def _await_election(site: Site) -> None:
@@ -117,11 +151,13 @@ def recover(site: Site) -> None:
     machines = site.machines[: len(site.founders)]
     for machine in site.machines:
         machine.has_force_flag = False
+        if machine.directory and origin_of(machine.directory.storage.identity.cluster_id) in site.strangers:
+            site.move_aside(machine)
     site.cut.clear()
     if not any(machine.cluster for machine in site.machines):
         _begin_anew(site, machines)
     elif not site.leaders:
-        _start(site, [machine for machine in site.machines if machine.directory and not _needs_force(machine)])
+        _start(site, [machine for machine in site.machines if machine.directory])
     site.settle()
     if not site.leaders:
         _force(site)
@@ -133,11 +169,6 @@ def recover(site: Site) -> None:
         for machine in strays:
             _bring_in(site, machine, leader)
     raise Violation(f"3: {strays[0].name} does not become a member; its log: {sorted(strays[0].log)}")
-
-
-def _needs_force(machine: Machine) -> bool:
-    """The operator knows that the other voters are gone, and does not try a start without the flag first."""
-    return machine.directory.is_forced and machine.directory.had_flag and not machine.directory.superseded
 
 
 def _is_in(member: Process, leader: Process) -> bool:
@@ -175,8 +206,8 @@ def _force(site: Site) -> None:
     if best.directory.superseded:
         best.directory.superseded = ""
     moves.make(site, f"force {best.name}")
-    if not site.leaders and "ignores --force-new-cluster" in best.log and not best.directory.is_forced:
-        best.directory.had_flag = False  # as the log says: the flag has never had an effect here
+    if not site.leaders and "ignores --force-new-cluster" in best.log:
+        best.directory.had_flag = False  # as the log says
         moves.make(site, f"force {best.name}")
     best.has_force_flag = False
     if not site.leaders:
@@ -204,7 +235,8 @@ def _bring_in(site: Site, machine: Machine, leader: Process) -> None:
     if site.leaders == [leader] and not moves.id_at(leader, machine):
         moves.make(site, f"add {machine.name}")
         machine.listed = tuple(sorted({*machine.listed, *leader.raft.configuration.addresses.values()}))
-    if not machine.process or any("start that member here with --join" in line for line in machine.log):
+    is_refusing = machine.process and machine.process.is_empty and not machine.process.accepts_host(leader.machine)
+    if not machine.process or is_refusing or any("start that member here with --join" in line for line in machine.log):
         machine.listed = tuple(sorted({*machine.listed, leader.machine.address}))
         machine.is_existing |= len(machine.listed) > len(site.founders)
         moves.make(site, f"start {machine.name}")

@@ -7,20 +7,20 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 
 from tests.explorer.former_rules import FORMER_RULES
-from tests.explorer.search import BEGINNINGS, Found, Setting, explore, quietly, wander
+from tests.explorer.search import BEGINNINGS, PROGRAMS, Found, Setting, explore, quietly, wander
 from tests.simulation.world import Violation
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="scripts/explore.py", description="Tries the orders of an operator's moves.")
     parser.add_argument("--depth", type=int, default=3, help="try all lists of up to so many moves (default: 3)")
-    parser.add_argument("--program", choices=["etcd", "node"], help="raftkv-etcd or raftkv-node (default: both)")
+    parser.add_argument("--program", choices=PROGRAMS, help="raftkv-etcd or raftkv-node, and TLS (default: each)")
     parser.add_argument("--begin", choices=BEGINNINGS, help="the situation to begin with (default: each)")
     parser.add_argument("--random", type=int, metavar="N", help="make N random runs on up to seven machines instead")
     parser.add_argument("--seed", type=int, default=0, help="of the first random run, or of --replay")
     parser.add_argument("--replay", metavar="MOVES", help="make these moves, and show the machines after each")
     parser.add_argument("--machines", type=int, default=3, choices=range(3, 8), help="for --replay")
-    parser.add_argument("--former-rule", choices=FORMER_RULES, help="put a rule of version 1.0.0 back")
+    parser.add_argument("--former-rule", choices=FORMER_RULES, help="put a rule of an earlier version back")
     arguments = parser.parse_args(argv)
     with quietly(), ExitStack() as stack:
         if arguments.former_rule:
@@ -44,7 +44,7 @@ def _run(arguments: argparse.Namespace) -> None:
         for seed in range(arguments.seed, arguments.seed + arguments.random):
             wander(seed)
     else:
-        for program in [arguments.program] if arguments.program else ["etcd", "node"]:
+        for program in [arguments.program] if arguments.program else PROGRAMS:
             for beginning in [arguments.begin] if arguments.begin else BEGINNINGS:
                 explore(program, beginning, arguments.depth, report=lambda line: print(line, flush=True))
 

@@ -1,4 +1,4 @@
-"""The rules of version 1.0.0, which can be put back one by one, to show that the explorer finds their faults."""
+"""Rules of earlier versions, which can be put back one by one, to show that the explorer finds their faults."""
 
 from __future__ import annotations
 
@@ -6,16 +6,20 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any
 
-from raftkv.peers import belonging, cluster_identity
-from raftkv.peers.belonging import Action, EmptyMember, State
+from raftkv.peers.belonging import empty_member, member_ids, start, succession
+from raftkv.peers.belonging.empty_member import EmptyMember
+from raftkv.peers.belonging.types import Action, State, Superseded
+from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.membership import Membership
+from raftkv.protocol.cluster_ids import generation_of, share_origin
 from raftkv.raft import configuration_change
 from raftkv.raft.configuration import Add, changed
 from tests.explorer import process
+from tests.explorer.site import Site
 from tests.simulation.world import replaced
 
 _action, _take_status = EmptyMember.action, EmptyMember.take_status
-_decide_start, _identify_again = belonging.decide_start, belonging.identify_again
+_decide_start, _identify_again = start.decide_start, member_ids.identify_again
 
 
 @dataclass(frozen=True)
@@ -36,7 +40,7 @@ def _nothing(*_: object) -> None: ...
 
 
 def _status_of_related_only(self, stored, membership, peer, status, now):
-    is_related = status is not None and status.id == peer and belonging.is_related(membership, status)
+    is_related = status is not None and status.id == peer and empty_member.is_related(membership, status)
     return _take_status(self, stored, membership, peer, status if is_related else None, now)
 
 
@@ -53,8 +57,37 @@ def _changed_or_moved(configuration, change, index):
     return changed(configuration, replace(change, is_new=False) if isinstance(change, Add) else change, index)
 
 
+def _give_way_to_later_id(self, peer, address, status):
+    ours = self._peers.membership.cluster_id
+    has_begun = status and succession.has_begun(status)
+    if has_begun and share_origin(ours, status.cluster_id) and generation_of(status.cluster_id) > generation_of(ours):
+        raise Superseded("gives way")
+
+
+def _force_if_alone(self, machine, peers):
+    directory = machine.directory
+    addresses = directory.configuration.addresses.values()
+    if not directory.had_flag or (len(addresses) > 1 and not peers.statuses(addresses)):
+        self.force(machine)
+
+
+_NO_INCUMBENT = succession, "_find_incumbent", _nothing
+_NO_SUCCESSOR = succession, "_find_successor", _nothing
+_LATER_ID_WINS = _NO_SUCCESSOR, _NO_INCUMBENT, (ClusterIdentity, "_check_rival", _give_way_to_later_id)
 FORMER_RULES = {
-    "no-successor": Rule(((cluster_identity, "check_peer", _nothing),), 1, ("etcd", "running", 1), ("force",)),
+    "no-successor": Rule((_NO_SUCCESSOR,), 1, ("etcd", "forced", 1), ("start",)),
+    "new-cluster-always-begins": Rule((_NO_INCUMBENT,), 1, ("etcd", "running", 1), ("force",)),
+    "later-id-stops-a-majority": Rule(_LATER_ID_WINS, 5, ("node-tls", "running", 1), ("restore-alone",)),
+    "clock-orders-restores": Rule(_LATER_ID_WINS, 5, ("node", "restored-twice", 1), ("start",)),
+    "flag-forces-again": Rule(
+        ((Site, "_obey_force_flag", _force_if_alone),), 4, ("etcd", "forced-and-grown", 3), ("cut", "stop", "start")
+    ),
+    "stranger-blocks-start": Rule(
+        ((start, "awaited_learner", lambda *_: True),),
+        5,
+        ("node", "stopped", 3),
+        ("stranger", "flag-existing", "start"),
+    ),
     "only-related-data": Rule(
         ((EmptyMember, "take_status", _status_of_related_only),), 1, ("etcd", "forced", 3), ("wipe", "start")
     ),
@@ -67,13 +100,12 @@ FORMER_RULES = {
     ),
     "empty-directory-binds": Rule(
         (
-            (belonging, "_check_place", _nothing),
-            (belonging, "decide_start", lambda stored, _, *more: _decide_start(stored, stored is None, *more)),
-            (belonging, "identify_again", lambda stored, _, *more: _identify_again(stored, False, *more)),
+            (empty_member, "_check_place", _nothing),
+            (start, "decide_start", lambda stored, _, *more: _decide_start(stored, stored is None, *more)),
+            (member_ids, "identify_again", lambda stored, _, *more: _identify_again(stored, False, *more)),
         ),
         *(3, ("etcd", "replaced", 3), ("stop", "wipe", "start")),
     ),
-    "force-once": Rule(((belonging, "may_force_again", _nothing),), 3, ("etcd", "forced", 4), ("wipe", "add", "start")),
     "existing-for-ever": Rule(
         ((EmptyMember, "action", _action_without_exception),), 3, ("etcd", "unmet", 2), ("flag-existing",)
     ),

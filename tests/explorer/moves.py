@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import combinations
 
-from raftkv.peers import belonging
+from raftkv.peers.belonging import succession
+from raftkv.protocol.cluster_ids import origin_of
 from raftkv.raft.configuration import Add, Change, Promote, Remove
 from raftkv.raft.types import is_another_incarnation
 from raftkv.replica.inputs import ConfigurationChange, TransferRequest
@@ -26,6 +27,8 @@ def possible(site: Site, cuts_links: bool = False) -> Iterator[str]:
         yield f"stop {' '.join(process.machine.name for process in site.running)}"
     if site.cut:
         yield "heal"
+    if site.restored_id:
+        yield "new-restore"
     for machine in site.machines:
         yield from (f"{verb} {machine.name}" for verb, applies in _verbs(site, machine).items() if applies)
     if cuts_links:
@@ -46,6 +49,7 @@ def _verbs(site: Site, machine: Machine) -> dict[str, object]:
         "flag-new": machine.is_existing and not machine.process and is_founder,
         "restore": site.backup and is_founder,
         "restore-alone": site.backup and is_founder,
+        "stranger": site.backup and not machine.process,
         "add": leader and not id,
         "add-learner": leader and not id and site.is_etcd,
         "promote": id and id in leader.raft.configuration.held,
@@ -66,6 +70,8 @@ def make(site: Site, move: str) -> None:
     machines = [site[name] for name in names]
     if verb == "heal":
         site.cut.clear()
+    elif verb == "new-restore":
+        site.restored_id = b""
     elif verb == "cut":
         site.cut |= {
             frozenset((names[0], other.name)) for other in machines[1:] or site.machines if other.name != names[0]
@@ -94,11 +100,15 @@ def _at_machine(site: Site, verb: str, machine: Machine) -> None:
             site.force(machine)
         case "restore" | "restore-alone":
             _restore(site, machine, verb == "restore-alone")
+        case "stranger":
+            members, cluster_id = {machine.id: machine.address}, site.rng.randbytes(16)
+            site.make_directory(machine, site.backup[0], members, cluster_id, ())
+            site.strangers.add(origin_of(cluster_id))
         case _:
             assert verb == "start", f"there is no move {verb}"
-    if verb in ("force", "restore", "restore-alone") and not site.is_etcd:
+    if verb in ("force", "restore", "restore-alone", "stranger") and not site.is_etcd:
         machine.is_existing = False  # the command prints the command line
-    if verb in ("start", "force", "restore", "restore-alone"):
+    if verb in ("start", "force", "restore", "restore-alone", "stranger"):
         site.start(machine)
 
 
@@ -109,7 +119,10 @@ def _restore(site: Site, machine: Machine, is_alone: bool) -> None:
         cluster_id = site.new_cluster_id(state.cluster_id)
     else:
         cluster_id = site.restored_id = site.restored_id or site.new_cluster_id(state.cluster_id)
-    directory = site.make_directory(machine, state, members, cluster_id, belonging.former_peers(configuration, members))
+        site.restored_ids.add(cluster_id)
+    directory = site.make_directory(
+        machine, state, members, cluster_id, succession.former_peers(configuration, members)
+    )
     # A member that is restored late joins those of the same restore, which have never known another directory of it.
     others = [each.directory for each in site.machines if each.cluster == cluster_id]
     same = [each for each in others if not is_another_incarnation(each.configuration.incarnation_of(machine.id), b"")]

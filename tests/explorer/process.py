@@ -11,11 +11,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from raftkv.node.node import recover
-from raftkv.peers.belonging import Action, State
+from raftkv.peers.belonging.types import State
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.conversion import request_to_wire
-from raftkv.peers.membership import MisdirectedRequest, members_to_wire
+from raftkv.peers.membership import MisdirectedRequest
 from raftkv.peers.registry import PeerRegistry
+from raftkv.peers.status_poll import status_for_peers
 from raftkv.raft.messages import InstallSnapshot, Message, Request, TimeoutNowReply
 from raftkv.raft.types import Config, Configuration
 from raftkv.replica.inputs import Input, SnapshotReceived, Unreachable
@@ -46,7 +47,9 @@ class _NoSender:
 
 
 class Process:
-    def __init__(self, site: Site, machine: Machine, state: State, is_new: bool) -> None:
+    def __init__(self, site: Site, machine: Machine, state: State, is_new: bool, introduced: tuple[str, ...]) -> None:
+        self._introduced = introduced
+        self.has_known_leader = False
         self.site, self.machine = site, machine
         self.storage = storage = machine.directory.storage
         identity = storage.identity
@@ -68,8 +71,8 @@ class Process:
             self.raft.role.election_deadline = site.now
         self.peers = PeerRegistry(storage, self.raft, _NoSender, _ignore, is_placed=False)
         self._learn_cluster()
-        self.cluster = ClusterIdentity(storage, self.raft, self.peers, state, LISTEN_S)
-        self.poll_at = site.now + (0 if self.cluster.action is Action.LISTEN else INTERVAL_S / 10)
+        self.cluster = ClusterIdentity(storage, self.raft, self.peers, state, LISTEN_S, INTERVAL_S)
+        self.poll_at = site.now + (0 if self.cluster.awaited_peers() else INTERVAL_S / 10)
         self._addresses: dict[int, str] = {}
         """With those of removed members, to which a leader still sends."""
         self._paused_until: dict[int, float] = {}
@@ -83,22 +86,17 @@ class Process:
         return not self.raft.log.last_index
 
     def status(self) -> wire.StatusReply:
-        status, membership = self.replica.status(), self.peers.membership
-        index, committed = status.committed_configuration
-        return wire.StatusReply(
-            id=membership.me,
-            role=status.role,
-            leader_id=status.leader_id,
-            serving=status.serving,
-            commit_index=status.commit_index,
-            last_log_index=status.last_log_index,
-            cluster_id=membership.cluster_id,
-            members=members_to_wire(membership, status.configuration, status.wiped),
-            members_digest=membership.digest,
-            committed_members=sorted(committed.members),
-            committed_members_index=index,
-            former_peers=membership.former_peers,
-        )
+        return status_for_peers(self.peers.membership, self.replica.status())
+
+    def accepts_host(self, caller: Machine) -> bool:
+        """As TLS does if it checks hosts. A member asks its peers before it refuses one (node/member_addresses.py)."""
+        if not self.site.checks_hosts:
+            return True
+        membership = self.peers.membership
+        peers = (self.site.reach(self.machine, each) for each in (*membership.addresses.values(), *self._introduced))
+        ours = [each for each in peers if each and membership.cluster_id in (b"", each.peers.membership.cluster_id)]
+        newest = max(ours, key=lambda each: (each.raft.committed_index, each.raft.log.last_index))
+        return caller.address in (*membership.addresses.values(), *newest.peers.membership.addresses.values())
 
     def wake(self) -> None:
         if self.site.now >= self.poll_at:
@@ -116,6 +114,9 @@ class Process:
         self.storage.commit_index = self.raft.committed_index
         self.peers.follow_configuration()
         self._learn_cluster()
+        self.has_known_leader |= bool(self.raft.leader_id)
+        if self.cluster.is_asking:
+            self.poll_at = min(self.poll_at, self.site.now + INTERVAL_S / 5)
         if was_empty and self.raft.leader_id == self.raft.id:
             self.site.on_founding(self)
 
@@ -128,11 +129,13 @@ class Process:
         peers = () if self.raft.is_removed else sorted(membership.addresses.keys() - {membership.me})
         for peer in sorted(self.cluster.peers_to_ask([peer for peer in peers if not self._ping(peer)])):
             target = self.site.reach(self.machine, self.cluster.address_of(peer))
-            self.cluster.on_status(peer, target and target.status())
+            # A refusal by TLS has the status too, unless the member knows no cluster.
+            responds = target and (target.peers.membership.cluster_id or target.accepts_host(self.machine))
+            self.cluster.on_status(peer, target.status() if responds else None)
 
     def _ping(self, peer: int) -> bool:
         membership = self.peers.membership
-        if (target := self.site.reach(self.machine, membership.address_of(peer))) is None:
+        if (target := self.site.connect(self.machine, membership.address_of(peer))) is None:
             return False
         ping = wire.RequestVoteRequest(candidate_id=membership.me, identity=membership.identity_for(peer))
         try:
@@ -143,7 +146,7 @@ class Process:
             is_admitted = True
             target._paused_until.pop(membership.me, None)
         target.cluster.pinged(ping, is_admitted)
-        if target.is_empty:
+        if target.is_empty or target.cluster.needs_update:
             self.site.post(target)
         return is_admitted
 
@@ -156,7 +159,7 @@ class Process:
             return
         self.peers.follow_configuration()
         self._addresses.update(self.peers.membership.addresses)
-        target = site.reach(self.machine, self._addresses.get(peer, ""))
+        target = site.connect(self.machine, self._addresses.get(peer, ""))
         if site.now < self._paused_until.get(peer, 0):
             site.post(self, Unreachable(peer))
         elif target is None or not target._receive(self, replace(sent, call=site.machines.index(self.machine))):

@@ -13,18 +13,25 @@ from itertools import permutations
 from types import FunctionType
 
 from raftkv.peers import cluster_identity, registry
+from raftkv.protocol.cluster_ids import origin_of
 from raftkv.state import copy_on_write_dict
 from tests.explorer import checks, moves
 from tests.explorer.site import FOUNDERS, Machine, Site
 from tests.simulation.world import Violation, replaced
 
+PROGRAMS = ("etcd", "node", "etcd-tls", "node-tls")
+"""`raftkv-etcd` and `raftkv-node`, each also with TLS that refuses the hosts that have no member."""
+_RESTORED = ("start a b c", "stop a b c", "restore a", "restore b", "restore c")
 BEGINNINGS = {
     "new": (3, ()),
     "unmet": (3, ("start a", "stop a", "start b", "stop b", "start c", "stop c")),
     "running": (3, ("start a b c",)),
     "replaced": (3, ("start a b c", "remove c", "wipe c", "add c", "start c")),
     "forced": (3, ("start a b c", "stop a b c", "force a")),
-    "restored": (3, ("start a b c", "stop a b c", "restore a", "restore b", "restore c")),
+    "restored": (3, _RESTORED),
+    "stopped": (3, ("start a b c", "stop a b c")),
+    "forced-and-grown": (3, ("start a b c", "wipe b", "wipe c", "force a", "add b", "start b", "add c", "start c")),
+    "restored-twice": (3, (*_RESTORED, "stop a b c", "new-restore", "restore a", "restore b")),
     "grown": (5, ("start a b c", "add d", "start d", "add e", "start e")),
 }
 """Name -> the number of machines, and the moves after which a search begins."""
@@ -33,13 +40,13 @@ BEGINNINGS = {
 @dataclass(frozen=True)
 class Setting:
     program: str
-    """`etcd` or `node`."""
+    """One of PROGRAMS."""
     size: int
     seed: int = 0
 
     def play(self, moves_made: Sequence[str], recovers: bool = False) -> Site:
         """Raises Violation, or ValueError if a move is not possible."""
-        site = Site(self.program == "etcd", self.size, self.seed)
+        site = Site(self.program.startswith("etcd"), self.size, self.seed, self.program.endswith("-tls"))
         for move in moves_made:
             if move not in moves.possible(site, cuts_links=True):
                 raise ValueError(f"the move {move!r} is not possible there")
@@ -111,7 +118,7 @@ def explore(
 def wander(seed: int, length: int = 25) -> None:
     """Make random moves on three to seven machines. Raises Found, with a list of which no move can be left out."""
     rng = random.Random(seed)
-    setting = Setting(rng.choice(["etcd", "node"]), rng.randint(3, 7), seed)
+    setting = Setting(rng.choice(PROGRAMS), rng.randint(3, 7), seed)
     later = "defg"[: rng.randint(0, setting.size - FOUNDERS)]
     path = ["start a b c", *(f"{verb} {name}" for name in later for verb in ("add", "start"))]
     try:
@@ -156,7 +163,7 @@ def situation(site: Site) -> str:
             for name, (own, of_others) in described.items()
         )
         texts.append(repr(sorted(lines)))
-    return min(texts)
+    return f"{min(texts)} {bool(site.restored_id)}"
 
 
 def _describe(site: Site, machine: Machine, ranked: list[bytes]) -> tuple[str, list[str]]:
@@ -165,12 +172,14 @@ def _describe(site: Site, machine: Machine, ranked: list[bytes]) -> tuple[str, l
     others = [f"cut {name.upper()}" for link in site.cut if machine.name in link for name in link]
     if process := machine.process:
         own += [process.raft.is_serving, bool(process.raft.leader_id), process.cluster.action, process.raft.is_removed]
+        own += [process.has_known_leader]
     if directory := machine.directory:
         identity, configuration = directory.storage.identity, directory.configuration
         written = {key for key, cluster in site.acknowledged.items() if cluster == identity.cluster_id}
         own += [ranked.index(identity.cluster_id), bool(identity.cluster_id), bool(directory.storage.last_index())]
         own += [written <= directory.writes(), len(identity.members), identity.is_restored, bool(identity.removed_by)]
-        own += [directory.had_flag, directory.is_forced, bool(directory.superseded), bool(identity.later_members)]
+        own += [directory.had_flag, bool(identity.rivals), bool(directory.superseded), bool(identity.later_members)]
+        own += [origin_of(identity.cluster_id) in site.strangers]
         others += [f"former {address[0].upper()}" for address in identity.former_peers]
         others += [f"data {identity.members[id][0].upper()}" for id in identity.founders_with_data]
         for id, address in configuration.addresses.items():

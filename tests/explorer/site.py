@@ -1,6 +1,6 @@
 """The operator's machines, with their directories, command lines and links.
 
-A start goes as in cli/ and node/opening.py: each decision is that of peers/belonging.py. The files are in memory.
+A start goes as in cli/ and node/opening.py: each decision is that of peers/belonging/. The files are in memory.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from raftkv.peers import belonging
-from raftkv.peers.belonging import CommandLine, MemberArguments, Misplaced, NoLeader, Search, State, Stop, Superseded
+from raftkv.peers.belonging import member_ids, start, succession
+from raftkv.peers.belonging.member_ids import MemberArguments
+from raftkv.peers.belonging.types import REMOVED, CommandLine, Misplaced, NoLeader, Search, State, Stop, Superseded
 from raftkv.protocol.cluster_ids import successor_id
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.log import Diverged, InvariantBroken, configurations_of
@@ -24,6 +25,7 @@ from raftkv.state.snapshot_format import decode, encode, meta_of
 from raftkv.storage.interface import Identity
 from raftkv.storage.superseded import SupersededDirectory
 from raftkv.wire import raft_pb2 as wire
+from tests.explorer import liveness
 from tests.explorer.process import INTERVAL_S, Process
 from tests.simulation.world import Violation
 from tests.support.memory_storage import MemoryStorage
@@ -39,12 +41,13 @@ class Directory:
     storage: MemoryStorage
     discards: frozenset[bytes] = frozenset()
     """If a restore has made it: the acknowledged writes that the operator wanted to undo."""
-    is_forced: bool = False
-    """Whether force-new-cluster has made it."""
     had_flag: bool = False
     """The file `forced`."""
     superseded: str = ""
     """The file of that name."""
+    made_at: float = 0.0
+    met: frozenset[bytes] = frozenset()
+    """The clusters that have served at a peer's address while its own did."""
 
     @property
     def cluster(self) -> bytes:
@@ -104,8 +107,10 @@ class Machine:
 
 
 class Site:
-    def __init__(self, is_etcd: bool, size: int, seed: int = 0) -> None:
-        """`is_etcd`: the program is `raftkv-etcd`, and not `raftkv-node`. The first three machines are the founders."""
+    def __init__(self, is_etcd: bool, size: int, seed: int = 0, checks_hosts: bool = False) -> None:
+        """`is_etcd`: the program is `raftkv-etcd`, and not `raftkv-node`. The first three machines are the founders.
+        `checks_hosts`: TLS refuses the hosts that have no member."""
+        self.checks_hosts = checks_hosts
         self.is_etcd = is_etcd
         self.rng = random.Random(seed)
         self.now = 1.0
@@ -124,6 +129,11 @@ class Site:
         self.backup: tuple[FrozenState, Configuration] | None = None
         self.restored_id = b""
         """That of each restore of all members, as with the same token or --cluster-id."""
+        self.restored_ids: set[bytes] = set()
+        self.strangers: set[bytes] = set()
+        """The origins of the clusters that have nothing to do with the operator's."""
+        self.began_at: dict[bytes, float] = {}
+        """Cluster -> when it was forced or restored, by the true time."""
         self.last_id = size
         self._queue: deque[tuple[Process, tuple[Input, ...]]] = deque()
 
@@ -141,6 +151,10 @@ class Site:
     def reach(self, caller: Machine, address: str) -> Process | None:
         target = self._at.get(address)
         return None if target is None or frozenset((caller.name, target.name)) in self.cut else target.process
+
+    def connect(self, caller: Machine, address: str) -> Process | None:
+        target = self.reach(caller, address)
+        return target if target and target.accepts_host(caller) else None
 
     # ---- time --------------------------------------------------------------------------------------------------------
 
@@ -179,6 +193,7 @@ class Site:
         try:
             process.wake() if inputs is None else process.round(*inputs)
         except Superseded as error:
+            liveness.check_giving_way(self, process)
             machine.process, machine.directory.superseded = None, str(error)
             machine.log.add(str(SupersededDirectory(machine.name, str(error))))
         except Misplaced:
@@ -187,7 +202,7 @@ class Site:
             raise Violation(f"4: {machine.name} stops, since its log does not fit its cluster's: {error}") from error
         else:
             if process.raft.is_removal_committed:
-                machine.log.add(belonging.REMOVED)
+                machine.log.add(REMOVED)
                 machine.process = None if self.is_etcd else process
 
     def on_founding(self, leader: Process) -> None:
@@ -198,6 +213,7 @@ class Site:
         for other in self.running:
             is_founder = other.machine.address in self.founders.values()
             calls = leader.machine.address in other.peers.membership.addresses.values() and not other.raft.is_removed
+            calls = calls and leader.accepts_host(other.machine)
             if other.machine.cluster and (is_founder or calls) and self.reach(leader.machine, other.machine.address):
                 raise Violation(
                     f"1: {leader.machine.name} founds a cluster beside {other.machine.name}, which has data"
@@ -211,13 +227,17 @@ class Site:
         try:
             machine.process = self._open(machine, _Peers(self, machine))
         except (Stop, SupersededDirectory) as error:
+            liveness.check_refusal(self, machine, error)
             machine.log.add(str(error))
         else:
             machine.process.poll_at += pause_s
 
     def _open(self, machine: Machine, peers: _Peers) -> Process:
-        if machine.has_force_flag and machine.directory:
+        if machine.has_force_flag and (before := machine.directory):
+            is_left_in = before.had_flag
             self._obey_force_flag(machine, peers)
+            if is_left_in and machine.directory is not before:
+                raise Violation(f"4: a flag that was left in makes {machine.name} throw out the other members")
         directory = machine.directory
         stored = directory and directory.storage.identity
         is_empty = not (directory and directory.storage.last_index())
@@ -229,14 +249,17 @@ class Site:
                 raise SupersededDirectory(machine.name, directory.superseded)
         founders = None if join else dict(stored.members if stored else enumerate(addresses, 1))
         command = CommandLine(member, founders, join or founders.values())
-        place = belonging.decide_start(stored, is_empty, command, peers)
+        place = start.decide_start(stored, is_empty, command, peers)
         if directory is None:
-            directory = machine.directory = Directory(MemoryStorage(), had_flag=machine.has_force_flag)
+            directory = machine.directory = Directory(
+                MemoryStorage(), had_flag=machine.has_force_flag, made_at=self.now
+            )
             directory.storage.identity = Identity(member, place.founders or {}, self.rng.randbytes(16))
         if is_empty:
-            identity = belonging.identity_at(place, command, directory.storage.identity)
+            identity = start.identity_at(place, command, directory.storage.identity)
             directory.storage.identity = replace(identity, cluster_id=identity.cluster_id or place.cluster_id)
-        return Process(self, machine, State.JOIN if join else state, stored is None and place.founders is not None)
+        is_new = stored is None and place.founders is not None
+        return Process(self, machine, State.JOIN if join else state, is_new, place.others)
 
     def _arguments(
         self, machine: Machine, stored: Identity | None, is_empty: bool, state: State, peers: _Peers
@@ -249,37 +272,31 @@ class Site:
                 else MemberArguments(machine.id, machine.listed)
             )
         if stored is None:
-            return belonging.identify_new(machine.address, machine.listed, state, b"", peers)
-        return belonging.identify_again(stored, is_empty, machine.listed, state, b"", peers)
+            return member_ids.identify_new(machine.address, machine.listed, state, b"", peers)
+        return member_ids.identify_again(stored, is_empty, machine.listed, state, b"", peers)
 
     def _obey_force_flag(self, machine: Machine, peers: _Peers) -> None:
         directory = machine.directory
-        stored, configuration, is_repeated = directory.storage.identity, directory.configuration, directory.had_flag
-        if is_repeated and directory.superseded:
-            return
-        if not is_repeated and not directory.storage.last_index():
-            raise Stop("its log is empty; name the directory of another member")
-        may_force = not is_repeated or (directory.cluster and belonging.may_force_again(stored, configuration))
-        if not (may_force and belonging.decide_force(stored, configuration, is_repeated, peers)):
+        if directory.had_flag:
             machine.log.add("ignores --force-new-cluster")
             return
-        peer_runs = any(
-            each.machine.cluster == directory.cluster for each in peers.found(configuration.addresses.values())
-        )
-        if is_repeated and peer_runs:
-            raise Violation(f"4: a flag that was left in makes {machine.name} throw out members that run")
+        if not directory.storage.last_index():
+            raise Stop("its log is empty; name the directory of another member")
+        directory.had_flag = True
+        succession.check_force(directory.storage.identity, directory.configuration, peers)
         self.force(machine)
 
     def force(self, machine: Machine) -> None:
         old = machine.directory
         state, identity = old.state(), old.storage.identity
         members = {identity.member_id: machine.address}
-        former = belonging.former_peers(old.configuration, members, identity.former_peers)
-        self.make_directory(machine, state, members, self.new_cluster_id(state.cluster_id), former).is_forced = True
+        former = succession.former_peers(old.configuration, members, identity.former_peers)
+        self.make_directory(machine, state, members, self.new_cluster_id(state.cluster_id), former)
 
     def new_cluster_id(self, former_id: bytes) -> bytes:
+        """The clocks are as wrong as they can be: each shows an earlier time than the one before."""
         self.now += 1  # the operator is no faster
-        return successor_id(former_id, self.rng.randbytes(16), int(self.now), b"")
+        return successor_id(former_id, self.rng.randbytes(16), 1_000_000 - int(self.now), b"")
 
     def make_directory(
         self, machine: Machine, state: FrozenState, members: dict[int, str], cluster_id: bytes, former: tuple[str, ...]
@@ -294,7 +311,8 @@ class Site:
         member = next(id for id, address in members.items() if address == machine.address)
         identity = Identity(member, members, self.rng.randbytes(16), cluster_id, former_peers=former)
         storage.identity = replace(identity, is_restored=len(members) > 1)
-        machine.directory = Directory(storage)
+        machine.directory = Directory(storage, made_at=self.now)
+        self.began_at.setdefault(cluster_id, self.now)
         return machine.directory
 
     def move_aside(self, machine: Machine) -> None:
@@ -311,7 +329,7 @@ class _Peers:
     def found(self, addresses: Collection[str]) -> list[Process]:
         asked, found = list(addresses), []
         for address in asked:
-            if (process := self._site.reach(self._caller, address)) and process not in found:
+            if (process := self._site.connect(self._caller, address)) and process not in found:
                 found.append(process)
                 asked += process.peers.membership.addresses.values()
         return found

@@ -1,4 +1,4 @@
-"""A short form of scripts/explore.py, and the proof that it finds the faults of version 1.0.0."""
+"""A short form of scripts/explore.py, and the proof that it finds the faults of earlier versions."""
 
 from copy import deepcopy
 
@@ -8,7 +8,7 @@ from raftkv.protocol.cluster_ids import with_origin
 from tests.explorer import checks
 from tests.explorer.cli import main
 from tests.explorer.former_rules import FORMER_RULES
-from tests.explorer.search import BEGINNINGS, Found, Setting, explore, quietly, wander
+from tests.explorer.search import BEGINNINGS, PROGRAMS, Found, Setting, explore, quietly, wander
 from tests.explorer.site import Site
 from tests.support.compiled import plain_only
 from tests.support.long_tests import slow_test
@@ -32,10 +32,10 @@ def leading(site):
 
 @slow_test
 @pytest.mark.parametrize("beginning", BEGINNINGS)
-@pytest.mark.parametrize("program", ["etcd", "node"])
+@pytest.mark.parametrize("program", PROGRAMS)
 def test_no_short_list_of_moves_violates_a_check(program, beginning):
     depth = 2 if beginning in ("new", "running") or (program, beginning) == ("etcd", "forced") else 1
-    assert explore(program, beginning, depth) > 5
+    assert explore(program, beginning, 1 if program.endswith("-tls") else depth) > 5
 
 
 @slow_test
@@ -56,23 +56,65 @@ def test_fault_of_a_former_rule_is_found_and_is_gone(name):
 
 
 def test_violation_is_printed_with_a_shortest_list_of_moves_that_replays_it(capsys):
-    options = ["--program", "etcd", "--former-rule", "no-successor"]
+    options = ["--program", "etcd", "--former-rule", "new-cluster-always-begins"]
     assert main([*options, "--begin", "running"]) == 1
     assert capsys.readouterr().out.endswith("--replay 'start a b c, force a'\n")
     assert main([*options, "--replay", "start a b c, force a"]) == 1
     assert "acknowledge writes" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("program", ["etcd", "node"])
+@pytest.mark.parametrize("program", PROGRAMS)
 def test_old_members_give_way_to_a_forced_one_and_stay_stopped_without_it(program):
     site = play(program, "stop a b c, force a, start b c, stop a, start b c")
     assert not site.running
     assert all("delete" in line for name in "bc" for line in site[name].log)
 
 
-@pytest.mark.parametrize("program", ["etcd", "node"])
-def test_of_two_members_that_were_forced_apart_the_later_one_stays(program):
-    assert leading(play(program, "stop a b c, cut a, force a, force b, heal")) == "b"
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_two_members_that_were_forced_apart_both_go_on_and_report_it(program):
+    site = play(program, "stop a b c, cut a, force a, force b, heal")
+    assert leading(site) == "ab"
+    assert all("the older one is not known" in leader.cluster.errors[0] for leader in site.leaders)
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_members_that_have_served_beside_a_restored_one_do_not_give_way_after_a_restart(program):
+    site = play(program, "cut c, restore-alone c, heal, stop a, stop b, start a b")
+    assert leading(site) in ("ac", "bc")
+    assert all(f"{site['a'].cluster.hex()[:8]} is the older one" in each.cluster.errors[0] for each in site.running)
+
+
+def test_forced_member_that_has_served_starts_again_beside_the_old_cluster():
+    assert "a" in leading(play("node", "cut a, force a, stop a, heal, start a"))
+
+
+def test_member_that_was_down_while_two_clusters_met_learns_of_it_from_its_peers():
+    grow = "add d, start d, add e, start e"
+    site = play("node", f"{grow}, stop e, cut c, restore-alone c, heal, stop d, start e", size=5)
+    assert site["e"].process.raft.leader_id
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_old_members_that_boot_before_their_network_give_way_before_they_elect(program):
+    site = play(program, "stop a b c, force a, cut a b, cut a c, cut b c, start b c, heal")
+    assert [each.machine.name for each in site.running] == ["a"]
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_members_of_an_earlier_restore_give_way_to_a_later_one_whose_clock_was_behind(program):
+    site = play(program, "stop a b c, restore a, restore b, restore c, stop a b c, restore-alone a, start b c")
+    assert [each.machine.name for each in site.running] == ["a"]
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_restored_member_remembers_that_it_has_found_its_cluster_serving(program):
+    assert not play(program, "restore-alone c, stop a b, start c").running
+
+
+def test_force_flag_that_was_refused_does_not_count_at_the_next_start():
+    site = play("etcd", "force c, cut c, start c, heal")
+    assert len({each.cluster for each in site.machines}) == 1
+    assert site["c"].process.raft.leader_id
 
 
 def test_member_is_not_forced_beside_one_that_has_been():
@@ -92,14 +134,14 @@ def test_flag_that_was_left_in_under_version_1_0_0_hides_no_write_after_a_power_
 
 
 def test_added_machine_starts_with_join_after_a_force_and_a_wipe():
-    site = play("node", "add e, start e, force e, wipe e, start e", size=5)
+    site = play("node", "add e, start e, stop a b c e, force e, wipe e, start e", size=5)
     assert any("cannot join" in line for line in site["e"].log)
 
 
-def test_forced_member_gives_way_to_the_cluster_that_has_removed_it_meanwhile():
+def test_forced_member_reports_the_cluster_that_has_removed_it_meanwhile():
     site = play("node", "cut a, remove a, force a, heal")
-    assert site["a"].directory.superseded
-    assert leading(site) in ("b", "c")
+    assert leading(site) in ("ab", "ac")
+    assert site["a"].process.cluster.errors
 
 
 def test_cluster_serves_again_after_two_transfers_to_members_that_cannot_win():
@@ -123,12 +165,10 @@ def test_logs_lead_back_from_a_restore_on_a_machine_that_was_removed(moves):
 
 
 @pytest.mark.parametrize("program", ["etcd", "node"])
-def test_restore_stops_the_old_members_only_once_it_has_had_a_leader(program):
-    site = play(program, "restore a")
-    assert leading(site) in ("b", "c")
-    assert any("two clusters" in line for line in site["b"].process.cluster.errors)
-    for move in "stop c", "restore b", "stop b", "start c":
-        checks.step(site, move)
+def test_restore_stops_the_old_members_only_while_it_serves(program):
+    site = play(program, "stop a b c, restore a, restore b, stop b, start c")
+    assert any("two clusters" in line for line in site["c"].process.cluster.errors)
+    checks.step(site, "start b")
     assert site["c"].directory.superseded
 
 

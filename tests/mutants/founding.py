@@ -1,9 +1,9 @@
-"""Mutants of the rules for empty members, two clusters and removal (raftkv/peers/belonging.py and its driver)."""
+"""Mutants of the rules for empty members, two clusters and removal (raftkv/peers/belonging/ and its driver)."""
 
 from tests.mutants.mutant import Mutant, one_change
 
 _IDENTITY = "peers/cluster_identity.py"
-_BELONGING = "peers/belonging.py"
+_EMPTY = "peers/belonging/empty_member.py"
 _MEMBERSHIP = "peers/membership.py"
 _CORE = "raft/core.py"
 
@@ -17,7 +17,7 @@ def _of_identity(name: str, method: str, old: str, new: str) -> Mutant:
 
 
 def _of_empty(name: str, method: str, old: str, new: str) -> Mutant:
-    return _mutant(name, _BELONGING, f"EmptyMember.{method}", old, new)
+    return _mutant(name, _EMPTY, method if method == "sign_in" else f"EmptyMember.{method}", old, new)
 
 
 FOUNDING = [
@@ -35,18 +35,18 @@ FOUNDING = [
     ),
     _of_empty(
         "an empty member's word is no sign of a cluster",
-        *("take_status", "has_data or status.cluster_id != self._dropped_id", "has_data"),
+        *("take_status", "status.cluster_id != self._dropped_id", "False"),
     ),
     _of_identity(
         "a candidate that names a lost directory is no sign of a cluster",
         *("admitted", "cluster_id or names_another_incarnation", "cluster_id"),
     ),
     _of_empty(
-        "a log that names a lost directory is no sign of a cluster", "take_status", " or names_another_incarnation", ""
+        "a log that names a lost directory is no sign of a cluster", "sign_in", " or names_another_incarnation", ""
     ),
     _of_empty(
         "the entries of a first leader that has failed hold up the next attempt",
-        *("take_status", " or names_another_incarnation", " or True"),
+        *("sign_in", " or names_another_incarnation", " or True"),
     ),
     _mutant(
         "a sign of a cluster does not end an election",
@@ -81,7 +81,7 @@ FOUNDING = [
     ),
     _of_empty(
         "an empty member waits for the old cluster although only the new one has data",
-        *("take_status", ' and status.cluster_id in (b"", stored.cluster_id)', ""),
+        *("take_status", ' or status.cluster_id not in (b"", stored.cluster_id)', ""),
     ),
     _mutant(
         "a request with another token is admitted",
@@ -89,11 +89,15 @@ FOUNDING = [
     ),
     _of_empty(
         "a status with another token is a sign of the cluster",
-        *("take_status", "tokens_differ(stored.token, status.token)", "False"),
+        *("sign_in", "tokens_differ(stored.token, status.token)", "False"),
     ),
-    _of_identity("two clusters are not reported", "_take_status", "self._check_rival(peer, status)", "pass"),
-    _of_identity(
-        "the younger cluster is called older", "_is_older", "return has_known_peer", "return is_known_to_peer"
+    _of_identity("two clusters are not reported", "_take_status", "self._check_rival(peer, address, status)", "pass"),
+    _mutant(
+        "the younger cluster is called older",
+        "peers/belonging/rivals.py",
+        "_is_older",
+        "return has_known_peer",
+        "return is_known_to_peer",
     ),
     _of_identity("a peer's status shows no removal", "_take_status", "self._check_removal(peer, status)", "pass"),
     _mutant(

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.node.discovery import find_id
-from raftkv.peers.belonging import CannotJoin
+from raftkv.peers.belonging.types import CannotJoin
 from raftkv.protocol.addresses import AddressError, parse_members
 from tests.support.nodes import QUICK, STEADY, Members
 from tests.support.places import place_of_founder

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.node import joining
-from raftkv.peers.belonging import CannotJoin, Place
+from raftkv.peers.belonging.types import CannotJoin, Place
 from raftkv.storage.interface import Identity
 from tests.support.fake_cluster import FakeCluster
 from tests.support.places import find_place
@@ -137,6 +137,8 @@ def test_node_that_was_not_added_can_not_join():
         find_place(9, None, cluster.addresses)
 
 
-def test_directory_of_another_cluster_can_not_join():
-    with FakeCluster() as cluster, pytest.raises(CannotJoin, match="this node's directory belongs to another cluster"):
-        find_place(3, known(3, "c:1", b"another cluster!"), cluster.addresses)
+def test_node_with_data_ignores_another_cluster_at_the_addresses_of_its_command_line():
+    with FakeCluster() as cluster:
+        place = find_place(3, known(3, "c:1", b"another cluster!"), cluster.addresses)
+    assert (place.address, place.cluster_id) == ("c:1", b"another cluster!")
+    assert "this node's directory belongs to another cluster" in place.warning

@@ -1,15 +1,29 @@
-"""How a removed member reads the members from the text with which TLS refuses it."""
+"""A node that TLS refuses, since its host has no member, still gets the status."""
 
-from raftkv.peers.status_poll import _status_in_refusal, describe_members
+from queue import SimpleQueue
 
-CLUSTER, MEMBERS = b"c" * 16, [1, 10**18, 2 * 10**18, 3 * 10**18]
+import pytest
+
+from raftkv import RaftNode
+from raftkv.config import NodeConfig
+from raftkv.node.tls import server_tls
+from raftkv.peers.membership import Membership
+from raftkv.peers.status_poll import StatusPoll
+from tests.support.certificates import Authority
+from tests.support.processes import free_addresses
 
 
-def test_members_are_read_from_the_end_of_a_refusal():
-    status = _status_in_refusal("no member" + describe_members(CLUSTER, 57, MEMBERS))
-    assert (status.cluster_id, status.committed_members_index, status.committed_members) == (CLUSTER, 57, MEMBERS)
-
-
-def test_refusal_that_goes_on_after_long_ids_shows_nothing():
-    """An ambiguous pattern would try all ways to split the digits, and never end."""
-    assert _status_in_refusal("no member" + describe_members(CLUSTER, 57, MEMBERS) + "; more") is None
+@pytest.mark.builtin_transport
+def test_refused_host_learns_the_members_and_the_leader_but_nothing_about_the_keys(tmp_path):
+    authority, [address], replies = Authority(tmp_path), free_addresses(1), SimpleQueue()
+    own, other = authority.issue("own", ("127.0.0.1",)), authority.issue("other", ("127.0.0.2",))
+    settings = {"TLS_CERT": str(own.cert), "TLS_KEY": str(own.key), "TLS_CA": str(authority.ca)}
+    tls = server_tls(NodeConfig(tls_cert=other.cert, tls_key=other.key, tls_ca=authority.ca)).members
+    with RaftNode(1, address, tmp_path / "node", settings) as node:
+        node.client(60, ca=authority.ca).set("k", "v")
+        StatusPoll(60, lambda _, reply: replies.put(reply)).ask(
+            Membership(2, {2: "127.0.0.2:1"}, tls=tls), {1: address}
+        )
+        status = replies.get(timeout=60)
+    assert (status.committed_members, status.leader_id, status.members[0].address) == ([1], 1, address)
+    assert not status.keys

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from raftkv.peers.belonging import Place
+from raftkv.peers.belonging.types import Place
 from raftkv.raft.types import Entry, EntryKind, HardState
 from tests.simulation.checks import Checks
 from tests.simulation.member import Member

@@ -20,11 +20,13 @@ from types import SimpleNamespace
 
 from raftkv.node.node import recover
 from raftkv.peers import cluster_identity, registry
-from raftkv.peers.belonging import CommandLine, State, decide_start
+from raftkv.peers.belonging.start import decide_start
+from raftkv.peers.belonging.types import CommandLine, State
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.conversion import request_from_wire, request_to_wire
-from raftkv.peers.membership import MisdirectedRequest, members_to_wire
+from raftkv.peers.membership import MisdirectedRequest
 from raftkv.peers.registry import PeerRegistry
+from raftkv.peers.status_poll import status_for_peers
 from raftkv.raft.log import InvariantBroken
 from raftkv.raft.messages import AppendEntries, Message, Request, RequestVote, RequestVoteReply, TimeoutNowReply
 from raftkv.raft.types import Config, Configuration, Entry
@@ -187,20 +189,7 @@ class Process:
         return self._founders.running.get(self.id) is self
 
     def status(self) -> wire.StatusReply:
-        status, membership = self.replica.status(), self.peers.membership
-        index, committed = status.committed_configuration
-        return wire.StatusReply(
-            id=self.id,
-            leader_id=status.leader_id,
-            commit_index=status.commit_index,
-            last_log_index=status.last_log_index,
-            cluster_id=membership.cluster_id,
-            members=members_to_wire(membership, status.configuration),
-            members_digest=membership.digest,
-            committed_members=sorted(committed.members),
-            committed_members_index=index,
-            token=membership.token,
-        )
+        return status_for_peers(self.peers.membership, self.replica.status())
 
     def round(self, *inputs: Input) -> None:
         if not self.is_up:

@@ -1,7 +1,7 @@
 """Opens a member's directory as raftkv/node/opening.py does.
 
 A member whose directory is empty or damaged first asks the others for its place. The real code does that
-(raftkv/peers/belonging.py), with a stand-in for the client that gets their responses at once.
+(raftkv/peers/belonging/), with a stand-in for the client that gets their responses at once.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 
 from raftkv.client.errors import NotApplied
 from raftkv.node import joining
-from raftkv.peers.belonging import CannotJoin, CommandLine, Place, decide_repair, decide_start
+from raftkv.peers.belonging.start import decide_repair, decide_start
+from raftkv.peers.belonging.types import CannotJoin, CommandLine, Place
 from raftkv.peers.membership import Membership, digest_of, members_to_wire
 from raftkv.storage.data_directory import DataDirectory
 from raftkv.storage.interface import Damaged, Identity, StorageError

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from raftkv.peers.belonging import Place
+from raftkv.peers.belonging.types import Place
 from raftkv.protocol.operations import Result
 from raftkv.raft.core import Ready
 from raftkv.raft.types import Entry, HardState, SnapshotMeta

@@ -139,6 +139,7 @@ def test_members_of_each_released_version_show_their_data_without_a_leader(data,
     [
         ("caught-up", {"caught_up_at": 7, "token": hash_token("etcd-cluster")}, State.LEADERLESS),
         ("catching-up", {"caught_up_at": NOT_CAUGHT_UP, "later_members": frozenset({4, 5})}, State.CATCHING_UP),
+        ("rivals", {"rivals": (b"another cluster!",)}, State.LEADERLESS),
         ("removed", {"removed_by": 1000}, State.REMOVED),
         (
             "restored",

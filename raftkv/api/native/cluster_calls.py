@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftkv.api.ports import claims_membership
-from raftkv.peers.membership import MisdirectedRequest, members_to_wire
+from raftkv.peers.membership import MisdirectedRequest
+from raftkv.peers.status_poll import status_for_peers
 from raftkv.protocol.addresses import AddressError, check_reachable, known_spelling, parse_members
 from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.configuration import Add, Promote, Remove
@@ -51,21 +52,16 @@ class ClusterCalls:
     def status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
         """Return the status of this member, and the cluster's members."""
         status, membership, machine = self._host.status(), self._host.membership, self._host.state
-        members = members_to_wire(membership, status.configuration, status.wiped)
-        return wire.StatusReply(
-            id=membership.me,
-            role=status.role,
+        reply = status_for_peers(membership, status)
+        if not claims_membership(call.request):
+            self._server.directory.for_clients([*reply.members])
+            del reply.former_peers[:]
+        details = wire.StatusReply(
             term=status.term,
-            leader_id=status.leader_id,
-            commit_index=status.commit_index,
             applied_index=status.applied_index,
-            last_log_index=status.last_log_index,
-            cluster_id=membership.cluster_id,
-            members=members if claims_membership(call.request) else self._server.directory.for_clients(members),
             version=__version__,
             keys=len(machine),
             revision=machine.revision,
-            serving=status.serving,
             lease_wait_ms=status.lease_wait_ms,
             log_time_ms=status.log_time_ms,
             log_syncs=status.log_syncs,
@@ -74,17 +70,14 @@ class ClusterCalls:
             state_bytes=machine.state_bytes,
             quota_bytes=machine.max_state_bytes,
             membership=status.membership_of(membership.me),
-            members_digest=membership.digest,
-            committed_members=sorted(status.committed_configuration[1].members),
-            committed_members_index=status.committed_configuration[0],
-            token=membership.token,
-            former_peers=membership.former_peers if claims_membership(call.request) else (),
             serves_requests=self._host.etcd_api_enabled,
             state_version=max(filter(self._host.supports, range(QUEUES_VERSION, STATE_VERSION + 1)), default=0),
             examination=self._host.examine() if request.examine else None,
             view=self._host.view(request.view) if request.HasField("view") else b"",
             token_uses=self._token_uses(request.tokens_used_within_ms, call),
         )
+        reply.MergeFrom(details)
+        return reply
 
     def _token_uses(self, within_ms: int, call: Call) -> list[wire.TokenUse]:
         if not within_ms or not self._server.callers.is_member(call):

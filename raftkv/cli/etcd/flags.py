@@ -88,7 +88,7 @@ HONOURED: Final = (
     FlagRow(
         "initial-cluster-token=TEXT", "keeps new members out of other clusters; a directory with data opens with any"
     ),
-    FlagRow("force-new-cluster", "makes this member a cluster of its own, and can do so again: remove it afterwards"),
+    FlagRow("force-new-cluster", "makes this member a cluster of its own; ignored if the previous start had it too"),
     FlagRow("max-learners=N", "how many learners there may be (default: 1)", "MAX_LEARNERS", _at_least_one),
     FlagRow(
         "strict-reconfig-check",

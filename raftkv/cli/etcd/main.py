@@ -28,7 +28,8 @@ from raftkv.config import ConfigError, NodeConfig
 from raftkv.node.joining import RemotePeers
 from raftkv.node.node import NodeRuntime
 from raftkv.node.tls import server_tls
-from raftkv.peers.belonging import REMOVED, MemberArguments, State, Stop, identify_again
+from raftkv.peers.belonging.member_ids import MemberArguments, identify_again
+from raftkv.peers.belonging.types import REMOVED, State, Stop
 from raftkv.peers.membership import hash_token
 from raftkv.protocol.addresses import AddressError, canonical
 from raftkv.storage.data_directory import DataDirectory, read_identity
@@ -60,7 +61,9 @@ def main(argv: Sequence[str] | None = None) -> int:
             return print_result(f"etcd Version: {reported}\nraftkv Version: {version()}", _CANNOT_WRITE)
         arguments, config = _translate(flags)
         outputs = open_outputs(flags)
-        MemberDirectory(arguments.data_dir).mark(flags.is_set("force-new-cluster"))
+        directory = MemberDirectory(arguments.data_dir)
+        ignored_force = recovery.ignored_force(directory, flags)
+        directory.mark(flags.is_set("force-new-cluster"))
     except (AddressError, ConfigError, WrongUsage, Stop, StorageError, Failed) as error:
         text = settings.in_etcds_terms(flags, error) if isinstance(error, ConfigError) else error
         print(f"{PROGRAM}: {text}", file=sys.stderr)
@@ -76,6 +79,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         partial(EtcdLog, outputs, asks_for_json),
         _token(flags),
         _state(flags),
+        ignored_force=ignored_force,
         owns_process=argv is None,
     )
     return node_program.run(program, arguments, config)

@@ -2,7 +2,7 @@
 
 The founding members get the ids 1, 2, ... in the order of their names, since etcd allows `--initial-cluster` to have
 another order on each machine. A member that was added later, or restored with another id, learns its id from its data
-directory, or from the running cluster by its address (peers/belonging.py).
+directory, or from the running cluster by its address (peers/belonging/).
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from raftkv.cli.arguments import WrongUsage
-from raftkv.peers.belonging import CannotJoin, MemberArguments, NotAdded, Peers, State, identify_new
+from raftkv.peers.belonging.member_ids import MemberArguments, NotAdded, identify_new
+from raftkv.peers.belonging.types import CannotJoin, Peers, State
 from raftkv.protocol.addresses import AddressError, canonical, check_address, is_numeric, is_wildcard
 
 DEFAULT_NAME: Final = "default"

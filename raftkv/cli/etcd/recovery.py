@@ -1,16 +1,14 @@
 """etcd's two ways to begin a new cluster with old data: `etcdutl snapshot restore`, and --force-new-cluster.
 
-Both functions return lines for the log, and raise Failed, StorageError or OSError.
+`import_restored` and `force_new_cluster` return lines for the log, and raise Failed, StorageError or OSError.
 """
 
 from __future__ import annotations
 
 import shlex
-import time
 from contextlib import closing
 from hashlib import blake2b
 from pathlib import Path
-from typing import Final
 
 from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.api.etcd.database.reading import NOT_A_SNAPSHOT
@@ -20,15 +18,11 @@ from raftkv.cli.etcd.members import DEFAULT_NAME, initial_cluster
 from raftkv.cli.etcd.sources import Flags
 from raftkv.cli.program import Failed
 from raftkv.cli.restore import make_directory, new_cluster_id, read_backup, read_survivor
-from raftkv.peers.belonging import Peers, decide_force, may_force_again
+from raftkv.peers.belonging.succession import check_force
+from raftkv.peers.belonging.types import Peers, Stop
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.snapshot_file import SnapshotFile
-from raftkv.storage.superseded import refuse_superseded
-
-OTHERS_START_S: Final = 8.0
-"""If the flag may have been left in, the other members get so many seconds to respond: all may be starting."""
-_PAUSE_S: Final = 0.2
 
 
 def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) -> list[str]:
@@ -85,33 +79,32 @@ def _how_to_move_in(directory: MemberDirectory, flags: Flags) -> str:
     )
 
 
-def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str, peers: Peers) -> list[str]:
-    """Make this member a cluster of its own, with all that its log has. If the previous start had the flag too, it may
-    have been left there by mistake, and must not throw out members that run. Raises Stop, too."""
-    flag, is_repeated = flags.spelling("force-new-cluster"), directory.forced.exists()
-    ignored = (
-        f"ignores {flag}, which the previous start had too, and keeps all members: remove it; to force a new cluster "
-        f"once more, stop the other members, delete {directory.forced} and restart"
+def ignored_force(directory: MemberDirectory, flags: Flags) -> str:
+    """The warning for a --force-new-cluster that the previous start had too; else empty. Such a flag never counts: the
+    member can't tell the next disaster from a network that is late, behind which the others have committed more."""
+    if not (flags.is_set("force-new-cluster") and directory.forced.exists()):
+        return ""
+    return (
+        f"ignores {flags.spelling('force-new-cluster')}, which the previous start had too, and keeps all members: "
+        f"remove the flag; only if a majority is lost for good, {_how_to_confirm(directory)}"
     )
-    if not directory.has_own_data:
-        return [ignored] if is_repeated else []
-    if is_repeated:
-        refuse_superseded(str(directory.files))
+
+
+def _how_to_confirm(directory: MemberDirectory) -> str:
+    return f"stop the other members, delete {shlex.quote(str(directory.forced))} and restart with the flag"
+
+
+def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str, peers: Peers) -> list[str]:
+    """Make this member a cluster of its own, with all that its log has."""
+    if not directory.has_own_data or directory.forced.exists():
+        return []
+    flag, survivor = flags.spelling("force-new-cluster"), read_survivor(str(directory.files))
     try:
-        survivor = read_survivor(str(directory.files))
-    except Failed:
-        if not is_repeated:
-            raise
-        return [ignored]  # a leader may be able to repair it
-    if is_repeated and not may_force_again(survivor.identity, survivor.configuration):
-        return [ignored]
-    deadline = time.monotonic() + is_repeated * OTHERS_START_S
-    while forces := decide_force(survivor.identity, survivor.configuration, is_repeated, peers):
-        if time.monotonic() >= deadline:
-            break
-        time.sleep(_PAUSE_S)
-    if not forces:
-        return [ignored]
+        check_force(survivor.identity, survivor.configuration, peers)
+    except Stop as reason:
+        directory.mark(is_forced=True)  # a service manager would try again until the others once fail to respond
+        advice = f"remove {flag}, which further starts ignore; to force a new cluster all the same"
+        raise Failed(f"{reason}; {advice}, {_how_to_confirm(directory)}") from None
     member = survivor.identity.member_id
     members = {member: own_address or survivor.address}
     former = survivor.former_peers(members)

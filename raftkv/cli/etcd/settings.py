@@ -17,7 +17,7 @@ from raftkv.cli.etcd.sources import Flags
 from raftkv.config import ConfigError, NodeConfig, load_config
 from raftkv.config.node_config import FIELDS
 from raftkv.config.sources import PREFIX
-from raftkv.peers.belonging import REMOVED, NotAMember
+from raftkv.peers.belonging.types import REMOVED, NotAMember
 from raftkv.protocol.addresses import is_wildcard
 from raftkv.protocol.checks import ENCODING_BYTES
 from raftkv.protocol.endpoints import split_list, split_url

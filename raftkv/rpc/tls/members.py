@@ -12,6 +12,7 @@ import ssl
 from collections.abc import Iterable
 from typing import Final, Protocol
 
+from raftkv.rpc.errors import Refusal
 from raftkv.rpc.tls.contexts import (
     DEFAULT_POLICY,
     Policy,
@@ -42,8 +43,8 @@ class Members(Protocol):
     def refresh(self) -> None:
         """A certificate fits none of the addresses. Perhaps it is that of a new member."""
 
-    def describe(self) -> str:
-        """Who the members are, for the end of such a refusal. Perhaps the certificate is that of a removed member."""
+    def describe(self) -> tuple[str, bytes]:
+        """The end of the reason for such a refusal, and its attachment. The caller may be a former member."""
 
 
 class MemberTls:
@@ -165,22 +166,23 @@ class MemberTls:
         """Return the server's side of a connection. `early` has the bytes of the handshake that have arrived."""
         return SecureSocket(connected, self.reloading.current[0], is_server=True, early=early, is_member=True)
 
-    def refusal(self, connected: SecureSocket, members: Members | None) -> str:
-        """Why the client is not accepted after its handshake; empty if it is. `checks_hosts` needs `members`."""
+    def refusal(self, connected: SecureSocket, members: Members | None) -> Refusal:
+        """Check the client after its handshake. `checks_hosts` needs `members`."""
         if not self.authenticates:
             connected.is_member = False  # it may do what it could do without TLS
-            return ""
+            return Refusal()
         if is_revoked(connected.chain(), self.revoked.current):
-            return REVOKED
+            return Refusal(REVOKED)
         certificate = connected.certificate
         if self._name and not has_name(certificate, self._name):
-            return f"a member's certificate must have the name {self._name}"
+            return Refusal(f"a member's certificate must have the name {self._name}")
         if not self.checks_hosts or (members is not None and _is_for_one_of(members, certificate)):
-            return ""
+            return Refusal()
         if self._allows_plain:
             connected.is_member = False  # it may do what it could do without TLS
-            return ""
-        return _UNKNOWN_HOST + (members.describe() if members is not None else "")
+            return Refusal()
+        text, attachment = ("", b"") if members is None else members.describe()
+        return Refusal(_UNKNOWN_HOST + text, attachment)
 
 
 def _is_for_one_of(members: Members, certificate: Certificate) -> bool:

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from raftkv.rpc.errors import Refusal
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.contexts import (
     DEFAULT_POLICY,
@@ -231,11 +232,11 @@ class ServerTls:
             return port.has_tls
         return self.needs_clients if port.is_for_clients else self.needs_members
 
-    def refusal(self, connected: socket.socket | SecureSocket, port: Port) -> str:
-        """Why this connection is refused; empty if it is accepted. If it uses TLS, the handshake must have ended."""
+    def refusal(self, connected: socket.socket | SecureSocket, port: Port) -> Refusal:
+        """If the connection uses TLS, the handshake must have ended."""
         if not isinstance(connected, SecureSocket):
-            return _NEEDS_TLS if self.is_needed(port) else ""
+            return Refusal(_NEEDS_TLS if self.is_needed(port) else "")
         if connected.is_member:
-            return "" if self.members is None else self.members.refusal(connected, self._known_members())
+            return Refusal() if self.members is None else self.members.refusal(connected, self._known_members())
         access = self._access_at(port)
-        return "" if access is None else access.refusal(connected)
+        return Refusal("" if access is None else access.refusal(connected))

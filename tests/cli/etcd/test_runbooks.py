@@ -9,6 +9,8 @@ import urllib.request
 import grpc
 import pytest
 
+from raftkv import Client
+from raftkv.doctor.diagnosis import diagnose
 from tests.support.certificates import Authority
 from tests.support.etcd_program import ETCD_35, Machine, needs_etcd_35
 from tests.support.long_tests import long_test
@@ -265,6 +267,28 @@ def test_force_new_cluster_that_is_left_in_the_unit_keeps_the_members(site):
     assert a.start([a], "--force-new-cluster").get("key") == ["later"]
     assert len(a.members()) == 2
     assert "ignores --force-new-cluster" in a.program.output
+
+    for each in a, b:
+        each.program.kill()
+    a.start([a], "--force-new-cluster")
+    a.ctl("endpoint", "status")
+    with Client([a.client.removeprefix("http://")], 60) as client:
+        findings = {each.name: each for each in diagnose(client).findings}
+    confirmation = a.directory / "member/forced"
+    assert "no_majority" in findings
+    assert f"delete {confirmation}" in findings["force_ignored"].mend
+    a.stop()
+    confirmation.unlink()
+    assert a.start([a], "--force-new-cluster").get("key") == ["later"]
+    assert len(a.members()) == 1
+
+
+@pytest.mark.parametrize("site", ["raftkv"], indirect=True)
+def test_force_new_cluster_beside_a_majority_is_refused_and_then_ignored(site):
+    a, *_ = cluster = site.cluster("abc")
+    a.stop()
+    assert "has a majority without this member" in a.start(cluster, "--force-new-cluster").exits()
+    assert len(a.start(cluster, "--force-new-cluster").members()) == 3
 
 
 @pytest.mark.parametrize("site", ["raftkv"], indirect=True)

@@ -1,0 +1,48 @@
+"""Describes a *rival*: another cluster with data at the address of a peer. Only the operator can choose."""
+
+from __future__ import annotations
+
+from raftkv.peers.membership import Membership, entry_at, has_member, is_related
+from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
+from raftkv.raft.types import is_another_incarnation
+from raftkv.wire import raft_pb2 as wire
+
+
+def describe_rival(membership: Membership, has_leader: bool, peer: int, address: str, status: wire.StatusReply) -> str:
+    """A line for the log and for DOCTOR; empty unless the status from this peer or former peer is that of a rival."""
+    if not _is_rival(membership, peer, address, status):
+        return ""
+    ours, theirs = membership.cluster_id.hex()[:8], status.cluster_id.hex()[:8]
+    is_older = _is_older(membership, has_leader, peer, status)
+    age = "the older one is not known" if is_older is None else f"{ours if is_older else theirs} is the older one"
+    return (
+        f"there are two clusters: node {membership.me} at {membership.address_of(membership.me)} belongs to {ours} and "
+        f"knows {'a' if has_leader else 'no'} leader, but node {status.id} at {address} belongs to {theirs} and knows "
+        f"{'a' if status.leader_id else 'no'} leader; {age}"
+    )
+
+
+def _is_rival(membership: Membership, peer: int, address: str, status: wire.StatusReply) -> bool:
+    ours, theirs = membership.cluster_id, status.cluster_id
+    if not (ours and status.last_log_index) or theirs in (b"", ours):
+        return False
+    if peer not in membership.addresses:  # a former peer's machine is free for other uses, such as a test of a backup
+        is_copy = is_marked_as_copy(theirs) and entry_at(membership.address_of(membership.me), status) is None
+        return share_origin(ours, theirs) and bool(status.leader_id) and not is_copy
+    # A cluster that the founding members have begun anew lacks the members that were added later.
+    return is_related(membership, status) or has_member(status, status.id, address)
+
+
+def _is_older(membership: Membership, has_leader: bool, peer: int, status: wire.StatusReply) -> bool | None:
+    """Whether this member's cluster is older than the peer's; None: not known. No clock is needed: the older one has
+    known an earlier directory of the other member. Of two with the same founders, the younger one has the majority."""
+    ours, theirs = membership.cluster_id, status.cluster_id
+    if share_origin(ours, theirs) and is_derived(ours) != is_derived(theirs):
+        return is_derived(theirs)
+    own = entry_at(membership.address_of(membership.me), status)
+    has_known_peer = is_another_incarnation(membership.incarnations.get(peer, b""), b"")
+    is_known_to_peer = own is not None and is_another_incarnation(own.disk, b"")
+    if has_known_peer != is_known_to_peer:
+        return has_known_peer
+    is_founded_twice = status.members_digest == membership.digest and not (is_derived(ours) or is_derived(theirs))
+    return not has_leader if is_founded_twice and has_leader != bool(status.leader_id) else None

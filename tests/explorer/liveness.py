@@ -1,0 +1,83 @@
+"""Check 5: a majority with intact directories serves, whatever runs on the other machines, and whatever stays broken.
+
+So such members start, keep running and elect a leader. These are the exceptions, as in docs/lost-majority.md:
+
+* A forced or restored member does not begin while a cluster of the same origin runs.
+* A member that has known no leader since its start gives way to a later cluster that serves, unless the two have
+  served side by side.
+* A member does not start if it was removed, or if another cluster has added a member at its address and waits for it.
+"""
+
+from __future__ import annotations
+
+from itertools import combinations
+from typing import TYPE_CHECKING
+
+from raftkv.peers.belonging.types import CannotJoin
+from raftkv.protocol.cluster_ids import share_origin
+from raftkv.raft.tracker.quorum import quorum_size
+from tests.simulation.world import Violation
+
+if TYPE_CHECKING:
+    from tests.explorer.process import Process
+    from tests.explorer.site import Machine, Site
+
+
+def check_giving_way(site: Site, member: Process) -> None:
+    machine, directory = member.machine, member.machine.directory
+    if member.has_known_leader:
+        raise Violation(f"5: {machine.name} has had a leader, and stops because of another cluster")
+    others = [each for each in site.running if share_origin(each.peers.membership.cluster_id, machine.cluster)]
+    if others and machine.cluster in site.began_at and directory.storage.last_index() < directory.storage.first_index():
+        return
+    began_at = site.began_at.get(machine.cluster, 0.0)
+    later = {
+        each.machine.cluster for each in others if each.raft.leader_id and each.machine.directory.made_at > began_at
+    }
+    if not later - directory.met:
+        raise Violation(f"5: {machine.name} gives way, although no cluster serves in the place of its own")
+
+
+def check_refusal(site: Site, machine: Machine, error: Exception) -> None:
+    if not (machine.cluster and isinstance(error, CannotJoin)):
+        return
+    for leader in site.leaders:
+        configuration = leader.raft.configuration
+        is_removed = (
+            leader.machine.cluster == machine.cluster
+            and machine.directory.storage.identity.member_id not in configuration.members
+        )
+        if is_removed or any(configuration.addresses[id] == machine.address for id in configuration.learners):
+            return
+    raise Violation(f"5: {machine.name} has its data, and does not start: {error}")
+
+
+def note_meetings(site: Site) -> None:
+    for member in site.running:
+        for address in member.peers.membership.addresses.values() if member.raft.leader_id else ():
+            if (other := site.reach(member.machine, address)) and other.raft.leader_id:
+                member.machine.directory.met |= {other.machine.cluster} - {member.machine.cluster}
+
+
+def leaderless_majority(site: Site) -> list[Process]:
+    """A connected majority of a cluster without a leader, by the latest configuration in its members' logs."""
+    clusters = {each.machine.cluster for each in site.running} - {b"", *(each.machine.cluster for each in site.leaders)}
+    for cluster in sorted(clusters):
+        members = [
+            each for each in site.running if each.machine.cluster == cluster and not each.raft.is_removal_committed
+        ]
+        for newest in members:
+            configuration = newest.raft.configuration
+            intact = [
+                each
+                for each in members
+                if each.raft.id in configuration.voters
+                and each.raft.log.last <= newest.raft.log.last
+                and configuration.allows_incarnation(each.raft.id, each.raft.incarnation)
+            ]
+            for majority in combinations(intact, quorum_size(configuration.voters)):
+                if newest in majority and all(
+                    site.reach(a.machine, b.machine.address) for a, b in combinations(majority, 2)
+                ):
+                    return list(majority)
+    return []
