@@ -43,7 +43,7 @@ def step(site: Site, move: str) -> None:
             if not one.cluster.errors:
                 raise Violation(f"1: {one.machine.name} does not report the cluster of {other.machine.name}")
             if (
-                other in before.values()
+                (other in before.values() or (other.machine.cluster in before and _knows_all(one, other)))
                 and other.machine.cluster not in met
                 and one.machine.cluster not in before
                 and _has_to_give_way(site, one, other, established)
@@ -72,6 +72,11 @@ def _await_service(site: Site) -> list[Process]:
     while (majority := liveness.leaderless_majority(site)) and site.now <= until:
         site.settle()
     return majority
+
+
+def _knows_all(one: Process, other: Process) -> bool:
+    """During an election, a cluster shows that it runs only by the responses of a majority."""
+    return {*_voters(other)} <= {*_voters(one), *one.peers.membership.former_peers}
 
 
 def _has_to_give_way(site: Site, one: Process, other: Process, established: set[Process]) -> bool:

@@ -98,8 +98,9 @@ def test_cluster_that_has_grown_reports_the_one_that_its_only_founder_begins_aft
         with Client([node.address for node in later], timeout=60) as client:
             wait_until(lambda: any(older in each.problem for each in diagnose(client).findings), "DOCTOR reports it")
         cluster.kill(later)
-        with pytest.raises(AssertionError, match="has lost its directory and founded a new cluster, stop it"):
-            later[0].start()
+        cluster.start(later)
+        wait_until(lambda: any(node.status(60).serving for node in later), "the older cluster has a leader again")
+        assert "this node's directory belongs to another cluster, with which it goes on" in later[0].log
 
 
 @slow_test
