@@ -135,13 +135,17 @@ def _has_vote_for(member: Member, request: RequestVote) -> bool:
 def _respond_to_pre_vote(member: Member, request: RequestVote, may_grant: bool) -> None:
     granted = request.term > member.current_term and may_grant and not _hears_leader(member)
     is_rival = isinstance(member.role, PreCandidate) and (request.last, request.sender) > (member.log.last, member.id)
-    if granted and is_rival:
+    # A pre-candidate that receives nothing asks for ever, so each may delay this member only once.
+    may_defer = granted and member.deferred_to.get(request.sender) != request.term
+    if may_defer and is_rival:
         # If both continued, they would split the votes, which costs an election timeout.
         member.role = Follower(member.draw_election_deadline())
-    elif granted and isinstance(member.role, Follower) and member.role.leader_seems_stopped:
+        member.deferred_to[request.sender] = request.term
+    elif may_defer and isinstance(member.role, Follower) and member.role.leader_seems_stopped:
         # The timeout was shortened because the leader seems to have stopped. It could end before the pre-candidate has
         # stored its own vote and sent RequestVote, so replace it by a full one.
         member.role.election_deadline = member.draw_election_deadline()
+        member.deferred_to[request.sender] = request.term
     if request.last < member.log.last and isinstance(member.role, Follower):
         _start_election_early(member, member.role)
     reply_to_request(member, request, granted)

@@ -245,6 +245,8 @@ class Member:
         self.responders: set[int] = set()
         """The voters that have responded since this member last asked for pre-votes, itself included. Empty once a term
         has begun or a leader is known."""
+        self.deferred_to: dict[int, int] = {}
+        """Pre-candidate -> the term for which this member has put off its own election in that one's favour."""
         self.supporters: dict[int, bytes] = {}
         """Founder -> the incarnation that has granted a vote or pre-vote while this log was empty (founders.py)."""
         self.first_heard_at: dict[int, float] = {}
@@ -395,6 +397,7 @@ class Member:
         """Forget why elections have failed."""
         self.voteless.clear()
         self.responders.clear()
+        self.deferred_to.clear()
         self._noted.clear()
 
     def report(self, kind: str, peer: int = 0, **details: Any) -> None:

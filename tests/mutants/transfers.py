@@ -285,7 +285,7 @@ TRANSFERS = [
     ),
     Mutant(
         "no pre-candidate gives way to another",
-        (Patch(_ELECTIONS, "_respond_to_pre_vote", "if granted and is_rival:", "if False:"),),
+        (Patch(_ELECTIONS, "_respond_to_pre_vote", "if may_defer and is_rival:", "if False:"),),
         ("tests/raft/test_dissertation_9_6.py",),
     ),
     Mutant(

@@ -16,6 +16,8 @@ from itertools import combinations, permutations
 
 import pytest
 
+from raftkv.raft.types import Config
+from raftkv.replica.inputs import SeemsStopped
 from tests.support.long_tests import LONG
 from tests.support.machines import digest_of
 from tests.support.raft_cluster import Cluster
@@ -132,3 +134,28 @@ def test_follower_that_can_not_reach_the_leader_does_not_depose_it() -> None:
 
     assert cluster.serving() is leader
     assert cluster.max_term() == term
+
+
+def with_deaf_former_leader() -> Cluster:
+    """Member 3 will ask for pre-votes for ever, and be granted them."""
+    config = {1: Config(), 2: Config(), 3: Config(election_timeout=0.21)}
+    cluster = Cluster(3, election_delay={3: 0.0}, config=config)
+    assert cluster.run_until_serving().id == 3
+    cluster.run(1.0)
+    cluster.cut |= {(1, 3), (2, 3)}
+    cluster.restart(3)
+    return cluster
+
+
+def test_distant_members_do_not_give_way_to_a_deaf_rival_for_ever() -> None:
+    cluster = with_deaf_former_leader()
+    cluster.network = lambda message: (0.15,)
+    assert cluster.run_until_serving().id != 3
+
+
+def test_deaf_member_does_not_put_off_the_election_after_a_leader_has_stopped() -> None:
+    cluster = with_deaf_former_leader()
+    cluster.run(0.01)
+    for id in (1, 2):
+        cluster.hand_in(id, SeemsStopped(3))
+    assert cluster.run_until_serving().id != 3
