@@ -21,6 +21,7 @@ from tests.mutants.everyday_data import EVERYDAY_DATA
 from tests.mutants.founding import FOUNDING
 from tests.mutants.incarnations import INCARNATIONS
 from tests.mutants.installing import INSTALLING
+from tests.mutants.liveness import LIVENESS
 from tests.mutants.membership import MEMBERSHIP
 from tests.mutants.mutant import Mutant
 from tests.mutants.operations import OPERATIONS
@@ -46,6 +47,7 @@ MUTANTS: Final = (
     *CHECKS,
     *MEMBERSHIP,
     *INCARNATIONS,
+    *LIVENESS,
     *STATES,
     *FOUNDING,
     *READS,

@@ -3,6 +3,7 @@
     scripts/simulate.py --seeds 1000        the seeds 1 to 1000
     scripts/simulate.py --minutes 10        as many as there is time for
     scripts/simulate.py --seed 17           one, and its trace: the same bytes every time, on every machine
+    scripts/simulate.py --liveness          with any of these: faults end only for a majority, which has to serve
 
 Exit status 0: all is well. 1: an invariant was violated, or (from 1,000 seeds on) a kind of fault has never happened.
 2: wrong usage.
@@ -15,11 +16,13 @@ import math
 import multiprocessing
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+from functools import partial
 from itertools import count, islice
 from pathlib import Path
 
+from tests.simulation.liveness import LivenessSimulation
 from tests.simulation.recording import Recording
 from tests.simulation.simulation import Report, simulate
 from tests.simulation.summary import Summary, replay_command, summarize
@@ -31,14 +34,15 @@ _PROGRESS_EVERY = 2.0
 def main(arguments: Sequence[str] | None = None) -> int:
     """The program. Returns the exit status."""
     options = _parse(arguments)
+    run = partial(simulate, kind=LivenessSimulation) if options.liveness else simulate
     if options.seed is not None:
-        report = _simulate_and_record(options.seed, options.view) if options.view else simulate(options.seed, print)
-        summary = summarize([report])
+        report = _simulate_and_record(run, options.seed, options.view) if options.view else run(options.seed, print)
+        summary = summarize([report], options.liveness)
         print()
     else:
         seeds = count(options.first, options.every)
         seeds = seeds if options.minutes else islice(seeds, options.seeds)
-        summary = _run(seeds, (options.minutes or math.inf) * 60, options.jobs)
+        summary = _run(run, seeds, (options.minutes or math.inf) * 60, options.jobs, options.liveness)
     for line in summary.lines():
         print(line)
     return 0 if summary.is_well else 1
@@ -52,6 +56,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     which.add_argument("--seed", type=int, metavar="N", help="run this one and print its trace")
     which.add_argument("--seeds", type=_positive, default=100, metavar="N", help="run so many (default: 100)")
     which.add_argument("--minutes", type=float, metavar="M", help="run as many as there is time for")
+    parser.add_argument("--liveness", action="store_true", help="heal only a majority, which has to serve")
     parser.add_argument("--first", type=int, default=1, metavar="N", help="the first seed (default: 1)")
     parser.add_argument("--every", type=_positive, default=1, metavar="N", help="only every Nth seed (default: 1)")
     parser.add_argument(
@@ -82,28 +87,28 @@ def _positive(text: str) -> int:
     return number
 
 
-def _simulate_and_record(seed: int, file: str) -> Report:
+def _simulate_and_record(run: Callable[..., Report], seed: int, file: str) -> Report:
     recording = Recording()
 
     def write(line: str) -> None:
         print(line)
         recording.write(line)
 
-    report = simulate(seed, write, recording.begin)
+    report = run(seed, write, recording.begin)
     Path(file).write_text(recording.page(), encoding="utf-8")
     print(f"open {file} in a browser to replay the run", file=sys.stderr)
     return report
 
 
-def _run(seeds: Iterator[int], seconds: float, jobs: int) -> Summary:
+def _run(run: Callable[..., Report], seeds: Iterator[int], seconds: float, jobs: int, is_liveness: bool) -> Summary:
     """Run seeds, `jobs` at a time, and begin none after `seconds`."""
     started = time.monotonic()
-    summary, shown_at = Summary(), started
-    for report in _reports(seeds, started + seconds, jobs):
+    summary, shown_at = Summary(is_liveness=is_liveness), started
+    for report in _reports(run, seeds, started + seconds, jobs):
         summary.add(report)
         if report.violation:
             print(f"VIOLATION in seed {report.seed}: {report.violation}", flush=True)
-            print(f"    replay with: {replay_command(report.seed)}", flush=True)
+            print(f"    replay with: {replay_command(report.seed, is_liveness)}", flush=True)
         if time.monotonic() - shown_at > _PROGRESS_EVERY:
             shown_at = time.monotonic()
             print(f"{shown_at - started:6.0f} s: {summary.runs:,} seeds, {summary.events:,} events", file=sys.stderr)
@@ -115,12 +120,12 @@ def _run(seeds: Iterator[int], seconds: float, jobs: int) -> Summary:
     return summary
 
 
-def _reports(seeds: Iterator[int], stop_at: float, jobs: int) -> Iterator[Report]:
+def _reports(run: Callable[..., Report], seeds: Iterator[int], stop_at: float, jobs: int) -> Iterator[Report]:
     """The reports, in the order in which the runs end."""
     with ProcessPoolExecutor(jobs, mp_context=multiprocessing.get_context("spawn")) as pool:
-        running = {pool.submit(simulate, seed) for seed in islice(seeds, 2 * jobs)}
+        running = {pool.submit(run, seed) for seed in islice(seeds, 2 * jobs)}
         while running:
             ended, running = wait(running, return_when=FIRST_COMPLETED)
             if time.monotonic() < stop_at:
-                running |= {pool.submit(simulate, seed) for seed in islice(seeds, len(ended))}
-            yield from (run.result() for run in ended)
+                running |= {pool.submit(run, seed) for seed in islice(seeds, len(ended))}
+            yield from (future.result() for future in ended)

@@ -212,8 +212,8 @@ class Plan:
         return f"snapshots every {policy.log_bytes} bytes or {policy.log_entries} entries, {policy.kept_log_bytes} kept"
 
 
-def draw(seed: int) -> Plan:
-    """The plan of a seed."""
+def draw(seed: int, has_users: bool = True) -> Plan:
+    """The plan of a seed. `has_users`: whether it may have users."""
     plan = _draw_with_founders(seed)
     plan = _with_readded_members(
         _with_spares(plan, random.Random(f"{seed}/membership")), random.Random(f"{seed}/lives")
@@ -223,7 +223,8 @@ def draw(seed: int) -> Plan:
     plan = _with_lasting_conditions(plan, random.Random(f"{seed}/lasting"))
     if seed >= SICKNESS_FROM and (seed - SICKNESS_FROM) % SICKNESS_EVERY == 0 and not plan.lasting:
         plan = replace(_with_usual_settings(plan), has_sickness=True)
-    if seed >= USERS_FROM and (seed - USERS_FROM) % USERS_EVERY == 0:  # `clients` have no user, and can't write
+    if has_users and seed >= USERS_FROM and (seed - USERS_FROM) % USERS_EVERY == 0:
+        # `clients` have no user, and can't write.
         plan = replace(plan, has_users=True, clients=tuple(replace(client, reads=1.0) for client in plan.clients))
     has_hints = seed >= STOP_HINTS_FROM and seed % STOP_HINTS_EVERY == 0
     return replace(plan, faults=plan.faults | {Fault.STOP_HINT}) if has_hints else plan

@@ -40,7 +40,7 @@ from tests.simulation.programs.surroundings import client_surroundings
 from tests.simulation.sickness import Sickness
 from tests.simulation.world import Violation, World
 
-_REST = 60
+REST_STEPS = 60
 """In how many steps the cluster must recover after the last fault. Ten are usual: election timeouts and leases take up
 to five steps, and a new leader waits for the old lease."""
 
@@ -67,6 +67,10 @@ class Report:
 
 
 class Simulation:
+    @staticmethod
+    def plan_of(seed: int) -> Plan:
+        return draw(seed)
+
     def __init__(self, plan: Plan, write: Callable[[str], None] | None = None) -> None:
         self.plan = plan
         self.world = world = World(plan.seed, write)
@@ -92,11 +96,7 @@ class Simulation:
 
     def run(self) -> None:
         """Run to the end. Raises Violation."""
-        if self.plan.is_upgraded:
-            write_earlier_logs(self.world, self.members, self.checks, self.plan)
-        for founder in self.plan.founding_members:
-            if founder != self.plan.late_founder:
-                self.members[founder].start()
+        self._start_founders(but=self.plan.late_founder)
         self.faults.begin()
         self.backups.begin()
         while self.world.now < self.plan.fault_seconds and self.world.events < _MOST_EVENTS_WITH_FAULTS:
@@ -129,6 +129,13 @@ class Simulation:
             self.checks.compare(member.id, member.replica.machine)
         self._check_history()
 
+    def _start_founders(self, but: int) -> None:
+        if self.plan.is_upgraded:
+            write_earlier_logs(self.world, self.members, self.checks, self.plan)
+        for founder in self.plan.founding_members:
+            if founder != but:
+                self.members[founder].start()
+
     def _expect_loss(self, what: str) -> None:
         if self._aftermath is None:
             self.world.tell("checks", f"after its rollback, {what}: acknowledged writes may get lost")
@@ -139,8 +146,9 @@ class Simulation:
         """Under lasting conditions and load, a leader has to emerge in bounded time, and to stay."""
         step = self.plan.step
         leadership, since = None, self.world.now
-        deadline = since + 2 * _REST * step  # the first leader may have been elected with timeouts that were too short
-        while self._aftermath is None and (leadership is None or self.world.now < since + _REST * step):
+        # The first leader may have been elected with timeouts that were too short.
+        deadline = since + 2 * REST_STEPS * step
+        while self._aftermath is None and (leadership is None or self.world.now < since + REST_STEPS * step):
             self.world.run(self.world.now + step)
             statuses = [member.replica.status() for member in self._belonging() if member.replica is not None]
             present = max(((status.term, status.leader_id) for status in statuses if status.serving), default=None)
@@ -151,7 +159,7 @@ class Simulation:
 
     def _is_healed(self) -> bool:
         """Wait a while until all members run and have their votes. `_come_to_rest` reports it if they never do."""
-        for _ in range(_REST):
+        for _ in range(REST_STEPS):
             self.world.run(self.world.now + self.plan.step)
             statuses = [member.replica.status() if member.replica else None for member in self._belonging()]
             if self._aftermath is None and self._has_settled_members() and all(s and s.has_vote for s in statuses):
@@ -171,9 +179,11 @@ class Simulation:
         lacking, deadline = math.inf, 0.0
         while self._aftermath is None and not self._is_at_rest():
             if self._lacking() < lacking:  # it takes its time, an entry a message and an operation a call at worst
-                lacking, deadline = self._lacking(), self.world.now + _REST * step
+                lacking, deadline = self._lacking(), self.world.now + REST_STEPS * step
             if self.world.now >= deadline:
-                raise Violation(f"not recovered within {_REST * step:g} s after the last fault: {self._describe()}")
+                raise Violation(
+                    f"not recovered within {REST_STEPS * step:g} s after the last fault: {self._describe()}"
+                )
             self.world.run(self.world.now + step / 10)
 
     def _lacking(self) -> int:
@@ -249,11 +259,12 @@ def simulate(
     seed: int,
     write: Callable[[str], None] | None = None,
     prepared: Callable[[Simulation], None] = lambda simulation: None,
+    kind: type[Simulation] = Simulation,
 ) -> Report:
     """Run a seed; `write` takes the lines of its trace. `prepared` is called before the run begins."""
     started = time.process_time()
-    plan = draw(seed)
-    simulation = Simulation(plan, write)
+    plan = kind.plan_of(seed)
+    simulation = kind(plan, write)
     world, violation = simulation.world, ""
     prepared(simulation)
     world.tell("plan", plan.describe())
@@ -264,7 +275,7 @@ def simulate(
             finally:
                 if simulation.machines is not None:
                     simulation.machines.end()
-            if has_founding(seed):
+            if kind is Simulation and has_founding(seed):
                 afterwards = World(seed, write)
                 afterwards.now, afterwards.counts = world.now, world.counts
                 simulate_founding(afterwards)

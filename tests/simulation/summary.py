@@ -7,7 +7,7 @@ never occurs in so many runs is a failure.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from tests.simulation import founding
@@ -33,6 +33,7 @@ _TABLES = (
     "client outcomes",
     "clients",
     "messages",
+    "liveness",
     "snapshots sent",
     "etcd's API",
     "locks and elections",
@@ -106,6 +107,9 @@ EXPECTED: dict[str, tuple[str, ...]] = {
     ),
 }
 """Rows that are shown even when their count is 0, which is a failure after ENOUGH_SEEDS runs."""
+_EXPECTED_OF_LIVENESS = {
+    "liveness": ("served by a leader in the core", "served by a leader outside the core", "served after an upgrade")
+}
 
 
 @dataclass(slots=True)
@@ -116,6 +120,11 @@ class Summary:
     cpu_seconds: float = 0.0
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)
     violations: list[Report] = field(default_factory=list)
+    is_liveness: bool = False
+
+    @property
+    def _expected(self) -> Mapping[str, Iterable[str]]:
+        return _EXPECTED_OF_LIVENESS if self.is_liveness else EXPECTED
 
     def add(self, report: Report) -> None:
         """Add the counts of a run."""
@@ -131,7 +140,9 @@ class Summary:
         """What never happened, though it should have in so many runs."""
         if self.runs < ENOUGH_SEEDS:
             return []
-        return [f"{table}: {row}" for table, rows in EXPECTED.items() for row in rows if not self.counts[table, row]]
+        return [
+            f"{table}: {row}" for table, rows in self._expected.items() for row in rows if not self.counts[table, row]
+        ]
 
     @property
     def is_well(self) -> bool:
@@ -142,7 +153,7 @@ class Summary:
         yield f"{self.runs:,} seeds, {self.events:,} events, {self.virtual_seconds / 3600:.2f} virtual hours"
         for table in _TABLES:
             rows = {row: times for (name, row), times in sorted(self.counts.items()) if name == table}
-            rows = {**dict.fromkeys(EXPECTED.get(table, ()), 0), **rows}
+            rows = {**dict.fromkeys(self._expected.get(table, ()), 0), **rows}
             if rows:
                 yield ""
                 yield table
@@ -154,20 +165,20 @@ class Summary:
     def _verdict(self) -> Iterator[str]:
         for report in sorted(self.violations, key=lambda report: report.seed):
             yield f"VIOLATION in seed {report.seed}: {report.violation}"
-            yield f"    replay with: {replay_command(report.seed)}"
+            yield f"    replay with: {replay_command(report.seed, self.is_liveness)}"
         for what in self.missing():
             yield f"NEVER HAPPENED: {what}"
         yield "all is well" if self.is_well else "NOT WELL"
 
 
-def replay_command(seed: int) -> str:
+def replay_command(seed: int, is_liveness: bool = False) -> str:
     """The command that prints the trace of a seed."""
-    return f"scripts/simulate.py --seed {seed}"
+    return f"scripts/simulate.py --seed {seed}{' --liveness' if is_liveness else ''}"
 
 
-def summarize(reports: Iterable[Report]) -> Summary:
+def summarize(reports: Iterable[Report], is_liveness: bool = False) -> Summary:
     """The sum of all reports."""
-    summary = Summary()
+    summary = Summary(is_liveness=is_liveness)
     for report in reports:
         summary.add(report)
     return summary

@@ -1,0 +1,24 @@
+"""An intact majority serves while all else stays broken. tests/mutants/liveness.py shows that these seeds find bugs."""
+
+import pytest
+
+from raftkv.raft import elections
+from tests.simulation.cli import main
+from tests.simulation.liveness import LivenessSimulation
+from tests.simulation.simulation import simulate
+from tests.simulation.summary import replay_command
+from tests.support.long_tests import LONG
+
+
+@pytest.mark.parametrize("seed", range(1, 101) if LONG else [15, 36, 95])
+def test_intact_majority_serves(seed):
+    report = simulate(seed, kind=LivenessSimulation)
+    assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed, is_liveness=True)}"
+
+
+def test_majority_that_elects_nobody_is_reported_with_the_command_that_replays_it(monkeypatch, capsys):
+    monkeypatch.setattr(elections, "_may_start_election", lambda member: not member.committed_index)
+    assert main(["--liveness", "--seed", "95"]) == 1
+    printed = capsys.readouterr().out
+    assert "does not serve" in printed
+    assert "replay with: scripts/simulate.py --seed 95 --liveness" in printed
