@@ -34,7 +34,7 @@ def step(site: Site, move: str) -> None:
     met = {rival for each in site.machines if each.directory for rival in each.directory.storage.identity.rivals}
     before = {each.machine.cluster: each for each in site.leaders}
     moves.make(site, move)
-    if served and verb in moves.ASKS_THE_CLUSTER:
+    if (served and verb in moves.ASKS_THE_CLUSTER) or verb == "found-and-crash":
         _await_election(site)
     stuck = _await_service(site)
     writers = _acknowledging(site)
@@ -52,6 +52,8 @@ def step(site: Site, move: str) -> None:
     liveness.note_meetings(site)
     if served and not writers and verb in moves.ASKS_THE_CLUSTER and not is_blind:
         raise Violation("2: the cluster has accepted the move, and serves no more")
+    if verb == "found-and-crash" and not writers:
+        raise Violation("5: a founder that has run from the start has no vote after the first write")
     if stuck:
         raise Violation(f"5: {' and '.join(each.machine.name for each in stuck)} elect no leader")
     if verb != "wipe" and (lost := (copies & site.acknowledged.keys()) - _kept(site)):

@@ -12,7 +12,7 @@ from raftkv.peers.belonging.types import Action, State, Superseded
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.membership import Membership
 from raftkv.protocol.cluster_ids import generation_of, share_origin
-from raftkv.raft import configuration_change
+from raftkv.raft import configuration_change, founders
 from raftkv.raft.configuration import Add, changed
 from tests.explorer import process
 from tests.explorer.site import Site
@@ -77,6 +77,12 @@ _LATER_ID_WINS = _NO_SUCCESSOR, _NO_INCUMBENT, (ClusterIdentity, "_check_rival",
 FORMER_RULES = {
     "no-successor": Rule((_NO_SUCCESSOR,), 1, ("etcd", "forced", 1), ("start",)),
     "new-cluster-always-begins": Rule((_NO_INCUMBENT,), 1, ("etcd", "running", 1), ("force",)),
+    "first-write-before-votes": Rule(
+        ((founders, "note_reply", _nothing), (founders, "are_awaited", _nothing)),
+        5,
+        ("node", "new", 1),
+        ("found-and-crash",),
+    ),
     "later-id-stops-a-majority": Rule(_LATER_ID_WINS, 5, ("node-tls", "running", 1), ("restore-alone",)),
     "clock-orders-restores": Rule(_LATER_ID_WINS, 5, ("node", "restored-twice", 1), ("start",)),
     "flag-forces-again": Rule(

@@ -2,6 +2,7 @@
 
 So such members start, keep running and elect a leader. These are the exceptions, as in docs/lost-majority.md:
 
+* A directory is intact only once it has its vote. A founder that has run from the start has it at the first write.
 * A forced or restored member does not begin while a cluster of the same origin runs.
 * A member that has known no leader since its start gives way to a later cluster that serves, unless the two have
   served side by side.

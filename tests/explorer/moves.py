@@ -25,6 +25,10 @@ def possible(site: Site, cuts_links: bool = False) -> Iterator[str]:
     yield from (f"start {' '.join(names)}" for names in together if names)
     if len(site.running) > 1:
         yield f"stop {' '.join(process.machine.name for process in site.running)}"
+    if not (site.cut or site.backup) and not any(
+        machine.directory or machine.is_existing for machine in site.machines[:FOUNDERS]
+    ):
+        yield "found-and-crash a b c"
     if site.cut:
         yield "heal"
     if site.restored_id:
@@ -70,6 +74,10 @@ def make(site: Site, move: str) -> None:
     machines = [site[name] for name in names]
     if verb == "heal":
         site.cut.clear()
+    elif verb == "found-and-crash":
+        site.first_write = Response()
+        for machine in machines:
+            site.start(machine)
     elif verb == "new-restore":
         site.restored_id = b""
     elif verb == "cut":

@@ -17,8 +17,8 @@ from raftkv.peers.belonging.types import REMOVED, CommandLine, Misplaced, NoLead
 from raftkv.protocol.cluster_ids import successor_id
 from raftkv.raft.configuration import encode_configuration
 from raftkv.raft.log import Diverged, InvariantBroken, configurations_of
-from raftkv.raft.types import Configuration, EntryKind, HardState
-from raftkv.replica.inputs import Input
+from raftkv.raft.types import Configuration, EntryKind, HardState, Proposal
+from raftkv.replica.inputs import Applied, Input, Write
 from raftkv.replica.saving import load_snapshot
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode, meta_of
@@ -29,6 +29,7 @@ from tests.explorer import liveness
 from tests.explorer.process import INTERVAL_S, Process
 from tests.simulation.world import Violation
 from tests.support.memory_storage import MemoryStorage
+from tests.support.raft_member import Response
 from tests.support.snapshots import BytesSource, file_with
 
 FOUNDERS = 3
@@ -134,6 +135,8 @@ class Site:
         """The origins of the clusters that have nothing to do with the operator's."""
         self.began_at: dict[bytes, float] = {}
         """Cluster -> when it was forced or restored, by the true time."""
+        self.first_write: Response | None = None
+        """If set, the first leader gets a write at once, and crashes when it has acknowledged it."""
         self.last_id = size
         self._queue: deque[tuple[Process, tuple[Input, ...]]] = deque()
 
@@ -201,12 +204,22 @@ class Site:
         except (InvariantBroken, Diverged) as error:
             raise Violation(f"4: {machine.name} stops, since its log does not fit its cluster's: {error}") from error
         else:
+            if self.first_write and isinstance(self.first_write.outcome, Applied):
+                self._crash(process)
             if process.raft.is_removal_committed:
                 machine.log.add(REMOVED)
                 machine.process = None if self.is_etcd else process
 
+    def _crash(self, leader: Process) -> None:
+        """Its messages that are on their way are lost."""
+        self.acknowledged[b"first"] = leader.machine.cluster
+        leader.machine.process = self.first_write = None
+        self._queue.clear()
+
     def on_founding(self, leader: Process) -> None:
         """No protocol helps if all founders are empty, and other members have the data: see the manual."""
+        if self.first_write:
+            self._queue.appendleft((leader, (Write(Proposal(EntryKind.TEXT, b"SET first v"), self.first_write),)))
         founders = [self.reach(leader.machine, address) for address in self.founders.values()]
         if all(each and (each is leader or not each.machine.cluster) for each in founders):
             return
