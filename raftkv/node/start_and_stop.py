@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.config import NodeConfig
+from raftkv.peers.belonging.succession import TIMEOUTS_IN_DOUBT
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.registry import PeerRegistry
 from raftkv.raft.core import Raft
@@ -50,7 +51,7 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
 
 def await_check(raft: Raft, config: NodeConfig, server: Server) -> None:
     """For the only voter: if it was forced or restored, it is not ready until it has asked its former peers."""
-    deadline = time.monotonic() + 2 * config.peer_timeout
+    deadline = time.monotonic() + TIMEOUTS_IN_DOUBT * config.peer_timeout
     while server.host.membership.former_peers and not raft.leader_id and time.monotonic() < deadline:
         if server.admission.state is State.STOPPING:
             return

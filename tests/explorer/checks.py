@@ -14,7 +14,7 @@ from itertools import permutations
 
 from raftkv.peers.belonging.types import REMOVED
 from raftkv.protocol.cluster_ids import origin_of
-from raftkv.raft.types import EntryKind, Proposal
+from raftkv.raft.types import EntryKind, Proposal, is_another_incarnation
 from raftkv.replica.inputs import Applied, Write
 from tests.explorer import liveness, moves
 from tests.explorer.process import Process
@@ -42,12 +42,7 @@ def step(site: Site, move: str) -> None:
         if origin_of(one.machine.cluster) == origin_of(other.machine.cluster) and _reaches(site, one, other):
             if not one.cluster.errors:
                 raise Violation(f"1: {one.machine.name} does not report the cluster of {other.machine.name}")
-            if (
-                (other in before.values() or (other.machine.cluster in before and _knows_all(one, other)))
-                and other.machine.cluster not in met
-                and one.machine.cluster not in before
-                and _has_to_give_way(site, one, other, established)
-            ):
+            if not (other.machine.cluster in met or _may_serve_beside(site, one, other, before, established)):
                 raise Violation(f"1: both {one.machine.name} and {other.machine.name} acknowledge writes")
     liveness.note_meetings(site)
     if served and not writers and verb in moves.ASKS_THE_CLUSTER and not is_blind:
@@ -76,19 +71,25 @@ def _await_service(site: Site) -> list[Process]:
     return majority
 
 
-def _knows_all(one: Process, other: Process) -> bool:
-    """During an election, a cluster shows that it runs only by the responses of a majority."""
-    return {*_voters(other)} <= {*_voters(one), *one.peers.membership.former_peers}
-
-
-def _has_to_give_way(site: Site, one: Process, other: Process, established: set[Process]) -> bool:
-    """For the leader of a cluster that has just begun to serve beside that of `other`. The `established` members have
-    known a leader before."""
-    ours = one.machine.cluster
+def _may_serve_beside(
+    site: Site, one: Process, other: Process, before: dict[bytes, Process], established: set[Process]
+) -> bool:
+    """The exceptions from check 1, for two leaders. Before the move, `before` were the clusters' leaders, and the
+    `established` members had known one."""
+    ours, theirs = one.machine.cluster, other.machine.cluster
+    if ours in before or not established.isdisjoint(_members(site, one)):
+        return True
     if ours in site.began_at and [*site.acknowledged.values()].count(ours) == 1:
-        return one.machine.address in _voters(other)
-    members = _members(site, one)
-    return ours not in site.began_at and established.isdisjoint(members)
+        is_copy = theirs not in site.began_at and one.machine.address not in _voters(other)
+        # During an election, a cluster shows that it runs only by the responses of a majority.
+        knows_all = {*_voters(other)} <= {*_voters(one), *one.peers.membership.former_peers}
+        return is_copy or not (knows_all or other in before.values())
+    voter = moves.id_at(one, other.machine)
+    has_run_there = ours not in site.began_at or is_another_incarnation(
+        one.raft.configuration.incarnation_of(voter), b""
+    )
+    is_earlier = site.began_at.get(ours, 0.0) < site.began_at.get(theirs, 0.0)
+    return not (is_earlier and has_run_there)
 
 
 def _await_election(site: Site) -> None:

@@ -72,7 +72,7 @@ def _force_if_alone(self, machine, peers):
 
 
 _NO_INCUMBENT = succession, "_find_incumbent", _nothing
-_NO_SUCCESSOR = succession, "_find_successor", _nothing
+_NO_SUCCESSOR = succession, "_find_successors", lambda *_: []
 _LATER_ID_WINS = _NO_SUCCESSOR, _NO_INCUMBENT, (ClusterIdentity, "_check_rival", _give_way_to_later_id)
 FORMER_RULES = {
     "no-successor": Rule((_NO_SUCCESSOR,), 1, ("etcd", "forced", 1), ("start",)),

@@ -71,7 +71,7 @@ class Process:
             self.raft.role.election_deadline = site.now
         self.peers = PeerRegistry(storage, self.raft, _NoSender, _ignore, is_placed=False)
         self._learn_cluster()
-        self.cluster = ClusterIdentity(storage, self.raft, self.peers, state, LISTEN_S, INTERVAL_S)
+        self.cluster = ClusterIdentity(storage, self.raft, self.peers, state, LISTEN_S, 2 * INTERVAL_S)
         self.poll_at = site.now + (0 if self.cluster.awaited_peers() else INTERVAL_S / 10)
         self._addresses: dict[int, str] = {}
         """With those of removed members, to which a leader still sends."""

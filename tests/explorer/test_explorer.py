@@ -209,3 +209,19 @@ def test_restored_member_that_is_put_back_to_an_older_copy_is_repaired():
     assert leader.raft.configuration.incarnation_of(machine.id) == machine.process.raft.incarnation
     assert machine.directory.writes() == leader.machine.directory.writes()
     assert not machine.log
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_old_members_that_boot_together_with_their_successor_give_way(program):
+    site = play(program, "stop a b c, force a, add d, start d, add e, start e, stop a d e, start a b c d e", size=5)
+    assert [each.machine.name for each in site.running] == ["a", "d", "e"]
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("move", ["force b", "restore-alone b"])
+def test_no_second_cluster_begins_beside_a_successor_that_has_grown(program, move):
+    assert not play(program, f"stop a b c, force a, add d, start d, {move}", size=4)["b"].process
+
+
+def test_successor_without_a_majority_only_delays_the_old_members():
+    assert leading(play("node", "stop a b c, force a, add d, start d, stop d, start b c", size=4)) in ("b", "c")

@@ -2,7 +2,7 @@
 
 A member with data asks its peers before it votes. Until its cluster has a leader, it gives way in two cases:
 
-* Its cluster is new, and a related one that counts on this member's address still runs.
+* Its cluster is new, and one of the same origin still runs in its place.
 * A forced or restored cluster serves in the place of one of its voters.
 
 Once it knows of a leader, nothing stops it: each cluster may have writes that the other lacks (rivals.py). No clock
@@ -11,8 +11,10 @@ orders the clusters. A cluster is the later one if it has taken over a machine t
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from enum import Enum
+from typing import Final
 
 from raftkv.peers.belonging.types import (
     Peers,
@@ -21,12 +23,15 @@ from raftkv.peers.belonging.types import (
 )
 from raftkv.peers.membership import Membership, entry_at, has_member
 from raftkv.protocol.addresses import canonical
-from raftkv.protocol.cluster_ids import is_derived, share_origin
+from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, origin_of, share_origin
 from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import Configuration, is_another_incarnation
 from raftkv.storage.interface import Identity
 from raftkv.wire import raft_pb2 as wire
 
+TIMEOUTS_IN_DOUBT: Final = 3
+"""How much longer a new cluster waits for silent peers, and an old one for the election of its successor. With the
+default timeout, this outlasts a dead first name server."""
 Responses = Mapping[str, wire.StatusReply]
 """Address -> the status from there."""
 
@@ -42,60 +47,66 @@ class Succession:
 
     def __init__(self, is_new: bool, timeout: float, now: float) -> None:
         """`is_new` is that of `is_new_cluster`. `timeout`: for how long silent peers hold up the member's vote."""
-        self._is_new = is_new
         self.phase = Phase.ASKING
+        self._is_new = is_new
         self._timeout = timeout
-        self._deadline = now + timeout
+        self._asks_since = now
         self._responses: dict[str, wire.StatusReply] = {}
-        self._failed: set[str] = set()
+        self._failures: Counter[str] = Counter()
         self._seen: set[str] = set()
 
     def awaits(self, address: str) -> bool:
-        return self.phase is Phase.ASKING and address not in self._responses and address not in self._failed
+        # The first call that fails after a contact may have begun before it.
+        has_failed = self._failures[address] >= (2 if self._seen else 1)
+        return self.phase is Phase.ASKING and address not in self._responses and not has_failed
 
     def take_contact(self, address: str, now: float) -> None:
         """A machine may boot before its network. So at the first contact with each peer, failed calls are repeated."""
         if address not in self._seen and self.phase is not Phase.ESTABLISHED:
             self._seen.add(address)
-            self._failed.clear()
-            self.phase, self._deadline = Phase.ASKING, now + self._timeout
+            self._failures.clear()
+            self.phase, self._asks_since = Phase.ASKING, now
 
     def take_status(self, address: str, status: wire.StatusReply | None, now: float) -> None:
         if status is None:
             self._responses.pop(address, None)
-            self._failed.add(address)
+            self._failures[address] += 1
         else:
             self._responses[address] = status
             self.take_contact(address, now)
 
     def decide(self, membership: Membership, has_leader: bool, now: float) -> None:
         """Go on to the next phase if it is due. Raises Superseded."""
-        ours, own = membership.cluster_id, membership.address_of(membership.me)
+        ours, me = membership.cluster_id, membership.me
         peers = [status for status in self._responses.values() if status.cluster_id == ours]
-        if has_leader or not ours or any(status.leader_id not in (0, membership.me) for status in peers):
+        if has_leader or not ours or any(status.leader_id not in (0, me) for status in peers):
             self.phase = Phase.ESTABLISHED
             return
-        former = membership.former_peers if self._is_new else ()
         # A copy may have run at a learner's address before that member was added.
-        voters = {
-            id: each for id, each in membership.addresses.items() if id not in {membership.me, *membership.learners}
-        }
-        if now < self._deadline and any(map(self.awaits, [*voters.values(), *former])):
-            return
-        self.phase = Phase.ELECTING
+        voters = {id: each for id, each in membership.addresses.items() if id not in {me, *membership.learners}}
         rivals = {*membership.rivals, *(rival for status in peers for rival in status.rivals)}
-        responses = {address: each for address, each in self._responses.items() if each.cluster_id not in rivals}
+        others = {
+            address: status
+            for address, status in self._responses.items()
+            if share_origin(ours, status.cluster_id) and status.cluster_id not in rivals
+        }
         if self._is_new:
-            address = _find_incumbent(
-                own, {at: each for at, each in responses.items() if share_origin(ours, each.cluster_id)}
-            )
+            address = _find_incumbent(membership.address_of(me), others)
             why = "which has the same origin and still runs, so this forced or restored member does not begin"
+            is_in_doubt = any(map(self.awaits, [*voters.values(), *membership.former_peers]))
         else:
-            address = _find_successor(ours, voters, membership.incarnations, responses)
+            successors = _find_successors(ours, voters, membership.incarnations, others)
+            address = next((each for each in successors if others[each].leader_id), "")
             why = "which force-new-cluster or a restore has made of the same data, and which serves in its place"
+            is_in_doubt = bool(successors)  # after a power cut, both clusters boot at the same time
+        waited = now - self._asks_since
+        if waited < self._timeout and any(map(self.awaits, voters.values())):
+            return
         if address:
-            theirs = responses[address].cluster_id
+            theirs = others[address].cluster_id
             raise Superseded(f"cluster {ours.hex()[:8]} gives way to cluster {theirs.hex()[:8]} at {address}, {why}")
+        if not is_in_doubt or waited >= TIMEOUTS_IN_DOUBT * self._timeout:
+            self.phase = Phase.ELECTING
 
 
 def is_new_cluster(stored: Identity, configuration: Configuration, voted_for: int) -> bool:
@@ -110,32 +121,45 @@ def has_begun(status: wire.StatusReply) -> bool:
 
 
 def _find_incumbent(own: str, responses: Responses) -> str:
-    """An address of a cluster that has or had a member at `own`, and has a leader or is about to elect one."""
+    """An address of a cluster that has a leader or is about to elect one, and that has a member at `own` or has been
+    forced or restored in the same place."""
     for address, status in responses.items():
         entry = entry_at(own, status)
-        counts_on_us = entry is not None or canonical(own) in map(canonical, status.former_peers)
+        is_successor = (
+            is_derived(status.cluster_id)
+            and not is_marked_as_copy(status.cluster_id)
+            and has_member(status, status.id, address)
+        )
         voters = [member.id for member in status.members if not member.is_learner]
         running = [
             each.id for each in responses.values() if each.cluster_id == status.cluster_id and each.last_log_index
         ]
-        if counts_on_us and (status.leader_id not in (0, entry and entry.id) or is_quorum(voters, running)):
+        if (entry is not None or is_successor) and (
+            status.leader_id not in (0, entry and entry.id) or is_quorum(voters, running)
+        ):
             return address
     return ""
 
 
-def _find_successor(
-    ours: bytes, voters: Mapping[int, str], incarnations: Mapping[int, bytes], responses: Responses
-) -> str:
-    """An address of a voter at which a later cluster serves. A founded cluster is the first one of its origin. Any
+def _find_successors(
+    ours: bytes, voters: Mapping[int, str], incarnations: Mapping[int, bytes], others: Responses
+) -> list[str]:
+    """The addresses of voters at which a later cluster has begun. A founded cluster is the first one of its origin. Any
     other is known to be earlier only if its voter has run there."""
+    found = []
     for voter, address in voters.items():
-        status = responses.get(address)
+        status = others.get(address)
+        is_earlier = not is_derived(ours) or is_another_incarnation(incarnations.get(voter, b""), b"")
         # A host name may lead to a copy that lives at another address.
-        if status is not None and status.leader_id and has_member(status, status.id, address):
-            is_earlier = not is_derived(ours) or is_another_incarnation(incarnations.get(voter, b""), b"")
-            if is_earlier and is_derived(status.cluster_id) and share_origin(ours, status.cluster_id):
-                return address
-    return ""
+        if (
+            status
+            and is_earlier
+            and is_derived(status.cluster_id)
+            and has_begun(status)
+            and has_member(status, status.id, address)
+        ):
+            found.append(address)
+    return found
 
 
 # ---- making a new cluster --------------------------------------------------------------------------------------------
@@ -144,16 +168,18 @@ def _find_successor(
 def check_force(stored: Identity, configuration: Configuration, peers: Peers) -> None:
     """Raise Stop if a new cluster of this member would be a second one. `Succession` would find that too, but only
     after the member's directory has been replaced."""
-    ours = stored.cluster_id
-    others = {id: address for id, address in configuration.addresses.items() if id != stored.member_id}
-    responses = peers.statuses(others.values()) if others else {}
-    if address := _find_successor(ours, others, configuration.incarnations, responses):
-        raise Stop(f"makes no new cluster: the member at {address} belongs to one that was made of the same data")
-    own_cluster = {
-        at: each for at, each in responses.items() if each.cluster_id == ours and each.id != stored.member_id
+    ours, own = stored.cluster_id, stored.own_address
+    others = former_peers(configuration, {stored.member_id: own}, stored.former_peers)
+    responses = {
+        address: status
+        for address, status in (peers.statuses(others) if others else {}).items()
+        if origin_of(status.cluster_id) == origin_of(ours) and canonical(address) != canonical(own)
     }
-    if address := _find_incumbent(stored.own_address, own_cluster):
+    if not (address := _find_incumbent(own, responses)):
+        return
+    if responses[address].cluster_id == ours:
         raise Stop(f"makes no new cluster: the present one has a majority without this member, as {address} reports")
+    raise Stop(f"makes no new cluster: the member at {address} belongs to one that was made of the same data")
 
 
 def is_copy(former: Configuration, members: Mapping[int, str]) -> bool:
