@@ -247,7 +247,7 @@ DURABILITY = [
             Patch(_LOG, "SegmentedLog._refuse_damage", "if not is_torn(", "if False and is_torn("),
         ),
         _RECOVERY,
-        (67,),
+        (11,),
     ),
     Mutant(
         "a batch that looks torn is cut off though a later one follows",

@@ -31,7 +31,7 @@ REPLICATION = [
         "a follower truncates without a conflict",
         (Patch(_LOG, "Log.merge", "not self.holds(entry.position) or", "True or"),),
         _TESTS,
-        (7,),
+        (2,),
     ),
     Mutant(
         "a known entry truncates the log",
@@ -66,7 +66,7 @@ REPLICATION = [
             ),
         ),
         _TESTS,
-        (3,),
+        (9,),
     ),
     Mutant(
         "the consistency check compares no terms",
@@ -167,7 +167,7 @@ REPLICATION = [
             ),
         ),
         ("tests/raft/tracker/test_progress.py",),
-        (69,),
+        (155,),
     ),
     Mutant(
         "a failed call does not free the requests in flight",
@@ -229,7 +229,7 @@ REPLICATION = [
         "half of an even number of voters is a quorum",
         (Patch(_QUORUM, "quorum_size", "len(voters) // 2 + 1", "(len(voters) + 1) // 2"),),
         ("tests/raft/tracker/test_quorum.py",),
-        (7,),
+        (2,),
     ),
     Mutant(
         "one voter less than a quorum commits an entry",

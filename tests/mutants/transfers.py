@@ -140,7 +140,7 @@ TRANSFERS = [
             ),
         ),
         _RULES,
-        (65,),
+        (35,),
     ),
     Mutant(
         "a voter leaves its leader for the transfer target of any leader",
