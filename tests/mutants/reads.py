@@ -44,7 +44,7 @@ READS = [
             ),
         ),
         ("tests/raft/test_dissertation_6_4.py",),
-        (3,),
+        (10,),
     ),
     Mutant(
         "a lease needs no commit in the leader's term",
