@@ -65,6 +65,12 @@ def client_surroundings(world: World) -> Iterator[None]:
         (raftkv.client.search, "avoid", lambda _: None),  # a simulated name has one address
         (raftkv.client.pipeline.driver, "_TICK_S", _WORKER_TICK_S),
         *((module, "Stream", SimulatedStream) for module in modules if hasattr(module, "Stream")),
+        # The real one has the host's name and the process id, whose lengths would change the sizes of entries.
+        *(
+            (module, "this_process", lambda: b"a simulated process")
+            for module in modules
+            if hasattr(module, "this_process")
+        ),
     ]
     with replaced(changes):
         yield
