@@ -20,14 +20,14 @@ from tests.support.long_tests import long_test
 Scenario = Callable[[FaultContext, Member, Member], None]
 
 PLANS = [
-    replace(plan, faults=frozenset({Fault.LAGGING_FOLLOWER}))
-    for plan in map(draw, range(1, 300))
+    replace(plan, faults=frozenset({Fault.LAGGING_FOLLOWER}), programs=())
+    for plan in map(draw, [*range(1, 300), 511])
     if plan.has(Fault.LAGGING_FOLLOWER) and len(plan.members) in (3, 5) and not plan.drift_violated
 ]
-"""Runs without other faults."""
+"""Runs without other faults, and without programs, which work only within `simulate`."""
 
 
-LATE: dict[Scenario, int] = {lagging_followers._the_leader_crashes: 26, lagging_followers._it_piles_up: 65}
+LATE: dict[Scenario, int] = {lagging_followers._the_leader_crashes: 26, lagging_followers._it_piles_up: 511}
 """The first seed in which a rare scenario gets to its end, to be tried first."""
 
 

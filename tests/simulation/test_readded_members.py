@@ -15,7 +15,7 @@ from tests.support.long_tests import long_test
 
 PLANS = [
     replace(plan, faults=frozenset({Fault.READDED_MEMBERS}))
-    for plan in map(draw, range(1, 80))
+    for plan in map(draw, [*range(1, 80), 222])
     if plan.has(Fault.READDED_MEMBERS) and not plan.drift_violated
 ]
 """Runs without other faults."""
