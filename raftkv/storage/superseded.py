@@ -25,8 +25,8 @@ class SupersededDirectory(StorageError):
             f"{directory}: {reason}",
             "its data are kept, and may have writes that the other cluster lacks; to join that cluster, move the "
             "directory aside, add this member if that cluster lacks it, and start it with --join (or "
-            "--initial-cluster-state=existing); to go on with this cluster instead, stop the other one "
-            f"for good, and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
+            "--initial-cluster-state=existing); to go on with this cluster instead, make sure that the other "
+            f"one is stopped for good, and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
         )
 
 
@@ -43,4 +43,6 @@ def refuse_superseded(directory: str, disk: Disk = OS_DISK) -> None:
         reason = read_file(disk, os.path.join(directory, SUPERSEDED)).decode(errors="replace")
     except (StorageError, OSError):
         return  # there is no such file, or opening the directory will report the error
-    raise SupersededDirectory(directory, " ".join(reason.split()))
+    raise SupersededDirectory(
+        directory, f"an earlier start has found this, which may have changed: {' '.join(reason.split())}"
+    )
