@@ -106,7 +106,7 @@ def build_node(
         undo.pop_all()
     if start.known is None and place.joined and place.founders is not None:
         storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
-    return node, listener, [*filter(None, [place.warning, start.ignored_force]), *storage.notes]
+    return node, listener, [*filter(None, [place.warning]), *storage.notes]
 
 
 @contextmanager

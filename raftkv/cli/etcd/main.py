@@ -68,7 +68,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         text = settings.in_etcds_terms(flags, error) if isinstance(error, ConfigError) else error
         print(f"{PROGRAM}: {text}", file=sys.stderr)
         return 1 if isinstance(error, Stop | StorageError | Failed) else 2
-    warnings = [*flags.warnings, *settings.without_effect(flags)]
+    warnings = [*flags.warnings, *filter(None, [ignored_force]), *settings.without_effect(flags)]
     asks_for_json = flags.is_set("log-format") or "RAFTKV_LOG_FORMAT" in os.environ
     program = node_program.NodeProgram(
         PROGRAM,
