@@ -101,7 +101,7 @@ def test_replaced_member_that_has_lost_its_directory_and_starts_first_is_repaire
     assert (three.status("c").id, three.status("c").keys) == (id, 1)
 
 
-def test_force_new_cluster_works_again_when_no_other_member_responds(three):
+def test_force_new_cluster_works_again_only_once_it_is_confirmed(three, tmp_path):
     for node in [three.start(name) for name in "abc"]:
         node.ready()
     three.kill_all()
@@ -112,5 +112,9 @@ def test_force_new_cluster_works_again_when_no_other_member_responds(three):
         three.start("b", "--initial-cluster-state=existing").ready()
         calls.KV.Put(key=b"k", value=b"v", timeout=60)
     three.kill_all()
+    three.start("a", "--force-new-cluster")
+    assert len(three.status("a").members) == 2
+    three.kill_all()
+    (tmp_path / "a.etcd/member/forced").unlink()
     three.start("a", "--force-new-cluster").ready()
     assert (len(three.status("a").members), three.status("a").keys) == (1, 1)
