@@ -56,6 +56,8 @@ class ControlStream:
         self._pinged_at: float | None = None
         """When the pending ping was sent."""
         self._pending = 0
+        self._denial = ""
+        """Why the peer has denied the last connection, if it has."""
 
     def ping(self, claim: wire.RequestVoteRequest) -> None:
         """Connect if necessary, and send a ping unless one is pending. `claim` describes this process."""
@@ -112,13 +114,15 @@ class ControlStream:
             self._connected()
 
     def _ended(self, status: RpcError) -> None:
+        denial = status.details if status.code is StatusCode.PERMISSION_DENIED else ""
         with self._lock:
+            is_denied, self._denial = denial not in ("", self._denial), denial
             if self._pinged_at is not None:
                 self._timeout.failed(self._clock() - self._pinged_at, self._clock())
             has_worked, has_lost_requests = self.is_connected, self._pending > 0
             self._is_open = self.is_connected = False
             self._pinged_at, self._pending = None, 0
         # A member that waits for its first leader sends only pings, and its log has to say why none gets through.
-        is_denied = status.code is StatusCode.PERMISSION_DENIED
+        # A repeated denial does not count: version 0.1.0 denies only pings, and each failure pauses the votes too.
         if has_worked or is_denied:
             self._broken(status, has_lost_requests or is_denied)
