@@ -2,7 +2,7 @@
 
 Elections are in raftkv/raft/elections.py, replication is in raftkv/raft/replication.py, and raftkv/node/node.py joins
 them with threads, the network and the disk. A program runs a node in its own process with `RaftNode`.
-docs/paper.md leads from each rule of the Raft paper to its function.
+docs/learning/paper.md leads from each rule of the Raft paper to its function.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Benchmarks. docs/performance.md has their commands and figures.
+"""Benchmarks. docs/operating/performance.md has their commands and figures.
 
 `scripts/bench.py`, raftkv beside etcd:
 

@@ -57,7 +57,7 @@ def _run_in_directory(options: argparse.Namespace) -> int:
 
 def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="bench.py", description="raftkv and etcd in turn under the same load; see docs/performance.md."
+        prog="bench.py", description="raftkv and etcd in turn under the same load; see docs/operating/performance.md."
     )
     add = parser.add_argument
     add("--quick", action="store_true", help="2 rounds of 2 s for each row, not 4 of 5 s; without mix and transaction")

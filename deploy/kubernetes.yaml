@@ -90,8 +90,8 @@ spec:
             - { name: grpc, containerPort: 2379 }
             - { name: monitoring, containerPort: 2381 }
           resources:
-            # By docs/sizing.md, a full node needs 1.5 times RAFTKV_MAX_STATE_BYTES, 576 MiB for the history and 100 MB
-            # for itself. Responses that clients do not read may take 1.1 GB more.
+            # By docs/operating/sizing.md, a full node needs 1.5 times RAFTKV_MAX_STATE_BYTES, 576 MiB for the history
+            # and 100 MB for itself. Responses that clients do not read may take 1.1 GB more.
             requests: { cpu: 500m, memory: 2304Mi }
             limits: { memory: 3584Mi }
           securityContext:

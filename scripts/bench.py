@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""raftkv and etcd under the same load: see benchmarks/cli.py, docs/performance.md, and --help."""
+"""raftkv and etcd under the same load: see benchmarks/cli.py, docs/operating/performance.md, and --help."""
 
 from __future__ import annotations
 

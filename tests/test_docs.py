@@ -22,7 +22,8 @@ from tests.support.long_tests import long_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
 from tests.support.settings import STEADY
 
-PAGES_WITH_EXAMPLES = [path for path in sorted((ROOT / "docs").glob("*.md")) if "\n>>> " in path.read_text("utf-8")]
+PAGES = sorted((ROOT / "docs").rglob("*.md"))
+PAGES_WITH_EXAMPLES = [path for path in PAGES if "\n>>> " in path.read_text("utf-8")]
 USERS = ("client.users", "root.users")
 """What the examples call the users of a cluster."""
 
@@ -53,14 +54,14 @@ def test_readme_example_prints_what_it_says(cluster, capsys):
 
 
 def test_embedded_node_of_the_first_page_prints_what_it_says(cluster, tmp_path):
-    example, _ = code_blocks(ROOT / "docs/getting-started.md", "python", cluster)
+    example, _ = code_blocks(ROOT / "docs/learning/getting-started.md", "python", cluster)
     done = run([sys.executable, "-W", "error", "-c", example], tmp_path, 60)
     assert (done.stdout, done.stderr) == ("b'blue'\n", "")
 
 
 @long_test  # needs grpcio-tools
 def test_stubs_that_protoc_generates_work_against_a_node(cluster, tmp_path):
-    page = ROOT / "docs/getting-started.md"
+    page = ROOT / "docs/learning/getting-started.md"
     [command] = re.findall(r"^python (-m grpc_tools.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
     shutil.copy(ROOT / "raft.proto", tmp_path)
     assert run([sys.executable, *command.split()], tmp_path, 60).status == 0
@@ -101,7 +102,7 @@ def test_every_public_method_has_an_example(kind, names):
 
 
 def test_reference_has_every_public_name_or_its_blocking_twin():
-    documented = re.findall(r"::: raftkv\.(\w+)", (ROOT / "docs/reference.md").read_text(encoding="utf-8"))
+    documented = re.findall(r"::: raftkv\.(\w+)", (ROOT / "docs/programming/reference.md").read_text(encoding="utf-8"))
     assert {name.removeprefix("Async") for name in raftkv.__all__} - set(documented) == {"__version__"}
 
 
@@ -134,7 +135,9 @@ def test_config_ini_gives_the_range_of_each_key(field):
 
 
 def test_example_of_a_settings_file_can_be_read(tmp_path):
-    examples = re.findall(r"```ini\n(.*?)```", (ROOT / "docs/settings.md").read_text(encoding="utf-8"), re.DOTALL)
+    examples = re.findall(
+        r"```ini\n(.*?)```", (ROOT / "docs/operating/settings.md").read_text(encoding="utf-8"), re.DOTALL
+    )
     file = tmp_path / "config.ini"
     assert examples
     for example in examples:
@@ -159,7 +162,9 @@ def strings_of_the_source() -> str:
 
 def test_messages_that_the_manual_explains_exist():
     source = strings_of_the_source()
-    quoted = messages("".join((ROOT / f"docs/{page}.md").read_text("utf-8") for page in ("troubleshooting", "members")))
+    quoted = messages(
+        "".join((ROOT / f"docs/operating/{page}.md").read_text("utf-8") for page in ("troubleshooting", "members"))
+    )
     assert len(quoted) > 20
     # An id, or what is left out, may be anything.
     assert [m for m in quoted if not all(part in source for part in re.split(r" ?\d+|\.\.\.", m))] == []
@@ -174,7 +179,7 @@ def anchors(path: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("path", sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", sorted([*ROOT.glob("*.md"), *PAGES]), ids=lambda path: path.name)
 def test_links_lead_to_headings_that_exist(path):
     links = re.findall(r"\]\(([\w./-]*)#([\w-]+)\)", path.read_text(encoding="utf-8"))
     missing = [
@@ -185,4 +190,4 @@ def test_links_lead_to_headings_that_exist(path):
 
 def test_index_names_every_page():
     text = (ROOT / "docs/README.md").read_text(encoding="utf-8")
-    assert [page.name for page in (ROOT / "docs").glob("*.md") if f"({page.name})" not in text] == ["README.md"]
+    assert [page.name for page in PAGES if f"({page.parent.name}/{page.name})" not in text] == ["README.md"]

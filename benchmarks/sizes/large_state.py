@@ -1,5 +1,5 @@
 """A large state is overwritten, an empty member catches up, and all is overwritten again. Does the memory stay within
-the formula of docs/sizing.md?
+the formula of docs/operating/sizing.md?
 
     python -m benchmarks.sizes.large_state [--megabytes 1500] [--value-bytes 100000] [--history-megabytes 537]
 """

@@ -1,1 +1,1 @@
-"""Adapters for frameworks (docs/frameworks.md). They use only the public client, and nothing else imports them."""
+"""Adapters for frameworks. They use only the public client, and nothing else imports them."""

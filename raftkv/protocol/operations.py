@@ -7,8 +7,8 @@ Writes travel as a batch. The client library encodes it, the leader checks it an
 member decodes it when it applies the entry. The format is the project's own, so that all members decode the same
 operations, whatever versions of libraries they run. Only the values of `Code.REQUEST` are protobuf messages.
 
-docs/formats.md has the format. The headers of all operations are together, so the leader can check a batch without
-reading the data.
+docs/maintaining/formats.md has the format. The headers of all operations are together, so the leader can check a batch
+without reading the data.
 """
 
 from __future__ import annotations

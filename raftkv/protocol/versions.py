@@ -19,7 +19,7 @@ from raftkv.protocol.operations import OPERATIONS
 from raftkv.version import __version__
 
 PREVIOUS_RELEASE: Final = "0.1.0 (9add7d6282dd)"
-"""Three releases call themselves 0.1.0, so the commit is part of this one's name (docs/upgrading.md)."""
+"""Three releases call themselves 0.1.0, so the commit is part of this one's name (docs/operating/upgrading.md)."""
 OLDEST_VERSION: Final = 6
 LEARNERS_VERSION: Final = 7
 QUEUES_VERSION: Final = 8

@@ -8,7 +8,7 @@ joined, it is empty.
 A change adds or removes at most one voter. So every quorum of a configuration shares a voter with every quorum of the
 next one.
 
-docs/formats.md has the encoded form, which is the same in the log, in messages and in snapshots.
+docs/maintaining/formats.md has the encoded form, which is the same in the log, in messages and in snapshots.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Encodes and decodes the history and the leases in a snapshot. docs/formats.md has the format.
+"""Encodes and decodes the history and the leases in a snapshot. docs/maintaining/formats.md has the format.
 
 A record is a value with its revisions and its lease. In memory, the same record can be a key's current record and also
 appear in changes of this key. The file holds such a record only once. Elsewhere, the mark _SHARED replaces the record's

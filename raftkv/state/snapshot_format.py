@@ -1,4 +1,4 @@
-"""Encodes and decodes snapshots, the whole state of the state machine. docs/formats.md has the format.
+"""Encodes and decodes snapshots, the whole state of the state machine. docs/maintaining/formats.md has the format.
 
 A member writes the lowest format that can hold the state, so that its format does not change without need. Format 1 has
 no HISTORY and LEASES frames, format 2 no AUTH frame, and format 3 no times of leases.

@@ -2,7 +2,7 @@
 
 Each is replaced as a whole (`disk.replace_file`). So a crash or a full disk never leaves half a file, nor a new term
 with an old vote. A damaged file is never guessed at: the member could vote twice. Both files are text;
-docs/formats.md has the format.
+docs/maintaining/formats.md has the format.
 
 `metadata` also names the snapshot and the segments that a restart loads. So a new snapshot becomes valid, and the files
 that it replaces become obsolete, at the moment when this file is replaced.

@@ -1,4 +1,4 @@
-"""Encodes and decodes the log's segments. docs/formats.md has the format.
+"""Encodes and decodes the log's segments. docs/maintaining/formats.md has the format.
 
 After its header, a segment consists of frames. Each frame holds a batch: the entries of one call of `persist`. Batches
 are numbered through the whole log, so a missing one is noticed. The checksum of a frame's header also covers the place

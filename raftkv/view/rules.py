@@ -1,6 +1,6 @@
 """The rules of the Raft paper that the web page and the playground's lessons quote.
 
-docs/paper.md has all rules, with the functions that implement them and the tests that prove them.
+docs/learning/paper.md has all rules, with the functions that implement them and the tests that prove them.
 """
 
 from __future__ import annotations

@@ -133,7 +133,7 @@ class RaftNodeServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ServeClient(self, request, context):
-        """For clients. Programs may use only `request`, and the first three fields of the reply.
+        """For clients. A program with its own stubs sets `request`, and reads the first four fields of the reply.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

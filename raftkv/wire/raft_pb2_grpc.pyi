@@ -39,7 +39,7 @@ class RaftNodeStub:
         raftkv.wire.raft_pb2.ServeClientRequest,
         raftkv.wire.raft_pb2.ServeClientReply,
     ]
-    """For clients. Programs may use only `request`, and the first three fields of the reply."""
+    """For clients. A program with its own stubs sets `request`, and reads the first four fields of the reply."""
 
     ServeClientStream: grpc.StreamStreamMultiCallable[
         raftkv.wire.raft_pb2.ClientRequest,
@@ -148,7 +148,7 @@ class RaftNodeAsyncStub:
         raftkv.wire.raft_pb2.ServeClientRequest,
         raftkv.wire.raft_pb2.ServeClientReply,
     ]
-    """For clients. Programs may use only `request`, and the first three fields of the reply."""
+    """For clients. A program with its own stubs sets `request`, and reads the first four fields of the reply."""
 
     ServeClientStream: grpc.aio.StreamStreamMultiCallable[
         raftkv.wire.raft_pb2.ClientRequest,
@@ -263,7 +263,7 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         request: raftkv.wire.raft_pb2.ServeClientRequest,
         context: _ServicerContext,
     ) -> typing.Union[raftkv.wire.raft_pb2.ServeClientReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.ServeClientReply]]:
-        """For clients. Programs may use only `request`, and the first three fields of the reply."""
+        """For clients. A program with its own stubs sets `request`, and reads the first four fields of the reply."""
 
     @abc.abstractmethod
     def ServeClientStream(

@@ -36,7 +36,7 @@ from tests.support.fake_host import FakeHost
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
-MANUAL = Path(__file__).parents[2] / "docs" / "member-states.md"
+MANUAL = Path(__file__).parents[2] / "docs/operating/member-states.md"
 ERRORS = {
     "not caught up": failures.NOT_CAUGHT_UP,
     "learner": failures.NOT_FOR_LEARNERS,

@@ -1,4 +1,4 @@
-"""The programs of docs/frameworks.md, run with the commands on that page; and what the adapters may import."""
+"""The programs of the frameworks' pages, run with the commands shown there; and what the adapters may import."""
 
 import re
 import shlex
@@ -12,15 +12,21 @@ from tests.support.pages import write_programs
 from tests.support.processes import ROOT, wait_until
 from tests.test_imports import MODULES, folder_of, imported_names
 
-PAGE = ROOT / "docs/frameworks.md"
-_, CELERY, DELAY, DJANGO, ENQUEUE = "".join(
-    re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.M | re.S)
-).splitlines()
+PAGES = {name: ROOT / f"docs/programming/{name}.md" for name in ("celery", "django", "rate-limits")}
+
+
+def first_commands(page):
+    return re.search(r"^```sh\n(.*?)^```", PAGES[page].read_text(), re.M | re.S)[1].splitlines()
+
+
+CELERY, DELAY = first_commands("celery")
+DJANGO, ENQUEUE = first_commands("django")
 
 
 @pytest.fixture
 def command(start, tmp_path):
-    write_programs(PAGE, tmp_path)
+    for page in PAGES.values():
+        write_programs(page, tmp_path)
     if django.VERSION < (6,):
         (tmp_path / "mails.py").write_text((tmp_path / "mails.py").read_text().replace("django.tasks", "django_tasks"))
     return lambda line: start(*shlex.split(re.sub("^celery", "python -m celery", line))[1:])

@@ -1,4 +1,4 @@
-"""The commands of docs/coming-from-etcd.md take a key from etcd to three members, add a fourth, and go back."""
+"""The commands of "Coming from etcd" take a key from etcd to three members, add a fourth, and go back."""
 
 import re
 import shutil
@@ -18,7 +18,7 @@ from tests.support.processes import ROOT, free_addresses, wait_until
 @slow_test
 @pytest.mark.skipif(ETCD is None or shutil.which("etcdctl") is None, reason="etcd is not installed")
 def test_commands_move_the_data_in_and_out(tmp_path):
-    page = (ROOT / "docs/coming-from-etcd.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operating/coming-from-etcd.md").read_text(encoding="utf-8")
     if shutil.which("etcdutl") is None:
         page = page.replace("etcdutl", "etcdctl")
     save, variables, restore, link, start, check, add, leave = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)

@@ -1,4 +1,4 @@
-"""etcd's clients behind Traefik, with TLS on both of its sides and the configuration that docs/tls.md shows."""
+"""etcd's clients behind Traefik, with TLS on both of its sides and the configuration of docs/operating/tls.md."""
 
 import json
 import os
@@ -29,7 +29,9 @@ def proxy(tmp_path):
         cluster.ca = inner.ca
         cluster.start()
         cluster.leader()
-        routes = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (ROOT / "docs/tls.md").read_text(), re.DOTALL)[1])
+        routes = yaml.safe_load(
+            re.search(r"```yaml\n(.*?)```", (ROOT / "docs/operating/tls.md").read_text(), re.DOTALL)[1]
+        )
         routes["http"]["services"]["kv"]["loadBalancer"]["servers"] = [
             {"url": f"https://{a}"} for a in cluster.addresses
         ]

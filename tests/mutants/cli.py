@@ -39,7 +39,7 @@ _RECORDS: Final = ROOT / ".mutants_cache"
 def main(arguments: Sequence[str] | None = None) -> int:
     """The program. Gives back the exit status."""
     parser = argparse.ArgumentParser(
-        prog="mutants.py", description="Do the tests notice known bugs? docs/testing.md says more."
+        prog="mutants.py", description="Do the tests notice known bugs? docs/maintaining/testing.md says more."
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="a mutant's name, its beginning, or a pattern with *")
     parser.add_argument(

@@ -429,7 +429,9 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
         "--sick", action="store_true", help="after the faults, a leader gets slowly worse; checks speed"
     )
     parser.add_argument("--users", action="store_true", help="with users, and callers without rights as the load")
-    parser.add_argument("--service", action="store_true", help="the service of docs/workers.md, and long outages")
+    parser.add_argument(
+        "--service", action="store_true", help="the service of docs/programming/workers.md, and long outages"
+    )
     parser.add_argument("--out", type=Path, help="a new directory for what is kept (default: a temporary one)")
     parser.add_argument(
         "--network",

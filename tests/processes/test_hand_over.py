@@ -17,7 +17,7 @@ from tests.support.rolling import Writers, restart_each
 from tests.support.settings import STEADY
 
 GAP_SECONDS = 0.4
-"""Shorter than an election without a transfer. docs/performance.md has the figure for an idle machine."""
+"""Shorter than an election without a transfer. docs/operating/performance.md has the figure for an idle machine."""
 
 
 @long_test

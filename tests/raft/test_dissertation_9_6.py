@@ -197,7 +197,7 @@ def test_partitioned_member_does_not_increment_its_term() -> None:
     assert cluster.serving() is leader
 
 
-# ---- two pre-candidates (docs/divergences.md) ----------------------------------------------------------------------
+# ---- two pre-candidates (docs/maintaining/divergences.md) ------------------------------------------------------------
 
 
 def test_pre_candidate_with_the_lower_id_gives_way() -> None:
@@ -245,7 +245,7 @@ def test_pre_candidate_that_gives_way_waits_for_an_election_timeout() -> None:
     assert lone.role == "pre-candidate"
 
 
-# ---- early elections (docs/divergences.md) -------------------------------------------------------------------------
+# ---- early elections (docs/maintaining/divergences.md) ---------------------------------------------------------------
 
 
 def following(terms: Sequence[int], me: int = 1, size: int = 3) -> LoneMember:

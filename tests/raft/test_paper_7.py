@@ -67,7 +67,7 @@ def test_leader_appends_after_its_snapshot() -> None:
 
 
 def test_log_time_continues_from_the_snapshot() -> None:
-    """Not in the paper: sessions expire by log time, so it must never decrease (docs/divergences.md)."""
+    """Not in the paper: sessions expire by log time, so it must never decrease (docs/maintaining/divergences.md)."""
     lone = LoneMember(term=1)
     lone.step(lone.append(2), lone.install(2, lone.snapshot(5, 1, time_ms=7_000)))
 

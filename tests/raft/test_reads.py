@@ -224,7 +224,7 @@ def test_key_is_read_under_a_lease_without_the_lock() -> None:
 
 
 def test_keys_read_without_the_lock_are_not_read_atomically() -> None:
-    """Other threads may apply an entry between two of the keys (docs/divergences.md)."""
+    """Other threads may apply an entry between two of the keys (docs/maintaining/divergences.md)."""
     cluster, leader = leader_with_lease()
     cluster.batch(leader.id, *(Operation(Code.SET, key, b"old") for key in (b"a", b"b")))
     cluster.run(0.2)

@@ -1,5 +1,5 @@
-"""Hints that the leader's process has ended (docs/divergences.md). They shorten the time without a leader, and must not
-depose a working one."""
+"""Hints that the leader's process has ended (docs/maintaining/divergences.md). They shorten the time without a leader,
+and must not depose a working one."""
 
 from __future__ import annotations
 

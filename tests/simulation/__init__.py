@@ -1,2 +1,2 @@
-"""The simulator: a whole cluster, its clients, networks, disks and clocks in one thread. docs/testing.md introduces
-it."""
+"""The simulator: a whole cluster, its clients, networks, disks and clocks in one thread. docs/maintaining/testing.md
+introduces it."""

@@ -50,7 +50,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="simulate.py", description="Deterministic simulation of whole clusters; docs/testing.md says more."
+        prog="simulate.py",
+        description="Deterministic simulation of whole clusters; docs/maintaining/testing.md says more.",
     )
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--seed", type=int, metavar="N", help="run this one and print its trace")

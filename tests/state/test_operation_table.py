@@ -121,16 +121,20 @@ def test_value_at_the_end_of_a_command_may_have_blanks_as_in_a_dump(code):
 def test_method_and_command_are_documented(code):
     functions = inspect.getmembers(AsyncClient, inspect.iscoroutinefunction)
     methods = [name for name, function in functions if f"Code.{code.name}," in inspect.getsource(function)]
-    library, client = ((ROOT / f"docs/{page}.md").read_text() for page in ("client-library", "interactive-client"))
-    assert any(re.search(rf"(`|client\.){name}\b", library) for name in methods), "add it to docs/client-library.md"
-    assert re.search(rf"`{command_line(code)[0]}\b", client), "add it to docs/interactive-client.md"
+    library, client = (
+        (ROOT / f"docs/programming/{page}.md").read_text() for page in ("client-library", "interactive-client")
+    )
+    assert any(re.search(rf"(`|client\.){name}\b", library) for name in methods), (
+        "add it to docs/programming/client-library.md"
+    )
+    assert re.search(rf"`{command_line(code)[0]}\b", client), "add it to docs/programming/interactive-client.md"
 
 
 @each_code
 def test_code_is_documented(code):
-    table = (ROOT / "docs/formats.md").read_text().partition("| code | operation |")[2].partition("\n\n")[0]
+    table = (ROOT / "docs/maintaining/formats.md").read_text().partition("| code | operation |")[2].partition("\n\n")[0]
     documented = re.findall(r"\d+", " ".join(re.findall(r"^\| ([\d, ]+) \|", table, re.MULTILINE)))
-    assert str(int(code)) in documented, "add it to the table of codes in docs/formats.md"
+    assert str(int(code)) in documented, "add it to the table of codes in docs/maintaining/formats.md"
 
 
 # ---- the version gate ------------------------------------------------------------------------------------------------

@@ -225,7 +225,7 @@ def test_clusters_can_be_used_with_unittest_and_asyncio(output):
 
 @slow_test
 def test_examples_of_the_manual_pass(project):
-    page = (ROOT / "docs/testing-your-program.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/programming/testing-your-program.md").read_text(encoding="utf-8")
     assert [
         key for key, value in SETTINGS.items() if not re.search(f"`{key}` of {value} s", " ".join(page.split()))
     ] == []

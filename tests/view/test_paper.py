@@ -1,4 +1,4 @@
-"""docs/paper.md names functions and tests that exist, and the web page quotes its rules."""
+"""docs/learning/paper.md names functions and tests that exist, and the web page quotes its rules."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftkv.view.rules import RULES
 from tests.support.processes import ROOT
 
 ROWS = re.findall(
-    r"(?m)^\| \*\*(.*)\*\* \((.*?)\) \| (.*) \| (.*) \| (.*) \|$", (ROOT / "docs/paper.md").read_text("utf-8")
+    r"(?m)^\| \*\*(.*)\*\* \((.*?)\) \| (.*) \| (.*) \| (.*) \|$", (ROOT / "docs/learning/paper.md").read_text("utf-8")
 )
 """Name, section, text, links to code and links to tests of each rule."""
 
@@ -28,10 +28,10 @@ def names_in(file: str) -> set[str]:
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row[0])
 def test_functions_and_tests_of_a_rule_exist(row: tuple[str, ...]) -> None:
-    functions = re.findall(r"\[`(.*?)`\]\(\.\./(.*?)\)", row[3])
+    functions = re.findall(r"\[`(.*?)`\]\(\.\./\.\./(.*?)\)", row[3])
     assert 0 < len(functions) == row[3].count("](")
     assert [(function, code_of(function)["file"]) for function, _ in functions] == functions
-    files = re.findall(r'\(\.\./tests/(\S+) "(.+?)"\)', row[4])
+    files = re.findall(r'\(\.\./\.\./tests/(\S+) "(.+?)"\)', row[4])
     assert 0 < len(files) == row[4].count("](")
     assert [test for file, tests in files for test in tests.split() if test not in names_in(file)] == []
 

@@ -1,4 +1,4 @@
-"""Encodes users and roles for a snapshot, as JSON. docs/formats.md has the format."""
+"""Encodes users and roles for a snapshot, as JSON. docs/maintaining/formats.md has the format."""
 
 from __future__ import annotations
 

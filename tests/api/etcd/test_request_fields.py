@@ -142,7 +142,7 @@ WITHOUT_EFFECT = {
     *("MemberAdd isLearner", "Compact physical"),
     *("Proclaim leader.name", "Resign leader.name", "Resign leader.lease"),
 }
-"""docs/etcd.md has to say why."""
+"""docs/programming/etcd.md has to say why."""
 
 
 # ---- which fields there are ------------------------------------------------------------------------------------------
@@ -186,7 +186,7 @@ def test_each_field_has_a_case():
 
 
 def test_fields_without_an_effect_are_documented():
-    manual = (Path(__file__).parents[3] / "docs/etcd.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[3] / "docs/programming/etcd.md").read_text(encoding="utf-8")
     assert [name for name in WITHOUT_EFFECT if "`{1}` of {0}".format(*name.split()) not in manual] == []
 
 

@@ -7,7 +7,7 @@ from tests.support.processes import ROOT
 
 
 def test_examples_in_the_manual_print_the_output_shown_there(run, capfd):
-    text = (ROOT / "docs/interactive-client.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/programming/interactive-client.md").read_text(encoding="utf-8")
     examples = re.findall(r"^\$ raftkv 127.0.0.1:50051 (.*)\n((?:(?!\$|```).*\n)*)", text, re.MULTILINE)
     assert len(examples) > 5
     for command, shown in examples:

@@ -432,7 +432,7 @@ def test_manual_has_the_names_of_all_findings():
     sources = [path.read_text() for path in (root / "raftkv/doctor").glob("*_checks.py")]
     names = set(re.findall(r'(?:CRITICAL|WARNING|NOTICE|level|1 else CRITICAL),\s+"([a-z_]+)"', "".join(sources)))
     assert len(names) > 20
-    manual = (root / "docs/monitoring.md").read_text()
+    manual = (root / "docs/operating/monitoring.md").read_text()
     assert {name for name in names if f"`{name}`" not in manual} == set()
 
 

@@ -406,7 +406,7 @@ def test_all_flags_of_the_installed_etcd_are_known():
 
 
 def test_flags_that_the_manual_describes_exist():
-    section = (ROOT / "docs/coming-from-etcd.md").read_text(encoding="utf-8").partition("## Flags\n")[2]
+    section = (ROOT / "docs/operating/coming-from-etcd.md").read_text(encoding="utf-8").partition("## Flags\n")[2]
     names = re.findall(r"`--([\w-]+)", section)
     assert len(names) > 10
     assert [name for name in names if name not in ROWS] == []

@@ -128,7 +128,7 @@ def test_manual_lists_exactly_the_absent_metrics(clusters):
         pages = "".join(member.page() for member in clusters[program])
         return {re.sub("_(bucket|sum|count)$", "", name) for name in re.findall(r"(?m)^# TYPE (\S+)", pages)}
 
-    section = (ROOT / "docs/etcd.md").read_text().partition("## Metrics\n")[2].partition("\n## ")[0]
+    section = (ROOT / "docs/programming/etcd.md").read_text().partition("## Metrics\n")[2].partition("\n## ")[0]
     listed = re.findall(r"`([\w*]+)`", " ".join(re.findall(r"(?m)^\|([^|]*)", section)))
     ours, theirs = names("raftkv"), names("etcd")
     assert {name for name in theirs | ours if any(fnmatchcase(name, each) for each in listed)} == theirs - ours

@@ -1,4 +1,4 @@
-"""The programs of docs/web-servers.md, run with the commands on that page."""
+"""The programs of docs/programming/web-servers.md, run with the commands on that page."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from tests.support.long_tests import long_test, slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, wait_until
 
-PAGE = (ROOT / "docs/web-servers.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/programming/web-servers.md").read_text(encoding="utf-8")
 COMMANDS = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)).splitlines()
 QUICK = "gunicorn --workers 2 --worker-class gevent --preload 'flask_app:create_app()'", "python workers.py fork"
 
@@ -31,7 +31,7 @@ def commands(*programs):
 @pytest.fixture
 def place(tmp_path, addresses):
     """The arguments of a process that finds the page's programs and the cluster."""
-    write_programs(ROOT / "docs/web-servers.md", tmp_path)
+    write_programs(ROOT / "docs/programming/web-servers.md", tmp_path)
     return {"cwd": tmp_path, "env": environment(tmp_path, addresses)}
 
 

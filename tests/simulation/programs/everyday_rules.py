@@ -27,7 +27,7 @@ SEMAPHORE, PERMITS = REWRITTEN + b"semaphore", 2
 COUNTER, PROLONGED, EXPIRING = REWRITTEN + b"counter", REWRITTEN + b"prolonged", b"expiring/"
 """Keys that always have a time to live. The values under EXPIRING begin with it, and with the time of the call."""
 _USUALLY_LATE_S, _GRACE_S = 1.0, 1.0
-"""As docs/locks.md says under "How long a lease lasts"."""
+"""As docs/programming/locks.md says under "How long a lease lasts"."""
 
 
 @dataclass
