@@ -61,6 +61,10 @@ MESSAGES: Final[dict[RequestKind, tuple[type[Message], type[Message]]]] = {
 """Kind -> the types of the request and of the response."""
 AUTH_CHANGES: Final = frozenset(kind for kind in RequestKind if kind.name.startswith(("AUTH_", "USER_", "ROLE_")))
 LEASE_ID: Final = struct.Struct("<q")
+MAX_RENEWALS: Final = 500
+"""The most leases that one call of RenewLeases, and one entry of the log, renews."""
+NOT_RENEWED: Final = -1
+"""In place of a time to live: the lease may exist, but its renewal was refused."""
 ENDS_WITH_KEYS: Final = b"ends with its keys"
 """Stored beside a grant whose lease is to end when it loses its last key."""
 

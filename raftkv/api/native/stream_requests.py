@@ -69,10 +69,11 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "LeaseTimeToLive": (rpc.LeaseTimeToLiveRequest, lambda server: server.leases.time_to_live),
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
     "Queues": (wire.QueuesRequest, lambda server: server.queues.count),
+    "RenewLeases": (wire.RenewLeasesRequest, lambda server: server.leases.renew_many),
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
 _UNKNOWN_CALL: Final = Empty, lambda server: lambda request, caller, reply: reply(UNKNOWN_METHOD)
-_CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "Wait")
+_CHANGES: Final = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "RenewLeases", "Wait")
 """The calls that change something. Their responses are short, and are sent even if the memory for responses is full: a
 refusal would wrongly say that nothing has been done."""
 

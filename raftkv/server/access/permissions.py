@@ -146,6 +146,8 @@ def permissions_of(request: Message) -> Iterator[Permission]:
                 yield ReadLease(request.ID)
         case rpc.LeaseGrantRequest() | rpc.LeaseLeasesRequest() | rpc.StatusRequest():
             pass
+        case wire.RenewLeasesRequest():
+            pass  # each lease is checked separately, so that a refusal of one does not cost the client the others
         case rpc.WatchCreateRequest():
             yield ReadKeys(request.key or b"\0", request.range_end)
         case locks.LockRequest() | elections.CampaignRequest():

@@ -11,18 +11,19 @@ from typing import Any, Final
 
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_PROCESS_BYTES, MAX_TTL_S, encode_operations
-from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
+from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_RENEWALS, NOT_RENEWED, RequestKind, request_operation
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.errors import RpcError
 from raftkv.server import failures
 from raftkv.server.access.batches import with_digest
 from raftkv.server.access.callers import Caller, Callers
-from raftkv.server.access.permissions import permissions_of
+from raftkv.server.access.permissions import WriteLease, permissions_of
 from raftkv.server.backend import Backend
 from raftkv.server.kv import KV
 from raftkv.server.leader_link import LeaderLink
 from raftkv.server.leases.lessor import LeaseTable, Lessor
 from raftkv.server.leases.renewals import RenewalLog
+from raftkv.server.limits import invalid
 from raftkv.server.methods import Respond
 from raftkv.server.steps import Steps, run_steps, stepwise
 from raftkv.state.entries import proposal_of
@@ -31,6 +32,7 @@ from raftkv.state.etcd.requests import is_corrupt
 from raftkv.state.key_index import sorted_in_pieces
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import in_pieces
+from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _MAX_REVOKED: Final = 2000
@@ -97,6 +99,21 @@ class LeaseService:
             return failures.AUTH_ENABLED
         return rpc.LeaseKeepAliveResponse(header=self._backend.header(), ID=request.ID, TTL=ttl)
 
+    @stepwise
+    def renew_many(self, request: wire.RenewLeasesRequest, caller: Caller) -> Steps[object]:
+        """Only the leader serves this. The client counts each TTL from when it has sent the request."""
+        if len(request.ids) > MAX_RENEWALS:
+            raise invalid(f"a request renews at most {MAX_RENEWALS} leases")
+        ttls = {id: 0 for id in request.ids if not caller.denial([WriteLease(id)])}
+        found = yield partial(self._backend.read_as_leader, lambda machine: {id: machine.leases.get(id) for id in ttls})
+        caller.renewed()  # it raises if authentication has been enabled meanwhile
+        term = self._backend.host.term
+        if alive := {id: lease.ttl for id, lease in found.items() if lease and self.lessor.keep_alive(lease, term)}:
+            yield partial(self._renewals.record, [*alive], term)
+        self.renewed += len(alive)
+        ttls.update(alive)
+        return wire.RenewLeasesResponse(ttls=[ttls.get(id, NOT_RENEWED) for id in request.ids])
+
     def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller, respond: Respond) -> None:
         def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:
             response = rpc.LeaseLeasesResponse()
@@ -141,7 +158,7 @@ class LeaseService:
                 return NEEDS_LOGIN
             term = host.term
             if self.lessor.keep_alive(lease, term):
-                yield partial(self._renewals.record, id, term)
+                yield partial(self._renewals.record, [id], term)
                 if self.lessor.keep_alive(lease, term):  # again, since etcd's clients count the TTL from the response
                     self.renewed += 1
                     return lease.ttl

@@ -197,7 +197,8 @@ def test_method_that_only_streams_have_needs_rights(ask, method, message):
     assert ask("/RaftNode/ServeClientStream", request, "alice") == ""
 
 
-@pytest.mark.parametrize("method", sorted(CALLS.keys() - dict(ONLY_IN_STREAMS).keys()))
+# RenewLeases has no twin in etcd's API, and refuses single leases (tests/client/coordination/test_many_holders.py).
+@pytest.mark.parametrize("method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases"}))
 def test_method_has_the_same_permission_check_in_a_stream(ask, method):
     (path,) = [path for path in NEEDS if path.endswith(f"/{method}")]
     message = ALLOWED.get(path, rpc.StatusRequest())

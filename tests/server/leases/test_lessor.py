@@ -18,6 +18,7 @@ from raftkv.server.leases.service import NEEDS_LOGIN, LeaseService
 from raftkv.server.steps import run_steps
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2 import RenewLeasesRequest
 from tests.server.test_leader_link import Leader
 from tests.support.fake_host import UNCHECKED
 from tests.support.request_machine import Machine
@@ -239,6 +240,29 @@ def test_renewals_share_an_entry_and_are_acknowledged_once_it_is_committed(recor
     assert outcomes == []
     recording.work()
     assert (outcomes, recording.machine.applied_index) == ([TTL] * 3, before + 1)
+
+
+def renew_many(member, ids):
+    outcomes, caller = [], Callers(member.machine, str).this_member()
+    member.leases.renew_many(RenewLeasesRequest(ids=ids), caller, outcomes.append)
+    return outcomes
+
+
+def test_one_request_renews_many_leases_once_it_is_committed(recording):
+    recording.pass_time(TTL - 1)
+    outcomes = renew_many(recording, [LEASE + 1, LEASE, 0, LEASE])
+    recording.work(commits=False)
+    assert outcomes == []
+    recording.work()
+    assert [each.ttls for each in outcomes] == [[0, TTL, 0, TTL]]
+    recording.pass_time(3)
+    recording.change_leader()
+    assert_ends_after(recording, TTL - 3)
+
+
+def test_request_with_too_many_leases_is_refused(recording):
+    [refusal] = renew_many(recording, range(501))
+    assert "at most 500 leases" in refusal.details
 
 
 def test_time_of_a_renewed_lease_counts_from_the_commit(recording):
