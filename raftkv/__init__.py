@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore
     from raftkv.client.errors import Compacted, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
     from raftkv.client.keys.entries import Entries, Entry
+    from raftkv.client.keys.space import Quota, Usage, UsagePart
     from raftkv.client.keys.transactions import Absent, Delete, Equals, Exists, Get, Outcome, Put, Unchanged
     from raftkv.client.keys.views import AsyncView, AsyncViewMirror, View, ViewMirror
     from raftkv.client.users import AsyncUsers, Permission, Users
@@ -78,8 +79,11 @@ __all__ = [
     "Put",
     "Queue",
     "QueueStats",
+    "Quota",
     "Semaphore",
     "Unchanged",
+    "Usage",
+    "UsagePart",
     "Users",
     "View",
     "ViewMirror",
@@ -100,6 +104,7 @@ _NAMES = {
     "coordination.queues": "AsyncJob AsyncQueue Job Queue QueueStats",
     "coordination.semaphores": "AsyncSemaphore Semaphore",
     "keys.entries": "Entries Entry",
+    "keys.space": "Quota Usage UsagePart",
     "keys.transactions": "Absent Delete Equals Exists Get Outcome Put Unchanged",
     "users": "AsyncUsers Permission Users",
     "keys.views": "AsyncView AsyncViewMirror View ViewMirror",

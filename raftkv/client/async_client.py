@@ -47,6 +47,7 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, W
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import read_at_one_revision
+from raftkv.client.keys.space import Quota, Usage, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
     HasId,
@@ -143,8 +144,16 @@ class AsyncClient(BaseClient):
         return int(await self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
 
     async def delete(self, key: str | bytes) -> bool:
-        """Delete the key. Returns whether it existed. `Delete(prefix=...)` in a `transaction` deletes several keys."""
+        """Delete the key. Returns whether it existed. `delete_prefix` deletes several keys."""
         return bool(await self._call(Code.DELETE, as_bytes("key", key)))
+
+    async def delete_prefix(self, prefix: str | bytes) -> int:
+        """Delete the keys that begin with `prefix`, and return their number. This works in small steps, each with the
+        client's timeout, so it delays no other client. Keys that are written meanwhile may stay. To delete a prefix
+        atomically, use `Delete(prefix=...)` in a `transaction`."""
+        if not (deleted := await self._run(delete_in_steps(self._store, as_bytes("prefix", prefix)))):
+            warn_if_pattern(prefix)
+        return deleted
 
     async def set_if_absent(self, key: str | bytes, value: str | bytes, ttl: Seconds | None = None) -> bool:
         """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
@@ -249,6 +258,8 @@ class AsyncClient(BaseClient):
         when: Condition | Iterable[Condition] = (),
         then: Operation | Iterable[Operation] = (),
         otherwise: Operation | Iterable[Operation] = (),
+        *,
+        reserve: bool = False,
     ) -> Outcome:
         """Check conditions and carry out operations atomically. If all conditions in `when` hold, the operations in
         `then` are carried out, and otherwise those in `otherwise`.
@@ -263,8 +274,12 @@ class AsyncClient(BaseClient):
         Conditions: `Equals`, `Exists`, `Absent`, `Unchanged`. Operations: `Put`, `Delete`, `Get`. All can be imported
         from `raftkv`. `when`, `then` and `otherwise` may each have as many items as the nodes' setting MAX_TXN_OPS
         allows, by default 128. Neither `then` nor `otherwise` may write a key twice.
+
+        With `reserve`, the puts may exceed MAX_STATE_BYTES and a quota by a bounded amount. This is for the writes with
+        which a worker finishes a job, so that a full store can drain.
         """
         request, timed = transaction_request(when, then, otherwise)
+        request.reserve = bool(reserve)
         return Outcome(request, await self._run(self._store.transact_with_ttls(request, timed)))
 
     async def update(self, key: str | bytes, change: Change) -> bytes | None:
@@ -446,6 +461,15 @@ class AsyncClient(BaseClient):
         finally:
             with suppress(Error):  # the lock is not held or is lost, or the client is closed
                 await self._run(lock.release())
+
+    async def usage(self, prefix: str | bytes = b"") -> Usage:
+        """Count the keys with this prefix and their bytes, in all and for each next part of the name, like `du`. Only
+        keys that the user may read count. The leader reads all keys for this, so the time grows with the store."""
+        return await self._run(read_usage(self._store, as_bytes("prefix", prefix)))
+
+    async def quotas(self) -> list[Quota]:
+        """The quotas of all prefixes that the user may read, sorted."""
+        return (await self._run(read_usage(self._store, b"", only_quotas=True))).quotas
 
     @property
     def users(self) -> AsyncUsers:

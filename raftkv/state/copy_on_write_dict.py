@@ -15,18 +15,19 @@ records, because a thread that reads without the replica's lock may still be loo
 from __future__ import annotations
 
 import sys
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain, filterfalse
 from typing import Final
 
-_PARTS: Final = 256
+PARTS: Final = 256
 """Twice as many or more would make each write 3% to 5% slower."""
 _SLOT_BITS: Final = 12
 SLOT_SHIFT: Final = sys.hash_info.width - _SLOT_BITS
 """`hash(key) >> SLOT_SHIFT` is the key's slot, from -2048 to 2047, since hashes are signed. A negative slot is a valid
 index too: it counts from the end of the list of 4096 slots. The lowest bits can't be used: a dict places its keys by
 them, so the keys of a part would collide."""
-_STARTS: Final = [round((2 ** (part / _PARTS) - 1) * 2**_SLOT_BITS) for part in range(_PARTS + 1)]
+_STARTS: Final = [round((2 ** (part / PARTS) - 1) * 2**_SLOT_BITS) for part in range(PARTS + 1)]
 """The first slot of each part, and the end of the last one. The parts have 11 to 22 slots."""
 _DELETED: Final = b""
 """The record of a deleted key in a dict on top."""
@@ -38,7 +39,7 @@ class ShardedDict:
     __slots__ = ("parts", "slots")
 
     def __init__(self, items: Iterable[tuple[bytes, bytes]] = ()) -> None:
-        self.parts: Final[list[dict[bytes, bytes]]] = [{} for _ in range(_PARTS)]
+        self.parts: Final[list[dict[bytes, bytes]]] = [{} for _ in range(PARTS)]
         self.slots: Final = _in_slots(self.parts)
         """Slot -> its part. Code that loops over many keys uses this directly: a key belongs to
         `slots[hash(key) >> SLOT_SHIFT]`."""
@@ -66,8 +67,13 @@ class ShardedDict:
             slots[hash(key) >> SLOT_SHIFT][key] = record
 
 
+def part_of(key: bytes) -> int:
+    """The number of the key's part in this process."""
+    return bisect_right(_STARTS, (hash(key) >> SLOT_SHIFT) % _STARTS[-1]) - 1
+
+
 def _in_slots(parts: list[dict[bytes, bytes]]) -> list[dict[bytes, bytes]]:
-    return [parts[n] for n in range(_PARTS) for _ in range(_STARTS[n], _STARTS[n + 1])]
+    return [parts[n] for n in range(PARTS) for _ in range(_STARTS[n], _STARTS[n + 1])]
 
 
 class CopyOnWriteDict:
@@ -88,7 +94,7 @@ class CopyOnWriteDict:
         self._unmerged: list[bytes] = []
         """The keys of `half_merged` that are not merged yet."""
         self._is_frozen = False
-        self._merged = _PARTS
+        self._merged = PARTS
         """The number of parts without a dict on top; they are the first ones."""
 
     def get(self, key: bytes) -> bytes | None:
@@ -150,15 +156,24 @@ class CopyOnWriteDict:
                 self._copy_down(list(on_top), on_top, part)
         return copy
 
+    def copy_part(self, number: int) -> dict[bytes, bytes]:
+        """Copy the current records of one part. Safe from any thread: copying a dict is atomic."""
+        on_top, below = self.on_top[_STARTS[number]], self.below.parts[number]
+        part = below.copy()
+        if on_top is not below:
+            on_top = on_top.copy()
+            self._copy_down(list(on_top), on_top, part)
+        return part
+
     @property
     def is_merged(self) -> bool:
         """Whether no part has a dict on top. Only then `freeze` is allowed."""
-        return self._merged == _PARTS
+        return self._merged == PARTS
 
     def freeze(self) -> ShardedDict:
         """Return the current records, which do not change until `thaw`."""
         assert self.is_merged, "not merged since the last freeze"
-        self.on_top = _in_slots([{} for _ in range(_PARTS)])
+        self.on_top = _in_slots([{} for _ in range(PARTS)])
         self._is_frozen, self._merged = True, 0
         return self.below
 

@@ -326,6 +326,48 @@ class QueuesResponse(_message.Message):
     queues: _containers.RepeatedCompositeFieldContainer[QueuesResponse.Queue]
     def __init__(self, queues: _Optional[_Iterable[_Union[QueuesResponse.Queue, _Mapping]]] = ...) -> None: ...
 
+class UsageRequest(_message.Message):
+    __slots__ = ("prefix", "only_quotas")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    ONLY_QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    only_quotas: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., only_quotas: bool = ...) -> None: ...
+
+class UsageResponse(_message.Message):
+    __slots__ = ("keys", "size", "parts", "quotas")
+    class Part(_message.Message):
+        __slots__ = ("name", "keys", "size")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        KEYS_FIELD_NUMBER: _ClassVar[int]
+        SIZE_FIELD_NUMBER: _ClassVar[int]
+        name: bytes
+        keys: int
+        size: int
+        def __init__(self, name: _Optional[bytes] = ..., keys: _Optional[int] = ..., size: _Optional[int] = ...) -> None: ...
+    class Quota(_message.Message):
+        __slots__ = ("prefix", "keys", "size", "max_bytes", "evict")
+        PREFIX_FIELD_NUMBER: _ClassVar[int]
+        KEYS_FIELD_NUMBER: _ClassVar[int]
+        SIZE_FIELD_NUMBER: _ClassVar[int]
+        MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+        EVICT_FIELD_NUMBER: _ClassVar[int]
+        prefix: bytes
+        keys: int
+        size: int
+        max_bytes: int
+        evict: bool
+        def __init__(self, prefix: _Optional[bytes] = ..., keys: _Optional[int] = ..., size: _Optional[int] = ..., max_bytes: _Optional[int] = ..., evict: bool = ...) -> None: ...
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    PARTS_FIELD_NUMBER: _ClassVar[int]
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    keys: int
+    size: int
+    parts: _containers.RepeatedCompositeFieldContainer[UsageResponse.Part]
+    quotas: _containers.RepeatedCompositeFieldContainer[UsageResponse.Quota]
+    def __init__(self, keys: _Optional[int] = ..., size: _Optional[int] = ..., parts: _Optional[_Iterable[_Union[UsageResponse.Part, _Mapping]]] = ..., quotas: _Optional[_Iterable[_Union[UsageResponse.Quota, _Mapping]]] = ...) -> None: ...
+
 class ClientReply(_message.Message):
     __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups")
     ID_FIELD_NUMBER: _ClassVar[int]

@@ -69,7 +69,7 @@ class Found(Exception):
 def quietly() -> Iterator[None]:
     log = logging.Logger("explorer", logging.CRITICAL)
     # With so few keys, most of the time would go into making and copying the 256 parts of each store.
-    one_part = (copy_on_write_dict, "_PARTS", 1), (copy_on_write_dict, "_in_slots", lambda parts: parts * 4096)
+    one_part = (copy_on_write_dict, "PARTS", 1), (copy_on_write_dict, "_in_slots", lambda parts: parts * 4096)
     with replaced([(cluster_identity, "log", log), (registry, "log", log), *one_part]):
         yield
 

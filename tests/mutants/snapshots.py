@@ -35,7 +35,7 @@ SNAPSHOTS = [
     ),
     _mutant(
         "writes during a save get into the snapshot",
-        (_RECORDS, "CopyOnWriteDict.freeze", "[{} for _ in range(_PARTS)]", "self.below.parts"),
+        (_RECORDS, "CopyOnWriteDict.freeze", "[{} for _ in range(PARTS)]", "self.below.parts"),
         _STATE,
         2,
     ),

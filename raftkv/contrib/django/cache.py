@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Iterable, Mapping
-from typing import Any, cast
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from typing import Any, Final, cast
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from raftkv import Client, Delete
+from raftkv import Client
 from raftkv.contrib.common import fitting, shared_client
+
+_STEP_KEYS: Final = 500
+
+
+def _in_steps(items: Iterable[Any]) -> Iterator[list[Any]]:
+    """The calls of other clients would queue behind a hundred thousand keys that are sent at once."""
+    rest = iter(items)
+    while some := list(islice(rest, _STEP_KEYS)):
+        yield some
 
 
 class Cache(BaseCache):
@@ -74,7 +84,8 @@ class Cache(BaseCache):
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         keys = list(keys)
-        found = self._client.get_many([self._key(key, version) for key in keys])
+        steps = _in_steps(self._key(key, version) for key in keys)
+        found = [data for some in steps for data in self._client.get_many(some)]
         return {key: pickle.loads(data) for key, data in zip(keys, found, strict=True) if data is not None}
 
     def set_many(
@@ -84,13 +95,15 @@ class Cache(BaseCache):
             self.delete_many(data, version)
             return []
         items = [(self._key(key, version), pickle.dumps(value)) for key, value in data.items()]
-        for write in [self._client.set_async(key, value, ttl=ttl) for key, value in items]:
-            write.result()
+        for some in _in_steps(items):
+            for write in [self._client.set_async(key, value, ttl=ttl) for key, value in some]:
+                write.result()
         return []
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        for write in [self._client.delete_async(self._key(key, version)) for key in keys]:
-            write.result()
+        for some in _in_steps(keys):
+            for write in [self._client.delete_async(self._key(key, version)) for key in some]:
+                write.result()
 
     def clear(self) -> None:
-        self._client.transaction(then=Delete(prefix=self._prefix))
+        self._client.delete_prefix(self._prefix)

@@ -1,0 +1,77 @@
+"""Shows which prefixes take the space of the store, limits them, and deletes them."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
+from raftkv.client.store import RemoteStore
+from raftkv.protocol.key_ranges import prefix_range
+from raftkv.protocol.operations import OUTDATED
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_STEP_KEYS: Final = 1000
+"""A member deletes so many keys in a few milliseconds."""
+
+
+class Quota(NamedTuple):
+    """The limit on the size of the keys with a prefix."""
+
+    prefix: bytes
+    keys: int
+    size: int
+    """In bytes, as MAX_STATE_BYTES counts them: the keys, their values, and an overhead for each key."""
+    max_bytes: int
+    evict: bool
+
+
+class UsagePart(NamedTuple):
+    name: bytes
+    """A prefix that ends with `/` or `:`, or else a single key."""
+    keys: int
+    size: int
+
+
+class Usage(NamedTuple):
+    """The number and the size of the keys with a prefix."""
+
+    keys: int
+    size: int
+    """In bytes, as in a `Quota`."""
+    parts: list[UsagePart]
+    """The same for each next part of the name: the 100 largest ones, largest first."""
+    quotas: list[Quota]
+    """The quotas within the prefix, or the one that contains it."""
+
+
+async def read_usage(store: RemoteStore, prefix: bytes, only_quotas: bool = False) -> Usage:
+    try:
+        data = await store._call("Usage", wire.UsageRequest(prefix=prefix, only_quotas=only_quotas), NOT_READ)
+    except NotApplied as error:
+        # The call needs no right, but an earlier release demands the role root for a method that it does not know.
+        if error.code == "UNIMPLEMENTED" or (error.code == "PERMISSION_DENIED" and store._driver.state_version == 8):
+            raise NotApplied._because(OUTDATED, NOT_READ, "FAILED_PRECONDITION") from None
+        raise
+    found = wire.UsageResponse.FromString(data)
+    parts = [UsagePart(each.name, each.keys, each.size) for each in found.parts]
+    quotas = [Quota(each.prefix, each.keys, each.size, each.max_bytes, each.evict) for each in found.quotas]
+    return Usage(found.keys, found.size, parts, quotas)
+
+
+async def delete_in_steps(store: RemoteStore, prefix: bytes) -> int:
+    (start, end), deleted = prefix_range(prefix), 0
+    try:
+        while True:
+            page = await store.range(rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_STEP_KEYS))
+            if page.kvs:
+                step = rpc.DeleteRangeRequest(key=start, range_end=page.kvs[-1].key + b"\0")
+                done = await store.transact(rpc.TxnRequest(success=[rpc.RequestOp(request_delete_range=step)]))
+                start, deleted = step.range_end, deleted + done.responses[0].response_delete_range.deleted
+            if not page.more:
+                return deleted
+    except Error as error:
+        if not deleted:
+            raise
+        consequence = f"at least {deleted} keys are deleted: repeat the call for the others"
+        raise OutcomeUnknown._because(error._reason, consequence, error.code) from None
