@@ -20,7 +20,7 @@ from raftkv.client.store import RemoteStore
 
 class BaseClient:
     _is_blocking: ClassVar[bool] = False
-    _has_default_addresses = False
+    _has_default_addresses = _fails_fast = False
     _used_store: RemoteStore | None = None
     _used_renewer: LeaseRenewer | None = None
 
@@ -36,6 +36,7 @@ class BaseClient:
         user: str | None = None,
         password: FilePath | None = None,
         transport: str | None = None,
+        fail_fast: bool = False,
     ) -> None:
         """`addresses` (`host:port`) are those of one or more members of the cluster: the client finds the others. A
         `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
@@ -44,6 +45,9 @@ class BaseClient:
 
         `timeout` is in seconds and applies to each call; with None, calls wait for ever.
         The client connects at the first call.
+
+        With `fail_fast`, once the cluster has not responded for a whole timeout, calls raise `NotApplied` at once until
+        it responds again.
 
         `ca` is a file with the certificates of the CAs that the client trusts; `cert` and `key` are the files
         of its own certificate, if the cluster asks for one. All are in the PEM format, and are read again when they
@@ -56,6 +60,7 @@ class BaseClient:
         """
         self._addresses, in_url = checked_addresses(addresses)
         self._timeout = checked_timeout(in_url.pop("timeout", timeout))
+        self._fails_fast = bool(in_url.pop("fail_fast", fail_fast))
         self._has_default_addresses = addresses is None
         given = {"ca": ca, "cert": cert, "key": key, "tls": tls, "user": user, "password": password}
         self._open(make_access(**{**given, **in_url}, transport=transport), None)
@@ -91,10 +96,12 @@ class BaseClient:
 
     def __getstate__(self) -> tuple[list[str], float, dict[str, Any]]:
         """A copy, as for a spawned process, has only the arguments, including the password."""
-        return self._addresses, self._timeout, self._cluster.access.arguments
+        options = {"fail_fast": True} if self._fails_fast else {}  # so that earlier releases can load other clients
+        return self._addresses, self._timeout, {**self._cluster.access.arguments, **options}
 
     def __setstate__(self, state: tuple[list[str], float, dict[str, Any]]) -> None:
         self._addresses, self._timeout, arguments = state
+        self._fails_fast = arguments.pop("fail_fast", False)
         self._open(make_access(**arguments), None)
 
     def __repr__(self) -> str:

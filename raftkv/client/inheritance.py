@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from contextlib import AbstractContextManager, suppress
-from typing import Any, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 from weakref import WeakSet
 
 from raftkv.client.errors import Error
@@ -30,6 +30,8 @@ TEST_ADDRESSES: Final = set[str]()
 
 class Inheritable(Protocol):
     """A client."""
+
+    _is_blocking: ClassVar[bool]
 
     def _renew(self) -> None: ...
 

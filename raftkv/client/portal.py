@@ -17,13 +17,14 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import closing, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.inheritance import keep
 from raftkv.client.store import RemoteStore
+from raftkv.client.tasks import run_blocking
 from raftkv.client.threads import why_own_thread
 from raftkv.client.waiting import Mailbox, call_soon
 from raftkv.client.worker import JobThread
@@ -97,7 +98,7 @@ class _LoopThread(JobThread):
             self._start()
         self._jobs.append(job)  # only now: if `_start` fails, a thread that another caller starts must not call `job`
         if (loop := self._loop) is not None:
-            call_soon(loop, self._run_jobs)
+            Context().run(call_soon, loop, self._run_jobs)
 
     def _start(self) -> None:
         failures = Mailbox[str]()
@@ -164,6 +165,15 @@ class Portal:
         """Use a new event loop, after a fork."""
         keep(self)
         self._loop = _LoopThread()
+
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run the coroutine on the calling thread."""
+        try:
+            self.store.renew()
+            self._check()
+            return run_blocking(coroutine)
+        finally:
+            coroutine.close()
 
     def run(
         self, coroutine: Coroutine[Any, Any, T], undo: Callable[[T], Coroutine[Any, Any, object]] | None = None

@@ -13,7 +13,7 @@ import os
 import random
 import socket
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -28,8 +28,9 @@ from raftkv.client.failures import FailureKind, received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
 from raftkv.client.keys.transactions import puts_in
-from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
+from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
+from raftkv.client.tasks import CALLERS_THREAD, RUNNER, Signal
 from raftkv.client.waiting import call_soon
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_TTL_S, Operation
@@ -78,6 +79,7 @@ class RemoteStore:
         """The store keeps a reference to `client`. Otherwise the client would be garbage-collected, and closed, if the
         program keeps only a lock."""
         self.client = client
+        self.is_blocking = client._is_blocking
         self.at_start_over: list[Callable[[], None]] = []
         """Functions that forget what belonged to the former cluster."""
         self.reset(cluster, driver)
@@ -105,6 +107,7 @@ class RemoteStore:
         self._granted_ttls: set[int] = set()
         """TTLs that the cluster has granted without making them longer."""
         self._min_ttl = 0
+        self._tasks: set[asyncio.Task[object]] = set()
         self._tokens = itertools.count(1)
 
     def renew(self) -> None:
@@ -347,8 +350,36 @@ class RemoteStore:
         outcome: RequestOutcome = await self.finish(StoreCall(operation, deadline, NOT_DONE))
         return outcome
 
+    async def wait_for(self, call: StoreCall, seconds: float | None) -> bool:
+        """Begin the call unless it has begun, and return whether it ends within this time. If not, it goes on."""
+        self.renew()
+        call.callbacks.append((ended := Signal()).set)
+        self._driver.submit(call)
+        return call.outcome is not PENDING or await ended.wait(seconds)
+
+    def abandon(self, call: StoreCall) -> bool:
+        """Give the call up. Returns True if it has not been sent, and never will be."""
+        return self._driver.abandon(call)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, object]) -> None:
+        """Run the coroutine in the background. All those of a client run on one thread."""
+
+        def start() -> None:
+            self._tasks.add(task := asyncio.create_task(coroutine))
+            task.add_done_callback(self._tasks.discard)
+
+        if self.is_blocking:
+            self.client._portal._loop.post(start)  # type: ignore[attr-defined]
+        else:
+            start()
+
     async def finish(self, call: StoreCall) -> Any:
         self.renew()
+        if RUNNER.get() is CALLERS_THREAD:
+            return self._driver.run(call)
+        if call.is_submitted:
+            await self.wait_for(call, None)
+            return call.result()
         self._loop = asyncio.get_running_loop()
         future = call.future = self._loop.create_future()
         self.calls.add(future)

@@ -23,6 +23,7 @@ _OPTIONS: Final[dict[str, Callable[[str], object]]] = {
     "key": str,
     "password_file": Path,
     "timeout": float,
+    "fail_fast": lambda text: _BOOLEANS[text.lower()],
 }
 
 
@@ -46,7 +47,7 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
         try:
             arguments[name.removesuffix("_file")] = _OPTIONS[name](unquote(value))
         except (KeyError, ValueError):
-            expected = "true or false" if name == "tls" else "a number of seconds"
+            expected = "a number of seconds" if name == "timeout" else "true or false"
             raise WrongValue(f"the option {name} of the URL must be {expected}") from None
     if login:
         user, has_password, password = login.partition(":")

@@ -73,7 +73,7 @@ class PendingCall:
     __slots__ = (
         *("code", "key", "value", "expected", "deadline", "kind", "size"),
         *("outcome", "callbacks", "future", "order", "sequence", "was_sent", "in_doubt"),
-        *("_claim", "is_withdrawn"),
+        *("_claim", "is_withdrawn", "is_submitted"),
     )
 
     def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float) -> None:
@@ -100,7 +100,7 @@ class PendingCall:
         proves that it had none."""
         self._claim = [None]
         """The thread that removes the item has claimed the call. That is atomic, and callers must take no lock."""
-        self.is_withdrawn = False
+        self.is_withdrawn = self.is_submitted = False
 
     def claim(self) -> bool:
         """Return whether this is the first claim."""

@@ -123,6 +123,9 @@ class Driver:
         tasks make in this iteration."""
         if refusal := self.worker.refusal():
             raise call.error(*refusal)
+        if call.is_submitted:
+            return
+        call.is_submitted = True
         self._inbox.append(call)
         if call.kind not in self._responses_due or len(self._inbox) == MIN_CALLS:
             try:
