@@ -276,7 +276,7 @@ class Client(BaseClient):
         then: Operation | Iterable[Operation] = (),
         otherwise: Operation | Iterable[Operation] = (),
         *,
-        reserve: bool = False,
+        reserve: int = 0,
     ) -> Outcome:
         """Check conditions and carry out operations atomically. If all conditions in `when` hold, the operations in
         `then` are carried out, and otherwise those in `otherwise`.
@@ -292,11 +292,14 @@ class Client(BaseClient):
         from `raftkv`. `when`, `then` and `otherwise` may each have as many items as the nodes' setting MAX_TXN_OPS
         allows, by default 128. Neither `then` nor `otherwise` may write a key twice.
 
-        With `reserve`, the puts may exceed MAX_STATE_BYTES and a quota by a bounded amount. This is for the writes with
-        which a worker finishes a job, so that a full store can drain.
+        With `reserve=1`, the puts may exceed MAX_STATE_BYTES and a quota by a bounded amount. This is for the writes by
+        which a worker finishes a job, so that a full store can drain. `reserve=2` allows a little more, for small
+        messages such as a worker's signs of life.
         """
         request, timed = transaction_request(when, then, otherwise)
-        request.reserve = bool(reserve)
+        if reserve not in (0, 1, 2):
+            raise WrongValue(f"reserve must be 0, 1 or 2, not {reserve!r}")
+        request.reserve = int(reserve)
         return Outcome(request, self._run(self._store.transact_with_ttls(request, timed)))
 
     def update(self, key: str | bytes, change: Change) -> bytes | None:
