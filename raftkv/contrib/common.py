@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import atexit
 import hashlib
-import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from raftkv import Client, Error
+from raftkv.contrib.settings import LOG as LOG
+from raftkv.contrib.settings import Location, client_settings
 
 T = TypeVar("T")
 
-LOG: Final = logging.getLogger("raftkv.contrib")
 PAUSE_S: Final = 0.5
 """Between two attempts during an outage."""
 _LONGEST_KEY: Final = 900
@@ -23,15 +23,37 @@ _LASTING: Final = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "
 _clients: Final[dict[object, Client]] = {}
 
 
-def shared_client(addresses: str | None, **arguments: Any) -> Client:
-    """Frameworks create a backend for each thread or request, and close none. So the backends share a client, whose
-    calls are batched. Don't keep the result: a function that runs at exit may need a new client."""
-    key = addresses, *arguments.items()
-    if key not in _clients:
-        new = Client(addresses, **arguments)
-        if _clients.setdefault(key, new) is not new:
-            new.close()
-    return _clients[key]
+class SharedClient:
+    """Frameworks create a backend for each thread or request, and close none. So the backends with the same settings
+    share a client, whose calls are batched.
+
+    Error reports show the local variables of each frame, and the frames that create a backend have its password. So
+    wrong settings raise only in `get`, without the frames that have read them."""
+
+    def __init__(self, location: Location, options: Mapping[str, Any], **defaults: Any) -> None:
+        self._location, self._options, self._defaults = location, options, defaults
+        self._key = repr((location, options, defaults))
+
+    def get(self) -> Client:
+        """Don't keep the result: a function that runs at exit may need a new client."""
+        if self._key not in _clients:
+            new = self._create(self._options)
+            if isinstance(new, Error):
+                raise new
+            if _clients.setdefault(self._key, new) is not new:
+                new.close()
+        return _clients[self._key]
+
+    def _create(self, options: Mapping[str, Any]) -> Client | Error:
+        try:
+            addresses, arguments = client_settings(self._location, options)
+            return Client(addresses, **self._defaults | arguments)
+        except Error as error:
+            return type(error)(str(error), error.code)
+
+
+def shared_client(location: Location, **options: Any) -> Client:
+    return SharedClient(location, options).get()
 
 
 @atexit.register

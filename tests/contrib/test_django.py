@@ -2,7 +2,9 @@
 
 import asyncio
 import importlib
+import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
 from uuid import uuid4
 
@@ -12,11 +14,13 @@ from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import CacheKeyWarning
 from django.core.management import CommandError, call_command
+from django.db import transaction
 from django.test import override_settings
 from django.utils import timezone
 
 from raftkv import Error
 from raftkv.contrib.django import Cache
+from raftkv.testing import RaftCluster
 from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
 from tests.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
@@ -26,7 +30,10 @@ from tests.support.processes import free_addresses, wait_until
 @pytest.fixture(scope="module", autouse=True)
 def project():
     if not settings.configured:
-        settings.configure(INSTALLED_APPS=INSTALLED_APPS, SECRET_KEY="for tests", LOGGING_CONFIG=None)
+        databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+        settings.configure(
+            INSTALLED_APPS=INSTALLED_APPS, DATABASES=databases, SECRET_KEY="for tests", LOGGING_CONFIG=None
+        )
         django.setup()
 
 
@@ -125,16 +132,74 @@ def test_worker_runs_tasks_of_all_queues_and_records_their_results(jobs, worker,
     run_after = timezone.now() + timedelta(seconds=2)
     late = jobs.double.using(queue_name="mails", run_after=run_after).enqueue(number=4)
     never = jobs.double.using(run_after=run_after + timedelta(days=1)).enqueue(1)
-    failures = [jobs.fail.enqueue(how) for how in ("exit", "not JSON", "too large", "raise")]
+    failures = [jobs.fail.enqueue(how) for how in ("exit", "not JSON", "raise")]
     assert (late.status, late.started_at) == ("READY", None)
-    worker()
+    running = worker()
     assert finished(late).return_value == {"attempt": 1, "result": 8}
     assert late.enqueued_at < run_after <= late.started_at <= late.finished_at
     assert jobs.double.get_result(late.id).task.queue_name == "mails"
     kinds = [finished(each).errors[0].exception_class for each in failures]
-    assert all(map(issubclass, kinds, [SystemExit, TypeError, Error, ZeroDivisionError]))
+    assert all(map(issubclass, kinds, [SystemExit, TypeError, ZeroDivisionError]))
     assert jobs.double.get_result(never.id).status == "READY"
     assert [bool(client.ttl(f"{prefix}results/{each.id}")) for each in (late, never)] == [True, False]
+    log = running.output()
+    assert f"django_jobs.double[{late.id}] succeeded" in log
+    assert f"[{failures[-1].id}] failed" in log
+    assert log.count("ZeroDivisionError: division by zero") == 1
+
+
+@pytest.mark.parametrize("queues", [["default"], ["default", "mails"]])
+def test_task_uses_signals_and_child_processes_and_the_worker_still_stops(jobs, worker, queues):
+    result, running = jobs.use_signals_and_children.enqueue(), worker(*queues)
+    assert finished(result).return_value == [-signal.SIGTERM, 3, signal.SIGTERM]
+    assert finished(jobs.repeat.enqueue("a", 2)).return_value == "aa"
+    running.process.terminate()
+    assert running.process.wait(60) == 0
+
+
+def test_queues_run_side_by_side_and_a_crash_ends_the_worker_after_the_other_tasks(jobs, worker, tmp_path):
+    gate = Gate(tmp_path / "gate")
+    result, running = jobs.wait.enqueue(gate.name), worker()
+    wait_until(lambda: gate.runs, "the task runs")
+    jobs.crash.using(queue_name="mails").enqueue()
+    wait_until(lambda: "stops" in running.output(), "the worker begins to stop")
+    gate.open()
+    assert (running.process.wait(60), finished(result).status) == (1, "SUCCESSFUL")
+    assert "queue mails has ended with status 7" in running.output()
+
+
+def test_task_keeps_its_status_if_its_result_does_not_fit(jobs, worker, prefix):
+    with RaftCluster(size=1, settings={"MAX_STATE_BYTES": "1 MiB"}) as cluster:
+        url, client = f"raftkv://{cluster.addresses[0]}", cluster.client()
+        with override_settings(TASKS=tasks_setting(url, prefix)):
+            failure, *large, small = (
+                jobs.fail.enqueue("raise"),
+                *(jobs.repeat.enqueue("x", n) for n in (2**21, 2**19, 2)),
+            )
+            for size in (2**exponent for exponent in range(19, -1, -1)):
+                with suppress(Error):
+                    client.set(f"filler/{size}", bytes(size))
+            worker("default", RAFTKV_URL=url)
+            assert finished(small).return_value == "xx"
+            assert finished(failure).errors[0].exception_class is ZeroDivisionError
+            for result in map(finished, large):
+                assert result.status == "SUCCESSFUL"
+                with pytest.raises(ValueError, match="return value could not be stored"):
+                    _ = result.return_value
+
+
+def test_task_is_enqueued_only_when_the_database_commits(jobs, url, prefix, client):
+    setting, queue = tasks_setting(url, prefix), client.queue(f"{prefix}queues/default")
+    setting["default"]["OPTIONS"]["ENQUEUE_ON_COMMIT"] = True
+    with override_settings(TASKS=setting):
+        for rolls_back in (True, False):
+            with transaction.atomic():
+                jobs.double.enqueue(1)
+                assert queue.count() == 0
+                transaction.set_rollback(rolls_back)
+        assert queue.count() == 1
+        jobs.double.enqueue(1)
+        assert queue.count() == 2
 
 
 def test_worker_completes_its_task_at_sigterm_and_begins_no_other(jobs, worker, tmp_path):

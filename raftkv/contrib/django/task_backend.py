@@ -9,21 +9,25 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from copy import deepcopy
 from datetime import datetime
-from threading import Event
+from functools import partial
 from traceback import format_exception
 from typing import Any, Final
 from uuid import uuid4
 
 import django
-from django.db import close_old_connections, connections
+from django.db import DEFAULT_DB_ALIAS, close_old_connections, connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from raftkv import Client, Error, Job, Put, Queue
-from raftkv.contrib.common import LOG, PAUSE_S, fitting, is_outage, outlast, shared_client
+from raftkv import Client, Error, Job, Put, Queue, Unchanged
+from raftkv.client.coordination.stop import Stop
+from raftkv.contrib.common import LOG, PAUSE_S, SharedClient, fitting, is_outage, outlast
 
 if django.VERSION >= (6,):
     from django.tasks import base, exceptions, signals, task_backends
@@ -34,12 +38,22 @@ else:
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.utils import normalize_json
 
-__all__ = ["TaskBackend", "task_backends"]
+__all__ = ["TaskBackend", "signals", "task_backends"]
 
 Record = dict[str, Any]
 _TIMES: Final = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 _LONGEST_DELAY_S: Final = 3600
 """A queue's delay does not run while the cluster is down. So a worker checks `run_after` this often."""
+_PADDING: Final = " " * 512
+"""Follows a new record. Recording the task's end then needs no further space, and so works on a full store."""
+
+
+class TaskResult(base.TaskResult):
+    @property
+    def return_value(self) -> Any:
+        if self.status == "SUCCESSFUL" and self.errors:
+            raise ValueError(f"Task succeeded, but {self.errors[0].traceback}")
+        return super().return_value
 
 
 class TaskBackend(BaseTaskBackend):
@@ -48,17 +62,18 @@ class TaskBackend(BaseTaskBackend):
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         """`OPTIONS` other than those below are arguments of `Client`."""
         super().__init__(alias, params)
-        location, options = params.get("LOCATION", ""), dict(self.options)
-        self._location = (location if isinstance(location, str) else ",".join(location)) or None
+        options = {name.lower(): value for name, value in self.options.items()}
         self._prefix = options.pop("key_prefix", "django/tasks/")
         self._ttl = options.pop("ttl", 10)
         self._result_ttl = options.pop("result_ttl", 24 * 3600)
         self._max_attempts = options.pop("max_attempts", 5)
-        self._client_options = options
+        on_commit = options.pop("enqueue_on_commit", params.get("ENQUEUE_ON_COMMIT"))
+        self._awaited_database = on_commit if isinstance(on_commit, str) else on_commit and DEFAULT_DB_ALIAS
+        self._shared = SharedClient(params.get("LOCATION"), options)
 
     @property
     def _client(self) -> Client:
-        return shared_client(self._location, **self._client_options)
+        return self._shared.get()
 
     def _queue(self, name: str) -> Queue[str]:
         return self._client.queue(f"{self._prefix}queues/{name}", "text", self._ttl)
@@ -83,9 +98,16 @@ class TaskBackend(BaseTaskBackend):
             "worker_ids": [],
         }
         job = self._queue(task.queue_name).putting(task.module_path, _delay(record), id=id)
-        self._client.transaction(then=[Put(self._key(id), json.dumps(record)), job])
-        result = self._result(record, task)
-        signals.task_enqueued.send(type(self), task_result=result)
+        put, result = Put(self._key(id), json.dumps(record) + _PADDING), self._result(record, task)
+
+        def store() -> None:
+            self._client.transaction(then=[put, job])
+            signals.task_enqueued.send(type(self), task_result=result)
+
+        if self._awaited_database and connections[self._awaited_database].in_atomic_block:
+            connections[self._awaited_database].on_commit(store)
+        else:
+            store()
         return result
 
     def get_result(self, result_id: str) -> Any:
@@ -100,18 +122,18 @@ class TaskBackend(BaseTaskBackend):
             if not isinstance(task, base.Task):
                 raise TypeError(f"{record['task']} is not a task")
             task = task.using(queue_name=record["queue"], run_after=_time(record["run_after"]), backend=self.alias)
-        result = base.TaskResult(
+        result = TaskResult(
             task=task,
             backend=self.alias,
             status=base.TaskResultStatus(record["status"]),
             errors=[base.TaskError(**error) for error in record["errors"]],
-            **{name: record[name] for name in ("id", "args", "kwargs", "worker_ids")},
+            **{name: deepcopy(record[name]) for name in ("id", "args", "kwargs", "worker_ids")},
             **{name: _time(record[name]) for name in _TIMES},
         )
         object.__setattr__(result, "_return_value", record.get("return_value"))  # as Django's own backends do
         return result
 
-    def work(self, queue_name: str, stop: Event) -> None:
+    def work(self, queue_name: str, stop: Stop, after_task: Callable[[], None] = lambda: None) -> None:
         """Run the tasks of a queue, one after the other, until `stop` is set."""
         queue, worker_id = self._queue(queue_name), uuid4().hex
         while job := queue.take(stop=stop, through_outages=True):
@@ -122,12 +144,13 @@ class TaskBackend(BaseTaskBackend):
                 if not is_outage(error):
                     raise
                 LOG.warning("raftkv: task %s returns to its queue: %s", job.id, error)
-                stop.wait(PAUSE_S)
+                time.sleep(PAUSE_S)
+            after_task()
         connections.close_all()
 
     def _do(self, job: Job[str], worker_id: str) -> None:
-        data = self._client.get(self._key(job.id))
-        if data is None or (record := json.loads(data))["finished_at"]:
+        entry = self._client.entry(self._key(job.id))
+        if entry is None or (record := json.loads(entry.value))["finished_at"]:
             return
         if delay := _delay(record):
             job.release(delay, count_attempt=False)
@@ -137,42 +160,71 @@ class TaskBackend(BaseTaskBackend):
             now = timezone.now().isoformat()
             record.update(status="RUNNING", started_at=record["started_at"] or now, last_attempted_at=now)
             record["worker_ids"].append(worker_id)
+            running = Put(entry.key, json.dumps(record).ljust(len(entry.value)))
             try:
-                job.set(self._key(job.id), json.dumps(record))
+                if not self._client.transaction([job, Unchanged(entry)], running):
+                    job.release(count_attempt=False)  # an earlier worker may just have finished the task
+                    return
             except Error as error:
                 if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"):  # a full store has to drain
                     raise
-        result = None
+        self._run(record, has_attempts)
+
+    def _run(self, record: Record, has_attempts: bool) -> None:
+        name, began, process, result = f"{record['task']}[{record['id']}]", time.monotonic(), os.getpid(), None
         close_old_connections()
         try:
             result = self._result(record)
             if not has_attempts:
                 raise RuntimeError(f"{self._max_attempts} workers have died or lost the task while they ran it")
+            LOG.info("task %s started, attempt %d", name, len(record["worker_ids"]))
             signals.task_started.send_robust(type(self), task_result=result)
             context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
             value = normalize_json(result.task.call(*context, *result.args, **result.kwargs))
             json.dumps(value)
         except BaseException as error:
-            self._finish(record | _failure(error), result)  # in this block, since Django's log shows the exception
+            if os.getpid() != process:  # the task has forked, and its child exits
+                raise
+            LOG.exception("task %s failed after %.3f s", name, time.monotonic() - began)
+            failure = {"status": "FAILED", "errors": [_error(error, "".join(format_exception(error)))]}
+            self._finish(record | failure, result)  # in this block, since Django's log shows the exception
         else:
+            LOG.info("task %s succeeded in %.3f s", name, time.monotonic() - began)
             self._finish(record | {"status": "SUCCESSFUL", "return_value": value}, result)
         close_old_connections()
 
     def _finish(self, record: Record, result: Any) -> None:
         record["finished_at"] = timezone.now().isoformat()
-        key = self._key(record["id"])
         try:
-            outlast(lambda: self._client.set(key, json.dumps(record), self._result_ttl))
+            outlast(partial(self._store_end, record))
         except Error as error:  # the result is too large, or the store is full
-            LOG.error("raftkv: the result of task %s can't be stored: %s", record["id"], error)
-            record |= _failure(error) | {"args": [], "kwargs": {}, "return_value": None}
+            LOG.error("raftkv: only the status of task %s can be stored: %s", record["id"], error)
+            self._store_status(record, error)
+        if result is not None:
+            signals.task_finished.send_robust(type(self), task_result=self._result(record, result.task))
+
+    def _store_end(self, record: Record) -> None:
+        """A worker that has lost the job may finish the task too. A failure never replaces that worker's success."""
+        put = Put(self._key(record["id"]), json.dumps(record), ttl=self._result_ttl)
+        if record["status"] == "SUCCESSFUL":
+            self._client.set(put.key, put.value, put.ttl)
+            return
+        while (entry := self._client.entry(put.key)) and not json.loads(entry.value)["finished_at"]:
+            if self._client.transaction(Unchanged(entry), put):
+                return
+
+    def _store_status(self, record: Record, refusal: Error) -> None:
+        if record["errors"]:
+            record["errors"][0]["traceback"] = "the traceback could not be stored: see the worker's log"
+        elif record.pop("return_value") is not None:
+            record["errors"] = [_error(refusal, "the return value could not be stored: see the worker's log")]
+        try:
+            outlast(partial(self._store_end, record))
+        except Error:  # a record of raftkv 1.1.0 has no padding
+            key = self._key(record["id"])
             outlast(lambda: self._client.delete(key))
             with suppress(Error):
-                self._client.set(key, json.dumps(record), self._result_ttl)
-        if result is None:
-            LOG.error("raftkv: task %s can't be loaded: %s", record["id"], record["errors"][0]["traceback"])
-        else:
-            signals.task_finished.send_robust(type(self), task_result=self._result(record, result.task))
+                self._client.set(key, json.dumps(record | {"args": [], "kwargs": {}}), self._result_ttl)
 
 
 def _time(text: str | None) -> datetime | None:
@@ -184,7 +236,5 @@ def _delay(record: Record) -> int:
     return min(max(math.ceil(run_after.timestamp() - time.time()), 0), _LONGEST_DELAY_S) if run_after else 0
 
 
-def _failure(error: BaseException) -> Record:
-    path = f"{type(error).__module__}.{type(error).__qualname__}"
-    errors = [{"exception_class_path": path, "traceback": "".join(format_exception(error))}]
-    return {"status": "FAILED", "errors": errors}
+def _error(error: BaseException, traceback: str) -> Record:
+    return {"exception_class_path": f"{type(error).__module__}.{type(error).__qualname__}", "traceback": traceback}

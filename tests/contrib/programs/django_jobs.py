@@ -1,6 +1,9 @@
 """The tasks of the Django project."""
 
 import asyncio
+import multiprocessing
+import os
+import signal
 import sys
 
 import django
@@ -26,4 +29,28 @@ async def double(context, number):
 
 @task
 def fail(how):
-    return {"exit": sys.exit, "not JSON": object, "too large": lambda: "x" * 2**21, "raise": lambda: 1 / 0}[how]()
+    return {"exit": sys.exit, "not JSON": object, "raise": lambda: 1 / 0}[how]()
+
+
+@task
+def repeat(text, times):
+    return text * times
+
+
+@task
+def use_signals_and_children():
+    child = multiprocessing.get_context("fork").Process(target=signal.pause)
+    child.start()
+    child.terminate()
+    child.join()
+    if not (forked := os.fork()):
+        sys.exit(3)
+    status, caught = os.waitstatus_to_exitcode(os.waitpid(forked, 0)[1]), []
+    signal.signal(signal.SIGTERM, lambda number, _: caught.append(number))
+    signal.raise_signal(signal.SIGTERM)
+    return [child.exitcode, status, *caught]
+
+
+@task
+def crash():
+    os._exit(7)

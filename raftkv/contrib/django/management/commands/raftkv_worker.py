@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import signal
+import logging
 from argparse import ArgumentParser
-from concurrent.futures import ThreadPoolExecutor
-from threading import Event
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from raftkv import Error
-from raftkv.contrib.django.task_backend import TaskBackend, task_backends
+from raftkv.contrib.common import LOG
+from raftkv.contrib.django.task_backend import TaskBackend, signals, task_backends
+from raftkv.contrib.django.worker import Worker
 
 
 class Command(BaseCommand):
@@ -20,33 +19,34 @@ class Command(BaseCommand):
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("queues", nargs="*", metavar="queue", help="default: all QUEUES of the backend")
         parser.add_argument("--backend", default="default", help="its name in the setting TASKS")
-        parser.add_argument("--threads", type=int, default=1, help="for each queue (default: 1)")
+        parser.add_argument("--processes", type=int, default=1, help="for each queue (default: 1)")
+        parser.add_argument("--threads", type=int, default=1, help="in each process (default: 1)")
 
-    def handle(self, *, queues: list[str], backend: str, threads: int, **_: Any) -> None:
+    def handle(self, *, queues: list[str], backend: str, processes: int, threads: int, **options: Any) -> None:
         tasks = task_backends[backend] if backend in task_backends.settings else None
         if not isinstance(tasks, TaskBackend):
             raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "raftkv.contrib.django.TaskBackend"')
         queues = queues or sorted(tasks.queues) or ["default"]
         if tasks.queues and (unknown := set(queues) - tasks.queues):
             raise CommandError(f'TASKS["{backend}"]["QUEUES"] lacks {", ".join(sorted(unknown))}')
-        if threads < 1:
-            raise CommandError("--threads must be at least 1")
-        stop = Event()
+        if min(processes, threads) < 1:
+            raise CommandError("--processes and --threads must be at least 1")
+        _show_log(options["verbosity"])
+        self._say(f"runs the tasks of {', '.join(queues)}")
+        if failure := Worker(tasks, threads, self._say).run(queues * processes):
+            raise CommandError(failure)
 
-        def begin_to_stop(number: int, _: object) -> None:
-            signal.signal(number, signal.SIG_DFL)
-            stop.set()
-            self.stdout.write("stops when the running tasks are done")
+    def _say(self, line: str) -> None:
+        self.stdout.write(line)
+        self.stdout.flush()
 
-        self.stdout.write(f"runs the tasks of {', '.join(queues)}")
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, begin_to_stop)
-        with ThreadPoolExecutor(len(queues) * threads) as pool:
-            workers = [pool.submit(tasks.work, queue, stop) for queue in queues * threads]
-            for worker in workers:
-                worker.add_done_callback(lambda _: stop.set())
-        try:
-            for worker in workers:
-                worker.result()
-        except Error as error:
-            raise CommandError(str(error)) from None
+
+def _show_log(verbosity: int) -> None:
+    """Without DEBUG, Django's default LOGGING prints nothing. What the project has configured stays."""
+    if not LOG.level and not logging.getLogger("raftkv").level:
+        LOG.setLevel(logging.INFO if verbosity else logging.WARNING)
+    if not LOG.hasHandlers():
+        handler = logging.StreamHandler()
+        handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+        LOG.addHandler(handler)
+    signals.logger.addHandler(logging.NullHandler())  # or Python would print each traceback a second time

@@ -1,0 +1,85 @@
+"""Turns a framework's settings, also in the forms that are usual for Redis, into the arguments of `Client`.
+
+No message quotes a URL or the value of an option, since either may hold a password.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import re
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from raftkv import Client, WrongValue
+from raftkv.client.url import is_url, parse_url
+
+Location = str | Iterable[str] | None
+LOG: Final = logging.getLogger("raftkv.contrib")
+
+_OPTIONS: Final = sorted({*inspect.signature(Client).parameters, "password_file"} - {"addresses"})
+_NAMES_IN_REDIS: Final = {
+    "username": "user",
+    "socket_timeout": "timeout",
+    "ssl": "tls",
+    "ssl_ca_certs": "ca",
+    "ssl_certfile": "cert",
+    "ssl_keyfile": "key",
+}
+_NO_DATABASES: Final = "raftkv has no numbered databases, so give each application its own KEY_PREFIX or key_prefix"
+_ADVICE: Final = {
+    "db": _NO_DATABASES,
+    "socket_connect_timeout": "the option timeout limits a whole call, including the connection",
+    **dict.fromkeys(["max_entries", "cull_frequency"], "the option MAX_BYTES limits the size of a cache"),
+}
+_BETWEEN_URLS: Final = re.compile(r"[,;]\s*(?=raftkv://)", re.IGNORECASE)
+_DATABASE: Final = re.compile(r"([^/?]*)/(\d+)/?(\?.*)?")
+
+
+def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
+    """Return the addresses and the other arguments of a client. Raises WrongValue."""
+    addresses, arguments = _read_location(location)
+    for given in sorted(options, key=lambda name: not name.islower()):
+        name, value = _NAMES_IN_REDIS.get(given.lower(), given.lower()), options[given]
+        if (value is None and name != "timeout") or (name == "db" and str(value) == "0"):
+            continue
+        if name not in _OPTIONS:
+            advice = _ADVICE.get(name, f"the client's options are {', '.join(_OPTIONS)}")
+            if given.islower():
+                raise WrongValue(f"remove the option {given}: {advice}")
+            LOG.warning("raftkv: the option %s has no effect, and can be removed: %s", given, advice)
+            continue
+        if name == "password_file":
+            name, value = "password", Path(str(value))
+        if arguments.setdefault(name, value) != value:
+            LOG.warning("raftkv: the option %s has no effect, since the URL or another option sets %s", given, name)
+    return addresses, arguments
+
+
+def _read_location(location: Location) -> tuple[str | None, dict[str, Any]]:
+    parts = _BETWEEN_URLS.split(location) if isinstance(location, str) else [*(location or ())]
+    if any(re.match(r"\s*(rediss?|valkeys?|unix|sentinel)://", part) for part in parts):
+        raise WrongValue("the URL is one of Redis: write raftkv://host:port, and add ?tls=true in place of rediss://")
+    if not any(map(is_url, parts)):
+        return ",".join(parts).replace(";", ",") or None, {}
+    addresses: list[str] = []
+    arguments: dict[str, Any] = {}
+    for part in parts:
+        places, found = parse_url(_without_database(part if is_url(part) else f"raftkv://{part}"))
+        addresses += places
+        for name, value in found.items():
+            if arguments.setdefault(name, value) != value:
+                raise WrongValue(f"the URLs differ in {name}: they must name members of one cluster, with one login")
+    if arguments.get("user") == "":
+        raise WrongValue("the URL has a password but no user: write raftkv://user:password@host:port")
+    return ",".join(addresses), arguments
+
+
+def _without_database(url: str) -> str:
+    url = url.strip()
+    if not (found := _DATABASE.fullmatch(url, max(url.rfind("@") + 1, len("raftkv://")))):
+        return url
+    if int(found[2]):
+        raise WrongValue(f"remove the number at the end of the URL: {_NO_DATABASES}")
+    return url[: found.end(1)] + (found[3] or "")

@@ -1,0 +1,46 @@
+"""Settings in the forms that people bring from Redis."""
+
+from pathlib import Path
+
+import pytest
+
+from raftkv import WrongValue
+from raftkv.contrib.settings import client_settings
+
+LOGIN = {"user": "ann", "password": "se/1,;cret"}
+
+
+@pytest.mark.parametrize(
+    ("location", "options", "arguments"),
+    [
+        (["raftkv://a:1/0", "raftkv://b:2/0"], {"db": 0}, {}),
+        ("raftkv://ann:se/1,;cret@a:1;raftkv://ann:se/1,;cret@b:2", {"password": None}, LOGIN),
+        ("raftkv://a:1,b:2/0?ca=/certs/1", {"SOCKET_TIMEOUT": 2}, {"ca": "/certs/1", "timeout": 2}),
+        (["a:1", "b:2"], {"USERNAME": "ann", "PASSWORD": "se/1,;cret"}, LOGIN),
+        ("a:1;b:2", {"password_file": "/run/secret"}, {"password": Path("/run/secret")}),
+    ],
+)
+def test_setting_becomes_the_clients_arguments(location, options, arguments, caplog):
+    assert (client_settings(location, options), caplog.text) == (("a:1,b:2", arguments), "")
+
+
+@pytest.mark.parametrize(
+    ("location", "options", "advice"),
+    [
+        ("raftkv://ann:secret@a:1/1", {}, "KEY_PREFIX"),
+        ("rediss://:secret@a:1/0", {}, "write raftkv://"),
+        ("raftkv://:secret@a:1", {}, "user:password"),
+        (["raftkv://ann:secret@a:1", "raftkv://ann:secret2@b:2"], {}, "differ in password"),
+        ("a:1", {"pasword": "secret"}, "password_file"),
+    ],
+)
+def test_error_says_what_to_write_and_has_no_password(location, options, advice):
+    with pytest.raises(WrongValue, match=advice) as caught:
+        client_settings(location, options)
+    assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize("option", ["CLIENT_CLASS", "MAX_ENTRIES", "timeout"])
+def test_option_without_effect_gets_a_warning(option, caplog):
+    assert client_settings("raftkv://a:1?timeout=1", {option: 5}) == ("a:1", {"timeout": 1})
+    assert f"option {option} has no effect" in caplog.text
