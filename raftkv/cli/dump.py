@@ -22,7 +22,7 @@ from raftkv.cli.arguments import Parser, path
 from raftkv.cli.program import Failed, exit_status
 from raftkv.cli.startup import give_up_output
 from raftkv.cli.words import QUOTES, printable, quoted
-from raftkv.protocol.operations import OPERATIONS, Code, Encoding, Operation
+from raftkv.protocol.operations import OPERATIONS, Code, Operation, arguments_of
 from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
@@ -155,24 +155,24 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
 
 def _line(operation: Operation, full: bool) -> str:
     row = OPERATIONS[operation.code]
-    if row.encoding is Encoding.MESSAGE:
+    if operation.code is Code.REQUEST:
         text = describe_request(operation)
         return text if full or len(text) <= SHOWN_BYTES else f"{text[:SHOWN_BYTES]}… ({len(text)} characters)"
-    words = row.usage.split()[:1]
-    if row.encoding is Encoding.LEASED and (lease := lease_of_put(operation)):
+    words, layout, arguments = [row.name], row.layout, arguments_of(operation)._asdict()
+    if operation.code is Code.PUT and (lease := lease_of_put(operation)):
         words.append(f"--lease={lease:x}")
         if operation.key.startswith(b"--") or operation.value.startswith(b"--"):
             words.append("--")  # what follows is no option
-    numbers, tail = row.decode_numbers(operation.expected)
-    words += [f"--{name}={number:{'x' if name == 'lease' else 'd'}}" for name, number in numbers.items()]
-    if numbers and tail:
-        words.append("--tail=" + _value(tail, _is_odd_word, full))
-    is_rest_of_line = row.encoding is Encoding.WORDS and row.arguments() == ["key", "value"]
-    for name in row.arguments():
-        if name == "key":
-            words.append(_quoted(printable(operation.key), _is_odd_word))
-        else:
-            words.append(_value(getattr(operation, name), _has_odd_ends if is_rest_of_line else _is_odd_word, full))
+    words += [f"--{name}={arguments[name]:{'x' if name == 'lease' else 'd'}}" for name in layout.numbers]
+    if operation.code is not Code.PUT:
+        words += [
+            "--tail=" + _value(tail, _is_odd_word, full) for tail in map(arguments.get, layout.names("tail")) if tail
+        ]
+    is_rest_of_line = [*layout.kinds.values()] == ["key", "value"]
+    if layout.kinds:
+        words.append(_quoted(printable(operation.key), _is_odd_word))
+    for name in layout.names("expected") + layout.names("value"):
+        words.append(_value(arguments[name], _has_odd_ends if is_rest_of_line else _is_odd_word, full))
     return " ".join(words)
 
 

@@ -19,6 +19,9 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import Any, Final, NamedTuple, Protocol
 
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.layout import Layout
+
 FORMAT_VERSION: Final = 1
 _BATCH: Final = struct.Struct("<BQQI")
 _HEADER: Final = struct.Struct("<BQIII")
@@ -56,20 +59,9 @@ class Code(IntEnum):
     TAKE_JOB = 21
     ACK_JOB = 22
     RETURN_JOB = 23
-
-
-class Encoding(Enum):
-    """What the fields of an `Operation` hold."""
-
-    EMPTY = 0
-    WORDS = 1
-    """The words of the usage: `key`, `expected`, and any other one in `value`."""
-    LEASED = 2
-    """A key and a value. `expected` has the id of the key's lease, if any (requests.py)."""
-    MESSAGE = 3
-    """A request of etcd's API, with its kind in `key` (requests.py). The request decides which rights it needs."""
-    NUMBERS = 4
-    """As WORDS, but `expected` has the row's `numbers`, each an i64, and then any bytes, the *tail*."""
+    INCREMENT_EXISTING = 24
+    COUNT_IN_WINDOW = 25
+    REAP = 26
 
 
 class Returns(Enum):
@@ -79,7 +71,7 @@ class Returns(Enum):
     CONDITION = 1
     """Whether the status is DONE, and not NOT_DONE."""
     NUMBER = 2
-    """`Result.value`, a signed number in two's complement."""
+    """`Result.value`, a signed number in two's complement; None if the status is NOT_DONE."""
     SESSION = 3
     """The id of the new session, in `Result.value`."""
     RESPONSE = 4
@@ -102,102 +94,88 @@ class Needs(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """The definition of an operation. Its effect is a function in state/effects.py, or, with the encoding NUMBERS, in
-    state/operations.py."""
+    """The definition of an operation. Its effect is a function in `EFFECTS` (state/operations.py)."""
 
-    usage: str
-    """The name and the arguments, in the order in which a dump shows them."""
-    encoding: Encoding
+    name: str
+    """As a dump shows it."""
+    signature: type[Any]
+    """The class of its arguments, in signatures.py."""
     returns: Returns
     needs: Needs
     version: int
     """The first version of the state machine that has it (versions.py)."""
-    keeps_lease: bool = False
-    """Whether the key stays attached to its lease."""
     limits_key: bool = True
     """Whether MAX_KEY_BYTES applies. Clients of etcd's API may have written longer keys."""
-    numbers: str = ""
-    """The names of the numbers of the encoding NUMBERS. One that is called `lease` needs the right to that lease."""
-    prefixes: str = ""
-    """If given, the key is a name, and the rights are needed for all keys that begin with it and one of these words.
-    A word like `/a/?n` counts only if the number `n` is not 0."""
     has_reserve: bool = False
     """Whether it works in a full store, and during the alarm NOSPACE. Workers need it to empty the store."""
 
+    @property
+    def layout(self) -> Layout:
+        return _BY_SIGNATURE[self.signature][1]
+
     def decode_numbers(self, expected: bytes) -> tuple[dict[str, int], bytes]:
-        """Return the numbers by name, and the tail. Raises Malformed."""
-        names = self.numbers.split()
-        try:
-            return dict(zip(names, NUMBERS[len(names)].unpack_from(expected), strict=True)), expected[8 * len(names) :]
-        except struct.error:
-            raise Malformed(f"{self.usage} needs {len(names)} numbers") from None
-
-    def arguments(self) -> list[str]:
-        """The field of `Operation` that holds each argument of the usage."""
-        return [_FIELDS.get(word, "value") for word in self.usage.split()[1:]]
-
-
-NUMBERS: Final = [struct.Struct(f"<{count}q") for count in range(6)]
-"""Count -> the layout of so many numbers."""
-_FIELDS: Final = {"key": "key", "name": "key", "expected": "expected"}
+        names, arguments = self.layout.numbers, self.layout.decode(b"", b"", expected)
+        return {name: getattr(arguments, name) for name in names}, expected[8 * len(names) :]
 
 
 def encode_numbers(*numbers: int) -> bytes:
-    return NUMBERS[len(numbers)].pack(*numbers)
+    return struct.pack(f"<{len(numbers)}q", *numbers)
 
 
-def _timed(usage: str, returns: Returns, needs: Needs, limits_key: bool = True) -> Row:
-    """An operation on a key that gets a lease of `ttl` seconds."""
-    return Row(usage, Encoding.NUMBERS, returns, needs, version=8, limits_key=limits_key, numbers="ttl")
-
-
-def _of_worker(usage: str, returns: Returns, numbers: str, prefixes: str) -> Row:
+def _of_worker(name: str, signature: type[Any], returns: Returns, version: int) -> Row:
     """An operation of a client that holds a lock or a job with a lease, or wants to."""
-    return Row(usage, Encoding.NUMBERS, returns, Needs.READ_WRITE, 8, False, False, numbers, prefixes, has_reserve=True)
+    return Row(name, signature, returns, Needs.READ_WRITE, version, limits_key=False, has_reserve=True)
 
 
 OPERATIONS: Final[dict[int, Row]] = {
-    Code.SET: Row("SET key value", Encoding.WORDS, Returns.NOTHING, Needs.WRITE, version=1),
-    Code.DELETE: Row("DEL key", Encoding.WORDS, Returns.CONDITION, Needs.WRITE, version=1, limits_key=False),
-    Code.SET_IF_ABSENT: Row("SETNX key value", Encoding.WORDS, Returns.CONDITION, Needs.READ_WRITE, version=1),
-    Code.COMPARE_AND_SET: Row("CAS key expected new", Encoding.WORDS, Returns.CONDITION, Needs.READ_WRITE, version=1),
-    Code.OPEN_SESSION: Row("OPEN-SESSION", Encoding.EMPTY, Returns.SESSION, Needs.NOTHING, version=1),
-    Code.CLOSE_SESSION: Row("CLOSE-SESSION", Encoding.EMPTY, Returns.NOTHING, Needs.NOTHING, version=1),
-    Code.PUT: Row("PUT key value", Encoding.LEASED, Returns.RESPONSE, Needs.WRITE, version=3),
-    Code.REQUEST: Row("REQUEST", Encoding.MESSAGE, Returns.RESPONSE, Needs.NOTHING, version=3),
-    Code.INCREMENT: Row(
-        "INCR key amount", Encoding.WORDS, Returns.NUMBER, Needs.READ_WRITE, version=5, keeps_lease=True
+    Code.SET: Row("SET", ops.Set, Returns.NOTHING, Needs.WRITE, version=1),
+    Code.DELETE: Row("DEL", ops.Delete, Returns.CONDITION, Needs.WRITE, version=1, limits_key=False),
+    Code.SET_IF_ABSENT: Row("SETNX", ops.SetIfAbsent, Returns.CONDITION, Needs.READ_WRITE, version=1),
+    Code.COMPARE_AND_SET: Row("CAS", ops.CompareAndSet, Returns.CONDITION, Needs.READ_WRITE, version=1),
+    Code.OPEN_SESSION: Row("OPEN-SESSION", ops.OpenSession, Returns.SESSION, Needs.NOTHING, version=1),
+    Code.CLOSE_SESSION: Row("CLOSE-SESSION", ops.CloseSession, Returns.NOTHING, Needs.NOTHING, version=1),
+    Code.PUT: Row("PUT", ops.Put, Returns.RESPONSE, Needs.WRITE, version=3),
+    Code.REQUEST: Row("REQUEST", ops.Request, Returns.RESPONSE, Needs.NOTHING, version=3),
+    Code.INCREMENT: Row("INCR", ops.Increment, Returns.NUMBER, Needs.READ_WRITE, version=5),
+    Code.SET_WITH_TTL: Row("SET", ops.SetWithTtl, Returns.NOTHING, Needs.WRITE, version=8),
+    Code.PUT_WITH_TTL: Row("PUT", ops.PutWithTtl, Returns.NUMBER, Needs.WRITE, version=8),
+    Code.SET_IF_ABSENT_WITH_TTL: Row(
+        "SETNX", ops.SetIfAbsentWithTtl, Returns.CONDITION, Needs.READ_WRITE, version=8, limits_key=False
     ),
-    Code.SET_WITH_TTL: _timed("SET key value", Returns.NOTHING, Needs.WRITE),
-    Code.PUT_WITH_TTL: _timed("PUT key value", Returns.NUMBER, Needs.WRITE),
-    Code.SET_IF_ABSENT_WITH_TTL: _timed("SETNX key value", Returns.CONDITION, Needs.READ_WRITE, limits_key=False),
-    Code.INCREMENT_WITH_TTL: _timed("INCR key amount", Returns.NUMBER, Needs.READ_WRITE, limits_key=False),
-    Code.EXPIRE: _timed("EXPIRE key", Returns.CONDITION, Needs.READ_WRITE, limits_key=False),
-    Code.LOCK: _of_worker("LOCK name value", Returns.REVISION, "lease ttl waits", "/"),
-    Code.UNLOCK: _of_worker("UNLOCK name", Returns.CONDITION, "lease revision", "/"),
-    Code.LOCK_SHARED: _of_worker("LOCK-SHARED name claim", Returns.REVISION, "lease ttl waits", "/queue/ /holders/"),
-    Code.UNLOCK_SHARED: _of_worker("UNLOCK-SHARED name", Returns.CONDITION, "lease revision", "/queue/ /holders/"),
-    Code.MARK: _of_worker("MARK name value", Returns.CONDITION, "lease revision ttl", "/"),
-    Code.PUT_JOB: Row(
-        "PUT-JOB name value",
-        Encoding.NUMBERS,
-        Returns.CONDITION,
-        Needs.WRITE,
-        version=8,
-        numbers="delay",
-        prefixes="/.jobs/ /.taken/?delay",
+    Code.INCREMENT_WITH_TTL: Row(
+        "INCR", ops.IncrementWithTtl, Returns.NUMBER, Needs.READ_WRITE, version=8, limits_key=False
     ),
-    Code.TAKE_JOB: _of_worker(
-        "TAKE-JOB name", Returns.VALUE, "lease ttl max_attempts", "/.jobs/ /.taken/ /.failed/?max_attempts"
-    ),
-    Code.ACK_JOB: _of_worker("ACK-JOB name", Returns.CONDITION, "lease revision", "/.jobs/ /.taken/"),
-    Code.RETURN_JOB: _of_worker(
-        "RETURN-JOB name",
-        Returns.CONDITION,
-        "lease revision delay counts sets_aside",
-        "/.jobs/ /.taken/ /.failed/?sets_aside",
-    ),
+    Code.EXPIRE: Row("EXPIRE", ops.Expire, Returns.CONDITION, Needs.READ_WRITE, version=8, limits_key=False),
+    Code.LOCK: _of_worker("LOCK", ops.Lock, Returns.REVISION, version=8),
+    Code.UNLOCK: _of_worker("UNLOCK", ops.Unlock, Returns.CONDITION, version=8),
+    Code.LOCK_SHARED: _of_worker("LOCK-SHARED", ops.LockShared, Returns.REVISION, version=8),
+    Code.UNLOCK_SHARED: _of_worker("UNLOCK-SHARED", ops.UnlockShared, Returns.CONDITION, version=8),
+    Code.MARK: _of_worker("MARK", ops.Mark, Returns.CONDITION, version=8),
+    Code.PUT_JOB: Row("PUT-JOB", ops.PutJob, Returns.CONDITION, Needs.WRITE, version=8),
+    Code.TAKE_JOB: _of_worker("TAKE-JOB", ops.TakeJob, Returns.VALUE, version=8),
+    Code.ACK_JOB: _of_worker("ACK-JOB", ops.AckJob, Returns.CONDITION, version=8),
+    Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),
+    Code.INCREMENT_EXISTING: Row("INCRX", ops.IncrementExisting, Returns.NUMBER, Needs.READ_WRITE, version=9),
+    Code.COUNT_IN_WINDOW: Row("COUNT-IN-WINDOW", ops.CountInWindow, Returns.NUMBER, Needs.READ_WRITE, version=9),
+    Code.REAP: Row("REAP", ops.Reap, Returns.NOTHING, Needs.WRITE, version=9, limits_key=False),
 }
+_BY_SIGNATURE: Final = {row.signature: (Code(code), Layout(row.signature)) for code, row in OPERATIONS.items()}
+
+
+def encode_arguments(arguments: tuple[Any, ...]) -> tuple[Code, bytes, bytes, bytes]:
+    """The first fields of the `Operation` for an instance of a class in signatures.py."""
+    code, layout = _BY_SIGNATURE[type(arguments)]
+    key, value, expected = layout.encode(arguments)
+    return code, key, value, expected
+
+
+def arguments_of(operation: OperationLike) -> Any:
+    """The reverse of `encode_arguments`. Raises Malformed."""
+    row = OPERATIONS[operation.code]
+    try:
+        return row.layout.decode(operation.key, operation.value, operation.expected)
+    except struct.error:
+        raise Malformed(f"{row.name} needs {len(row.layout.numbers)} numbers") from None
 
 
 def codes_where(condition: Callable[[Row], bool]) -> bytes:
@@ -210,8 +188,10 @@ def has_any(codes: bytes, wanted: bytes) -> bool:
 
 
 ETCD_WRITES: Final = codes_where(lambda row: row.returns is Returns.RESPONSE)
-WITH_NUMBERS: Final = codes_where(lambda row: row.encoding is Encoding.NUMBERS)
-NEED_HISTORY: Final = ETCD_WRITES + WITH_NUMBERS
+GUARDED: Final = codes_where(lambda row: row.version >= 8 and row.signature is not ops.Reap)
+"""The state machine refuses these during an alarm, and with an empty key. Logs have older operations that were applied
+in spite of both, and reads need REAP."""
+NEED_HISTORY: Final = ETCD_WRITES + GUARDED
 """These operations are valid only once the history has begun, since only then do snapshots have leases."""
 
 
@@ -280,7 +260,7 @@ class Operation(NamedTuple):
     key: bytes = b""
     value: bytes = b""
     expected: bytes = b""
-    """For COMPARE_AND_SET, the value that the key must have. See `Encoding` for other uses."""
+    """For COMPARE_AND_SET, the value that the key must have. For other operations see layout.py."""
     sequence: int = 0
     """Counts the operations of a session from 1; 0 outside sessions."""
 
@@ -430,15 +410,15 @@ def find_refused(data: bytes, limits: SizeLimits, is_forwarded: bool = False) ->
 
 def _reason_to_refuse(code: int, key_length: int, value_length: int, expected_length: int, limits: SizeLimits) -> str:
     row = OPERATIONS[code]
-    if row.encoding is Encoding.MESSAGE and key_length:
+    if code == Code.REQUEST and key_length:
         longest = limits.max_value_bytes + _REQUEST_BYTES
         is_too_long = value_length > longest
         return f"the transaction has {value_length} bytes; at most {longest} are allowed" if is_too_long else ""
-    if row.encoding is not Encoding.NUMBERS or expected_length > _REQUEST_BYTES:  # numbers and a tail are no value
+    if code not in GUARDED or expected_length > _REQUEST_BYTES:  # numbers and a tail are no value
         value_length = max(value_length, expected_length)
     if value_length > limits.max_value_bytes:
         return f"the value has {value_length} bytes; at most {limits.max_value_bytes} are allowed"
-    if row.encoding is Encoding.EMPTY:
+    if not row.layout.kinds:
         return ""
     if not key_length:
         return "a key must not be empty"

@@ -3,6 +3,7 @@
     6   raftkv 0.1.0 (9add7d6282dd). Every member has at least this version: older ones are refused
     7   raftkv 1.0.0: learners that are promoted only on request; the schemes of the members' peer URLs
     8   raftkv 1.1.0: operations for times to live, locks and queues
+    9   a time to live is a deadline
 
 A new operation raises the version by its row in operations.py.
 
@@ -23,6 +24,7 @@ PREVIOUS_RELEASE: Final = "0.1.0 (9add7d6282dd)"
 OLDEST_VERSION: Final = 6
 LEARNERS_VERSION: Final = 7
 QUEUES_VERSION: Final = 8
+DEADLINES_VERSION: Final = 9
 STATE_VERSION: Final = max(LEARNERS_VERSION, *(row.version for row in OPERATIONS.values()))
 """The latest version that this program can apply."""
 

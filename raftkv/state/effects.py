@@ -1,68 +1,149 @@
-"""What each operation on a single key does. Its row in protocol/operations.py says all else about it.
-
-An effect takes the key's value (None if there is no such key) and the operation's `value` and `expected`. It returns
-the result and the key's new value (None deletes the key). Unless the status is DONE, the key stays as it is. The store
-takes care of revisions, the history, leases and the limit on the state's size.
-
-Every member applies the effect, also when it replays an old log. So an effect depends on its arguments alone, never
-raises, and never changes once it is released.
-"""
+"""The effects of the operations on plain keys and counters. operations.py has the rules for an effect."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Final
 
 from raftkv.protocol import errors
-from raftkv.protocol.operations import DONE, Code, Result, Status
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.operations import DONE, Malformed, Result, Status
+from raftkv.state.record import lease_of, value_of
+from raftkv.state.store import LEASE_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
 
-Change = tuple[Result, bytes | None]
-Effect = Callable[[bytes | None, bytes, bytes], Change]
-
-_NOT_DONE: Final = Result(Status.NOT_DONE)
-_MALFORMED: Final = Result(Status.MALFORMED)
-_NOT_A_NUMBER: Final = Result(Status.FAILED, errors.NOT_A_NUMBER.number)
-_OVERFLOW: Final = Result(Status.FAILED, errors.OVERFLOW.number)
 _NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 """Stricter than `int`, whose rules depend on Python's version."""
+_TIME: Final = re.compile(rb"[0-9]{1,18}(\.[0-9]{1,18})?")
 _LOWEST: Final = -(1 << 63)
 _HIGHEST: Final = (1 << 63) - 1
+_DONE: Final = Status.DONE  # reading a member of an Enum takes as long as finding a key
 
 
-def malformed(old: bytes | None, value: bytes, expected: bytes) -> Change:
-    """For an operation without an effect: OPEN_SESSION or CLOSE_SESSION in the wrong place."""
-    return _MALFORMED, None
+def set_key(store: Store, op: ops.Set) -> Result:
+    return _write(store, op.key, op.value)
 
 
-def _delete(old: bytes | None, value: bytes, expected: bytes) -> Change:
-    return _NOT_DONE if old is None else DONE, None
+def set_with_ttl(store: Store, op: ops.SetWithTtl) -> Result:
+    return _write(store, op.key, op.value, op.ttl)
 
 
-def _set_if_absent(old: bytes | None, value: bytes, expected: bytes) -> Change:
-    return DONE if old is None else _NOT_DONE, value
+def put_with_ttl(store: Store, op: ops.PutWithTtl) -> Result:
+    result = _write(store, op.key, op.value, op.ttl)
+    return Result(_DONE, store.revision + 1) if result is DONE else result
 
 
-def _compare_and_set(old: bytes | None, value: bytes, expected: bytes) -> Change:
-    return DONE if old == expected else _NOT_DONE, value
+def set_if_absent(store: Store, op: ops.SetIfAbsent) -> Result:
+    return _write(store, op.key, op.value) if store.find(op.key) is None else NOT_DONE
 
 
-def _increment(old: bytes | None, amount: bytes, expected: bytes) -> Change:
+def set_if_absent_with_ttl(store: Store, op: ops.SetIfAbsentWithTtl) -> Result:
+    return _write(store, op.key, op.value, op.ttl) if store.find(op.key) is None else NOT_DONE
+
+
+def compare_and_set(store: Store, op: ops.CompareAndSet) -> Result:
+    return _write(store, op.key, op.new) if store.get(op.key) == op.expected else NOT_DONE
+
+
+def expire(store: Store, op: ops.Expire) -> Result:
+    value = store.get(op.key)
+    return NOT_DONE if value is None else _write(store, op.key, value, op.ttl)
+
+
+def delete(store: Store, op: ops.Delete) -> Result:
+    if (old := store.find(op.key)) is None:
+        return NOT_DONE
+    store.delete(op.key, old, store.revision + 1)
+    store.revision += 1
+    return DONE
+
+
+def reap(store: Store, op: ops.Reap) -> Result:
+    """Nothing is left to do, since an overdue key is deleted before any operation that names it."""
+    return DONE
+
+
+def misplaced(store: Store, op: ops.OpenSession | ops.CloseSession) -> Result:
+    """The state machine opens and closes sessions itself, where these operations are allowed."""
+    return MALFORMED
+
+
+def _write(store: Store, key: bytes, value: bytes, ttl: int = 0) -> Result:
+    if not store.fits(key, len(value) + (store.ttl_bytes if ttl else 0)):
+        return NO_SPACE
+    store.put_with_ttl(key, value, ttl, store.revision + 1)
+    store.revision += 1
+    return DONE
+
+
+# ---- counters --------------------------------------------------------------------------------------------------------
+
+
+def increment(store: Store, op: ops.Increment) -> Result:
+    old = store.find(op.key)
+    number = _sum(old and value_of(old), op.amount)
+    return _count(store, op.key, old, b"%d" % number, number)
+
+
+def increment_with_ttl(store: Store, op: ops.IncrementWithTtl) -> Result:
+    old = store.find(op.key)
+    number = _sum(old and value_of(old), op.amount)
+    value = b"%d" % number
+    if not op.ttl and not store.fits(op.key, len(value) + LEASE_BYTES):  # as released, although it needs no lease
+        return NO_SPACE
+    return _count(store, op.key, old, value, number, op.ttl)
+
+
+def increment_existing(store: Store, op: ops.IncrementExisting) -> Result:
+    if (old := store.find(op.key)) is None:
+        return NOT_DONE
+    value, (before, _, after) = value_of(old), op.template.partition(b"%d")
+    if not (value.startswith(before) and value.endswith(after)):
+        raise errors.NOT_A_NUMBER.new()
+    number = _sum(value[len(before) : len(value) - len(after)], op.amount)
+    return _count(store, op.key, old, b"%s%d%s" % (before, number, after), number)
+
+
+def count_in_window(store: Store, op: ops.CountInWindow) -> Result:
+    """Begins a window unless one is open. The keys are those that clients without this operation write one by one."""
+    end = store.get(op.key) or b"0"
+    if not _TIME.fullmatch(end):
+        raise errors.NOT_A_NUMBER.new()
+    if is_over := float(end) <= op.now_ms / 1000:
+        end = b"%d.%03d" % divmod(op.now_ms + 1000 * op.ttl, 1000)
+    counter = op.key + b"#count/" + end
+    old = store.find(counter)
+    number = _sum(old and value_of(old), op.amount)
+    value = b"%d" % number
+    if not is_over:
+        return _count(store, counter, old, value, number, op.ttl)
+    store.require_space([(op.key, len(end) + store.ttl_bytes), (counter, len(value) + store.ttl_bytes)])
+    store.put_with_ttl(op.key, end, op.ttl, store.revision + 1)
+    store.put_with_ttl(counter, value, op.ttl, store.revision + 1)
+    store.revision += 1
+    return Result(_DONE, number % (1 << 64))
+
+
+def _sum(old: bytes | None, amount: bytes) -> int:
     """The amount and the key's value are decimal numbers. A missing key counts as 0."""
     if amount != b"1" and not _NUMBER.fullmatch(amount):  # the usual amount needs no pattern
-        return _MALFORMED, None
+        raise Malformed("the amount is not a whole number")
     if old is not None and not _NUMBER.fullmatch(old):
-        return _NOT_A_NUMBER, None
+        raise errors.NOT_A_NUMBER.new()
     number = int(amount) + int(old or 0)
     if not _LOWEST <= number <= _HIGHEST:
-        return _OVERFLOW, None
-    return Result(Status.DONE, number % (1 << 64)), b"%d" % number
+        raise errors.OVERFLOW.new()
+    return number
 
 
-EFFECTS: Final[dict[int, Effect]] = {
-    Code.DELETE: _delete,
-    Code.SET_IF_ABSENT: _set_if_absent,
-    Code.COMPARE_AND_SET: _compare_and_set,
-    Code.INCREMENT: _increment,
-}
-"""SET is left out: the store applies it without a call, since most writes are SETs."""
+def _count(store: Store, key: bytes, old: bytes | None, value: bytes, number: int, ttl: int = 0) -> Result:
+    """Write a counter. It keeps its lease or its deadline, and gets the `ttl` only if it has neither."""
+    lease = 0 if old is None else lease_of(old)
+    if old is None or (ttl and not lease):
+        if (result := _write(store, key, value, ttl)) is not DONE:
+            return result
+    elif store.fits(key, len(value) + (LEASE_BYTES if lease else 0)):
+        store.put(key, value, lease, store.revision + 1)
+        store.revision += 1
+    else:
+        return NO_SPACE
+    return Result(_DONE, number % (1 << 64))

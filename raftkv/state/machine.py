@@ -22,9 +22,8 @@ from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
 from raftkv.protocol.operations import (
     DONE,
-    ETCD_WRITES,
+    GUARDED,
     NEED_HISTORY,
-    WITH_NUMBERS,
     Code,
     Fields,
     Malformed,
@@ -40,7 +39,7 @@ from raftkv.state.entries import UNCHECKED, decode_writes
 from raftkv.state.etcd.leases import LeaseRecord, Leases, decode_renewals
 from raftkv.state.history import History
 from raftkv.state.hooks import NO_HOOKS, Hooks
-from raftkv.state.operations import execute_operation, recall
+from raftkv.state.operations import execute_operations, recall
 from raftkv.state.pauses import in_pieces
 from raftkv.state.profiles import Profiles, Schemes, with_announced, without_removed
 from raftkv.state.revision_times import RevisionTimes, with_time
@@ -66,6 +65,7 @@ _OUTDATED: Final = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
 # Plain ints, because a comparison with a member of an Enum takes as long as looking up a key in the store.
 _OPEN_SESSION: Final = int(Code.OPEN_SESSION)
 _CLOSE_SESSION: Final = int(Code.CLOSE_SESSION)
+_SETS: Final = bytes([Code.SET])
 
 Execute = Callable[[bytes, list[Fields]], list[Result]]
 """Takes the codes of a batch's operations, and the operations. Applies them, or refuses all of them."""
@@ -115,9 +115,6 @@ class StateMachine(Store):
         self.term_starts: TermStarts = ()
         self.cluster_id = b""
         """The cluster's id, from the first settings in the log; b"" until then."""
-        self.cluster_version = 0
-        """The highest version of the state machine that all members have supported; 0: none is recorded. No result
-        depends on it, since old logs do not record it."""
         self.profiles: Profiles = {}
         self.schemes: Schemes = {}
         """Replaced as a whole, so any thread may read it."""
@@ -321,21 +318,12 @@ class StateMachine(Store):
         self.has_renewals = True
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
-        if not has_any(codes, NEED_HISTORY):
-            return self.execute(operations)
-        from raftkv.state.etcd.requests import execute_request  # so that importing machine.py needs no protobuf
-
-        if not self.has_renewals and has_any(codes, WITH_NUMBERS):
+        if not codes.strip(_SETS):
+            return self.set_all(operations)
+        if not self.has_renewals and has_any(codes, GUARDED):
             self._renew_leases(b"")  # without renewals, a snapshot would not say which leases end with their keys
-        before = self.auth
-        results: list[Result] = []
-        for each in operations:
-            if each[0] in WITH_NUMBERS:
-                results.append(execute_operation(self, each))
-            elif each[0] in ETCD_WRITES:
-                results.append(execute_request(self, each, is_checked))
-            else:
-                results += self.execute([each])
+        before, self.is_checked = self.auth, is_checked
+        results = execute_operations(self, operations)
         if self.auth is not before:
             self._auth_changed()
         return results

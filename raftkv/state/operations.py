@@ -1,71 +1,45 @@
-"""Applies the operations with the encoding NUMBERS, which may change several keys and leases.
+"""Applies operations. Their rows in protocol/operations.py say all but their effects.
 
-Their rows in protocol/operations.py say all but their effects. An effect takes the store, the operation's key, value
-and tail, and then its numbers. It checks everything before it changes anything, and raises RpcError or returns a
-result. All its changes share one new revision, unless it admits several holders of a shared lock. The rules of
-effects.py hold here too.
+An effect takes the store and the operation's arguments (protocol/signatures.py). It checks everything before it changes
+anything, and returns a result, or raises Malformed or an error of protocol/errors.py. All its changes share one new
+revision, unless it admits several holders of a shared lock.
+
+Every member applies the effect, also when it replays an old log. So an effect depends on its arguments alone. Once it
+is released, it may change only from a new `Store.cluster_version` on.
 """
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
-from struct import Struct
-from typing import Final
+from typing import Any, Final
 
 from raftkv.protocol import errors
-from raftkv.protocol.operations import DONE, MAX_TTL_S, NUMBERS, OPERATIONS, Code, Fields, Result, Status
+from raftkv.protocol.operations import GUARDED, MAX_TTL_S, OPERATIONS, Code, Fields, Malformed, Result, Status
 from raftkv.rpc.errors import RpcError
+from raftkv.state import effects
 from raftkv.state.coordination import locks, queues
-from raftkv.state.effects import EFFECTS
-from raftkv.state.record import lease_of, value_of
-from raftkv.state.store import LEASE_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
+from raftkv.state.etcd import requests
+from raftkv.state.store import MALFORMED, Store
 
 _NOSPACE, _CORRUPT = 1, 2
 """etcd's AlarmType."""
 
-
-def _set(store: Store, key: bytes, value: bytes, _: bytes, ttl: int) -> Result:
-    """Write a key with a new lease; with none if `ttl` is 0."""
-    if not store.fits(key, len(value) + (LEASE_BYTES if ttl else 0)):
-        return NO_SPACE
-    store.put(key, value, store.lease_for_key(ttl), store.revision + 1)
-    store.revision += 1
-    return DONE
-
-
-def _put(store: Store, key: bytes, value: bytes, tail: bytes, ttl: int) -> Result:
-    result = _set(store, key, value, tail, ttl)
-    return Result(Status.DONE, store.revision + 1) if result is DONE else result
-
-
-def _set_if_absent(store: Store, key: bytes, value: bytes, tail: bytes, ttl: int) -> Result:
-    return _set(store, key, value, tail, ttl) if store.find(key) is None else NOT_DONE
-
-
-def _expire(store: Store, key: bytes, _: bytes, tail: bytes, ttl: int) -> Result:
-    value = store.get(key)
-    return NOT_DONE if value is None else _set(store, key, value, tail, ttl)
-
-
-def _increment(store: Store, key: bytes, amount: bytes, tail: bytes, ttl: int) -> Result:
-    """A key that has a lease keeps it."""
-    old = store.find(key)
-    result, new = EFFECTS[Code.INCREMENT](old and value_of(old), amount, b"")
-    if new is None:
-        return result
-    if not store.fits(key, len(new) + LEASE_BYTES):
-        return NO_SPACE
-    store.put(key, new, (lease_of(old) if old else 0) or store.lease_for_key(ttl), store.revision + 1)
-    store.revision += 1
-    return result
-
-
-STORE_EFFECTS: Final[dict[int, Callable[..., Result]]] = {
-    Code.SET_WITH_TTL: _set,
-    Code.PUT_WITH_TTL: _put,
-    Code.SET_IF_ABSENT_WITH_TTL: _set_if_absent,
-    Code.INCREMENT_WITH_TTL: _increment,
-    Code.EXPIRE: _expire,
+EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
+    Code.SET: effects.set_key,
+    Code.DELETE: effects.delete,
+    Code.SET_IF_ABSENT: effects.set_if_absent,
+    Code.COMPARE_AND_SET: effects.compare_and_set,
+    Code.OPEN_SESSION: effects.misplaced,
+    Code.CLOSE_SESSION: effects.misplaced,
+    Code.PUT: requests.execute_put,
+    Code.REQUEST: requests.execute_request,
+    Code.INCREMENT: effects.increment,
+    Code.SET_WITH_TTL: effects.set_with_ttl,
+    Code.PUT_WITH_TTL: effects.put_with_ttl,
+    Code.SET_IF_ABSENT_WITH_TTL: effects.set_if_absent_with_ttl,
+    Code.INCREMENT_WITH_TTL: effects.increment_with_ttl,
+    Code.EXPIRE: effects.expire,
     Code.LOCK: locks.lock,
     Code.UNLOCK: locks.unlock,
     Code.LOCK_SHARED: locks.lock_shared,
@@ -75,35 +49,45 @@ STORE_EFFECTS: Final[dict[int, Callable[..., Result]]] = {
     Code.TAKE_JOB: queues.take_job,
     Code.ACK_JOB: queues.ack_job,
     Code.RETURN_JOB: queues.return_job,
+    Code.INCREMENT_EXISTING: effects.increment_existing,
+    Code.COUNT_IN_WINDOW: effects.count_in_window,
+    Code.REAP: effects.reap,
 }
-RECALLS: Final[dict[int, Callable[..., bytes | None]]] = {Code.TAKE_JOB: queues.recall_job}
-"""For each row that returns a value, the function that finds it again. It takes the store, the operation's key, the
-revision of the stored result, and the operation's numbers."""
+RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {Code.TAKE_JOB: queues.recall_job}
+"""For each row that returns a value, the function that finds it again. It takes the store, the operation's arguments,
+and the revision of the stored result."""
+
+_DECODERS: Final = {int(code): row.layout.decode for code, row in OPERATIONS.items()}
+_DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in GUARDED}
 
 
-def _layout(code: int) -> tuple[Struct, int]:
-    """The layout of an operation's numbers, and the position of the one that is a time to live; -1: none is."""
-    names = OPERATIONS[code].numbers.split()
-    return NUMBERS[len(names)], next((at for at, name in enumerate(names) if name in ("ttl", "delay")), -1)
+def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:
+    results = []
+    for code, key, value, expected, _ in operations:
+        try:
+            arguments = _DECODERS[code](key, value, expected)
+        except struct.error:
+            results.append(MALFORMED)
+            continue
+        try:
+            if code in _DURATIONS:
+                _guard(store, code, key, arguments)
+            results.append(EFFECTS[code](store, arguments))
+        except Malformed:
+            results.append(MALFORMED)
+        except RpcError as failed:
+            results.append(Result(Status.FAILED, failed.number))
+    return results
 
 
-_LAYOUTS: Final = {int(code): _layout(code) for code in STORE_EFFECTS}
-
-
-def execute_operation(store: Store, operation: Fields) -> Result:
-    code, key, value, expected, _ = operation
-    layout, ttl_at = _LAYOUTS[code]
-    if not key or len(expected) < layout.size:
-        return MALFORMED
-    numbers = layout.unpack_from(expected)
-    try:
-        if ttl_at >= 0 and not 0 <= numbers[ttl_at] <= MAX_TTL_S:
+def _guard(store: Store, code: int, key: bytes, arguments: Any) -> None:
+    if not key:
+        raise Malformed("a key must not be empty")
+    for name in _DURATIONS[code]:
+        if not 0 <= getattr(arguments, name) <= MAX_TTL_S:
             raise errors.LEASE_TTL_TOO_LARGE.new()
-        if store.alarms:
-            _check_alarms(store, code)
-        return STORE_EFFECTS[code](store, key, value, expected[layout.size :], *numbers)
-    except RpcError as failed:
-        return Result(Status.FAILED, failed.number)
+    if store.alarms:
+        _check_alarms(store, code)
 
 
 def _check_alarms(store: Store, code: int) -> None:
@@ -117,8 +101,11 @@ def _check_alarms(store: Store, code: int) -> None:
 
 def recall(store: Store, operation: Fields, result: Result) -> Result:
     """Return the stored result of a repeated operation, with its value if it has one that can still be found."""
-    code, key, _, expected, _ = operation
-    if code not in RECALLS or result.status is not Status.DONE or len(expected) < _LAYOUTS[code][0].size:
+    code, key, value, expected, _ = operation
+    if code not in RECALLS or result.status is not Status.DONE:
         return result
-    numbers = _LAYOUTS[code][0].unpack_from(expected)
-    return Result(result.status, result.value, RECALLS[code](store, key, result.value, *numbers))
+    try:
+        arguments = _DECODERS[code](key, value, expected)
+    except struct.error:
+        return result
+    return Result(result.status, result.value, RECALLS[code](store, arguments, result.value))

@@ -14,14 +14,13 @@ from typing import Final, NamedTuple
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
-from raftkv.protocol.operations import DONE, OPERATIONS, Code, Fields, Operation, Result, Status
+from raftkv.protocol.operations import DONE, Code, Fields, Operation, Result, Status
 from raftkv.protocol.queue_keys import IN_QUEUES
 from raftkv.state.activity import Activity
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.ticket_index import TicketIndex
 from raftkv.state.copy_on_write_dict import CopyOnWriteDict, ShardedDict
-from raftkv.state.effects import EFFECTS, malformed
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import History, size_of_changes
 from raftkv.state.hooks import NO_HOOKS, Hooks
@@ -38,7 +37,6 @@ from raftkv.state.record import (
     pack_head,
     unpack_head,
     value_of,
-    version_of,
 )
 
 KEY_OVERHEAD_BYTES: Final = 160
@@ -48,9 +46,6 @@ value themselves. All members must use the same number, so it can never change."
 LEASE_BYTES: Final = -LEASE_AT
 """A key with a lease counts so much more."""
 
-# Constants, because reading a member of an Enum takes as long as finding a key.
-_SET: Final = int(Code.SET)
-_DONE: Final = Status.DONE
 _NO_LIMIT: Final = 1 << 64
 """More bytes than a setting can allow."""
 
@@ -104,6 +99,11 @@ class Store:
         self.activity = Activity()
         self.time_ms = 0
         """The log time (`Entry.time_ms`) of the latest entry."""
+        self.cluster_version = 0
+        """The highest version of the state machine that all members have supported; 0: none is recorded. Only the
+        effects from version 9 on depend on it, since old logs do not record it."""
+        self.is_checked = False
+        """Whether the rights of the current entry's caller were checked, so that it may change users and roles."""
         self.leases = Leases()
         self.has_renewals = False
         """Whether the log has had an entry of the kind RENEWALS. Every leader since has recorded all renewals of
@@ -211,34 +211,22 @@ class Store:
         if new is not None and new[FLAGS_AT] & 0x80:
             self.tickets.add(key, new)
 
-    def execute(self, operations: Iterable[Fields]) -> list[Result]:
-        """Apply operations on single keys, in order.
+    def set_all(self, operations: list[Fields]) -> list[Result]:
+        """Apply a batch of SETs.
 
-        The outcome is that of `put` and `delete`, but those would double the time of a batch on every member. So the
-        loop only writes records and notes the changes, and `_settle` does the rest for all of them at once."""
+        The outcome is that of their effect, but that would double the time of a batch on every member. So the loop
+        only writes records and notes the changes, and `_settle` does the rest for all of them at once."""
         records, history, limit = self._records, self.history, self._limit
-        revision, state_bytes, deletes, has_detached = self.revision, self.state_bytes, 0, False
+        revision, state_bytes, has_detached = self.revision, self.state_bytes, False
         results: list[Result] = []
-        value: bytes | None
-        for code, key, value, expected, _ in operations:
-            old, result = records.get(key), DONE
-            if code != _SET:
-                result, value = EFFECTS.get(code, malformed)(old and value_of(old), value, expected)
-                if result.status is not _DONE or (old is None and value is None):
-                    results.append(result)
-                    continue
-            if value is None:
-                assert old is not None
-                record, growth = deletion_at(revision + 1), -_size(key, old)
-                has_detached = has_detached or old[FLAGS_AT] >= 0x80
-            elif old is None:
+        for _, key, value, _, _ in operations:
+            old = records.get(key)
+            if old is None:
                 record = pack_head(revision + 1, revision + 1, 1) + value
                 growth = len(key) + len(value) + KEY_OVERHEAD_BYTES
             else:
                 created, _, version = unpack_head(old)
-                if version >= LEASED and OPERATIONS[code].keeps_lease:
-                    value += old[LEASE_AT:]
-                elif version >= LEASED:
+                if version >= LEASED:
                     version, has_detached = version - LEASED, True
                 record = pack_head(created, revision + 1, version + 1) + value
                 growth = len(record) - len(old)
@@ -247,36 +235,40 @@ class Store:
                 continue
             revision += 1
             state_bytes += growth
-            if value is None:
-                records.delete(key)
-                deletes += 1
-            else:
-                records.put(key, record)
-            if old is None or value is None:
-                self._key_count += 1 if old is None else -1
+            records.put(key, record)
+            if old is None:
+                self._key_count += 1
                 self.index.changed.append(key)
             history.new_keys.append(key)
             history.new_records.append(record)
             history.new_previous.append(old)
-            results.append(result)
+            results.append(DONE)
         if changes := revision - self.revision:
             self.revision, self.state_bytes = revision, state_bytes
-            self._settle(changes, deletes, has_detached)
+            self._settle(changes, has_detached)
         return results
 
-    def _settle(self, changes: int, deletes: int, has_detached: bool) -> None:
+    def _settle(self, changes: int, has_detached: bool) -> None:
         """Update the counts, the leases and the indexes for so many last changes of the history."""
         history = self.history
         history.size += size_of_changes(history.new_previous[-changes:])
-        self.activity.puts += changes - deletes
-        self.activity.deletes += deletes
+        self.activity.puts += changes
         if has_detached or IN_QUEUES in b"".join(history.new_keys[-changes:]):
             for key, record, old in history.changes(len(history) - changes):
                 if old and lease_of(old) != lease_of(record):
                     self.leases.detach(lease_of(old), key)
-                self._update_indexes(key, old, record if version_of(record) else None)
+                self._update_indexes(key, old, record)
 
-    # ---- writes by requests of etcd's API (etcd/requests.py), and by operations.py -----------------------------------
+    # ---- what effects use --------------------------------------------------------------------------------------------
+
+    @property
+    def ttl_bytes(self) -> int:
+        """A key counts so much more if `put_with_ttl` gives it a time to live."""
+        return LEASE_BYTES
+
+    def put_with_ttl(self, key: bytes, value: bytes, ttl: int, revision: int) -> None:
+        """Write a key that ends after `ttl` seconds; never if that is 0."""
+        self.put(key, value, self.lease_for_key(ttl, revision), revision)
 
     def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1) -> None:
         """Write a key, and attach it to this lease (0: to none) instead of its previous one. Its version grows by
@@ -317,12 +309,12 @@ class Store:
         self.leases.grant(id, ttl, self.time_ms if self.has_renewals else 0, process, ends_with_keys)
         self.activity.granted_ttls.add(ttl)
 
-    def lease_for_key(self, ttl: int) -> int:
-        """Grant a lease for one key of the next revision, and return its id. It ends when it loses this key. Returns 0
+    def lease_for_key(self, ttl: int, revision: int) -> int:
+        """Grant a lease for one key of this revision, and return its id. It ends when it loses this key. Returns 0
         if `ttl` is 0."""
         if not ttl:
             return 0
-        id = _FIRST_LEASE + self.revision
+        id = _FIRST_LEASE + revision - 1
         while id in self.leases:  # a client has chosen it
             id += 1
         self.grant(id, ttl, ends_with_keys=True)

@@ -11,10 +11,13 @@ from typing import Final
 
 from raftkv.protocol.operations import OPERATIONS, Code, Malformed, Operation
 
-_CODES: Final = {
-    OPERATIONS[code].usage.split()[0]: code
-    for code in (Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET)
+_USAGES: Final = {
+    Code.SET: "SET key value",
+    Code.DELETE: "DEL key",
+    Code.SET_IF_ABSENT: "SETNX key value",
+    Code.COMPARE_AND_SET: "CAS key expected new",
 }
+_CODES: Final = {OPERATIONS[code].name: code for code in _USAGES}
 
 
 def is_text_write(request: str) -> bool:
@@ -32,7 +35,7 @@ def parse_text(request: str) -> Operation:
     if code is None:
         raise Malformed(f"unknown command {word[:20]!r}")
     words = rest.split(" ", 1) if code is Code.SET else rest.split(" ")
-    usage = OPERATIONS[code].usage
+    usage = _USAGES[code]
     if len(words) != usage.count(" ") or not is_word(words[0]):
         raise Malformed(f"expected {usage}")
     try:

@@ -126,8 +126,9 @@ def describe_payload(kind: EntryKind, payload: bytes) -> str:
 
 def format_text(operation: Operation) -> str:
     row = OPERATIONS[operation.code]
-    words = [getattr(operation, name).decode(errors="backslashreplace") for name in row.arguments()]
-    return " ".join([row.usage.split()[0], *words])
+    fields = [name for name in ("key", "expected", "value") if row.layout.names(name)]
+    words = [getattr(operation, name).decode(errors="backslashreplace") for name in fields]
+    return " ".join([row.name, *words])
 
 
 def _text_of(operation: Operation) -> str:

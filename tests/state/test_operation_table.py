@@ -8,7 +8,7 @@ import pytest
 from raftkv import AsyncClient, Client
 from raftkv.cli.dump import describe
 from raftkv.cli.shell.command_table import COMMANDS, parse
-from raftkv.protocol.operations import OPERATIONS, Code, Encoding, Needs, Operation, Returns, Status, encode_operations
+from raftkv.protocol.operations import OPERATIONS, Code, Needs, Operation, Returns, Status, encode_operations
 from raftkv.protocol.versions import LEARNERS_VERSION, OLDEST_VERSION, STATE_VERSION, cluster_supports
 from raftkv.raft.types import EntryKind
 from raftkv.server.access.permissions import ReadKeys, WriteKeys, permissions_of_operation
@@ -23,21 +23,21 @@ from tests.support.state_driver import Driver, set_
 RELEASED = {1: 1, 2: 1, 3: 1, 4: 1, 5: 1, 6: 1, 7: 3, 8: 3, 9: 5}
 """Code -> version, for the operations of RELEASED_VERSION. A release adds its own; none ever changes."""
 RELEASED_VERSION = LEARNERS_VERSION
-WORDS = {"key": b"k", "value": b"1", "expected": b"7"}
+WORDS = {"key": b"k", "expected": b"7", "value": b"1"}
 VALUES = [None, b"7", b"8", b"80", b"text"]
 """What the key may hold before the operation."""
 
-ON_KEYS = [Code(code) for code, row in OPERATIONS.items() if row.encoding is Encoding.WORDS]
+ON_KEYS = [Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT]
 each_code = pytest.mark.parametrize("code", Code, ids=lambda code: code.name)
 each_on_keys = pytest.mark.parametrize("code", ON_KEYS, ids=lambda code: code.name)
 
 
 def sample(code):
-    return Operation(code, **{name: WORDS[name] for name in OPERATIONS[code].arguments()})
+    return Operation(code, **{name: WORDS[name] for name in WORDS if OPERATIONS[code].layout.names(name)})
 
 
 def command_line(code):
-    return [OPERATIONS[code].usage.split()[0], *[WORDS[name].decode() for name in OPERATIONS[code].arguments()]]
+    return [OPERATIONS[code].name, *[WORDS[name].decode() for name in WORDS if OPERATIONS[code].layout.names(name)]]
 
 
 def applied(code, old):
@@ -112,7 +112,7 @@ def test_command_of_the_shell_sends_the_operation_through_a_method_of_the_client
 
 @each_on_keys
 def test_value_at_the_end_of_a_command_may_have_blanks_as_in_a_dump(code):
-    name, *words = OPERATIONS[code].usage.split()
+    name, *words = OPERATIONS[code].name, *OPERATIONS[code].layout.kinds
     if words == ["key", "value"]:
         assert COMMANDS[name].last_is_raw, "give the command last_is_raw=True"
 

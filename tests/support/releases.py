@@ -6,8 +6,10 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "41fb915f8c18"
-PEER_RELEASES = ["9add7d6282dd", LAST_RELEASE]
+LAST_RELEASE = "bc5b2ae89efc"
+BEFORE_QUEUES = "41fb915f8c18"
+"""1.0.0, which lacks the operations for times to live, locks and queues."""
+PEER_RELEASES = ["9add7d6282dd", BEFORE_QUEUES, LAST_RELEASE]
 """The releases whose nodes work with those of this version."""
 OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 

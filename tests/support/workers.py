@@ -1,8 +1,9 @@
 """The operations of times to live, locks and queues, as a client encodes them."""
 
+import struct
 from dataclasses import replace
 
-from raftkv.protocol.operations import OPERATIONS, Code, Operation, encode_numbers
+from raftkv.protocol.operations import OPERATIONS, Code, Operation
 from raftkv.protocol.queue_keys import decode_job
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import EntryKind
@@ -16,7 +17,7 @@ NAME = b"q"
 
 def operation(code, value=b"", tail=b"", name=NAME, **numbers):
     """The numbers that are not given are 0."""
-    expected = encode_numbers(*[numbers.pop(each, 0) for each in OPERATIONS[code].numbers.split()])
+    expected = b"".join(struct.pack("<q", numbers.pop(each, 0)) for each in OPERATIONS[code].layout.numbers)
     assert not numbers
     return Operation(code, name, value, expected + tail)
 
@@ -34,9 +35,9 @@ class _Snapshot:
 class Workplace(Machine):
     """A state machine with a method for what a worker does. A lease that does not exist yet is granted."""
 
-    def __init__(self, **settings):
+    def __init__(self, version=8, **settings):
         super().__init__(replace(SETTINGS, **settings))
-        self.enter(EntryKind.SETTINGS, encode_version(8))
+        self.enter(EntryKind.SETTINGS, encode_version(version))
 
     def do(self, code, *arguments, **numbers):
         if code in (Code.LOCK, Code.LOCK_SHARED, Code.TAKE_JOB):

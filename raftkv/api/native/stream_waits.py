@@ -21,7 +21,7 @@ from raftkv.server.waits import Waiter
 from raftkv.state.machine import StateMachine
 from raftkv.wire import raft_pb2 as wire
 
-LOCKS: Final = codes_where(lambda row: "waits" in row.numbers.split())
+LOCKS: Final = codes_where(lambda row: "waits" in row.layout.numbers)
 
 
 class StreamWaits:
@@ -46,11 +46,11 @@ class StreamWaits:
         """Begin the waits of a batch. Call this with the replica's lock."""
         behind = [at for at, result in enumerate(results) if result.status is Status.NOT_DONE and result.value]
         operations = decode_fields(batch)[-1] if behind else []
-        for code, name, _, expected, _ in (operations[at] for at in behind if operations[at][0] in LOCKS):
-            numbers = OPERATIONS[code].decode_numbers(expected)[0]
-            if (token := numbers["waits"]) > 0:
+        for code, name, value, expected, _ in (operations[at] for at in behind if operations[at][0] in LOCKS):
+            lock = OPERATIONS[code].layout.decode(name, value, expected)
+            if (token := lock.waits) > 0:
                 try:
-                    if revision := self._begin(token, name, numbers["lease"], code == Code.LOCK_SHARED):
+                    if revision := self._begin(token, name, lock.lease, code == Code.LOCK_SHARED):
                         self._notify(token, revision)
                 except RpcError:  # the budget is used up, which a call will tell the client
                     self._notify(token, 0)

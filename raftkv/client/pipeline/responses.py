@@ -52,6 +52,8 @@ def write_result(call: PendingCall, is_done: bool, result: OperationResult) -> A
     if returns is _NOTHING:
         return None
     if returns is Returns.NUMBER:
+        if not is_done:
+            return None
         return result.value - (1 << 64) if result.value >> 63 else result.value
     if returns is Returns.RESPONSE:
         return RequestOutcome(is_done, (result.value & ~CHANGED) + 1, result.value >= CHANGED, result.response)

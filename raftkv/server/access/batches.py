@@ -14,10 +14,7 @@ from google.protobuf.message import DecodeError
 from raftkv.protocol.operations import (
     DENIED,
     Code,
-    Encoding,
-    Needs,
     Operation,
-    codes_where,
     decode_batch,
     decode_fields,
     encode_operations,
@@ -28,7 +25,7 @@ from raftkv.server.access.permissions import ReadKeys, permissions_of_operation
 from raftkv.state.etcd.requests import checked_revocation
 from raftkv.wire.etcd.rpc_pb2 import LeaseRevokeRequest
 
-_PLAIN_WRITES: Final = codes_where(lambda row: row.encoding is Encoding.WORDS and row.needs is Needs.WRITE)
+_PLAIN_WRITES: Final = bytes([Code.SET, Code.DELETE, Code.SET_WITH_TTL])
 _EXPLAINED: Final = 100
 """At most this many reasons name the user and the key. Otherwise a small request could cause a huge response."""
 

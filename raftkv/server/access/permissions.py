@@ -14,8 +14,9 @@ from google.protobuf.message import Message
 
 from raftkv.protocol.key_ranges import describe_keys
 from raftkv.protocol.lock_keys import bounds, key_of
-from raftkv.protocol.operations import OPERATIONS, Code, Encoding, Malformed, Needs, Operation
+from raftkv.protocol.operations import OPERATIONS, Code, Malformed, Needs, Operation, arguments_of
 from raftkv.protocol.requests import decode_request, lease_of_put
+from raftkv.protocol.signatures import Lock, LockShared, TakeJob
 from raftkv.state.auth.rights import Rights
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
@@ -185,10 +186,10 @@ def _of_waiter(request: locks.LockRequest | elections.CampaignRequest) -> Iterat
 
 def _of_name(request: wire.WaitRequest | wire.QueuesRequest) -> list[Permission]:
     """A client that waits for a lock or a job, or counts jobs, learns which keys there are."""
-    prefixes = "/.jobs/ /.taken/"
+    ranges = TakeJob(request.name, lease=0).ranges()
     if isinstance(request, wire.WaitRequest) and request.lease:
-        prefixes = OPERATIONS[Code.LOCK_SHARED if request.is_shared else Code.LOCK].prefixes
-    return [ReadKeys(*keys) for keys in _ranges_of(request.name, prefixes, {})]
+        ranges = (LockShared if request.is_shared else Lock)(request.name, b"", request.lease).ranges()
+    return [ReadKeys(*keys) for keys in ranges]
 
 
 def _of_winner(request: elections.ProclaimRequest | elections.ResignRequest) -> Iterator[Permission]:
@@ -202,27 +203,18 @@ def _of_winner(request: elections.ProclaimRequest | elections.ResignRequest) -> 
 def permissions_of_operation(operation: Operation) -> Iterator[Permission]:
     row = OPERATIONS[operation.code]
     try:
-        if row.encoding is Encoding.MESSAGE:
+        if operation.code == Code.REQUEST:
             yield from permissions_of(decode_request(operation))
-        if row.encoding is Encoding.LEASED and (lease := lease_of_put(operation)):
+        if operation.code == Code.PUT and (lease := lease_of_put(operation)):
             yield WriteLease(lease)
-        numbers = row.decode_numbers(operation.expected)[0]
-        if lease := numbers.get("lease", 0):
-            yield WriteLease(lease)
-        for key, end in _ranges_of(operation.key, row.prefixes, numbers):
+        arguments = arguments_of(operation)
+        for name in row.layout.names("lease"):
+            if lease := getattr(arguments, name):
+                yield WriteLease(lease)
+        for key, end in arguments.ranges() if hasattr(arguments, "ranges") else [(operation.key, b"")]:
             if row.needs is Needs.READ_WRITE:
                 yield ReadKeys(key, end)
             if row.needs is not Needs.NOTHING:
                 yield WriteKeys(key, end)
     except Malformed:
         yield Administer()
-
-
-def _ranges_of(key: bytes, prefixes: str, numbers: dict[str, int]) -> Iterator[tuple[bytes, bytes]]:
-    """The keys that an operation may touch (`Row.prefixes`)."""
-    if not prefixes:
-        yield key, b""
-    for word in prefixes.split():
-        prefix, _, condition = word.partition("?")
-        if not condition or numbers[condition]:
-            yield bounds(key + prefix.removesuffix("/").encode())

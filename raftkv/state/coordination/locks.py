@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.protocol import errors
+from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, TICK, Claim, decode_claim, key_of
 from raftkv.protocol.operations import DONE, Result, Status
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
@@ -23,68 +24,68 @@ _SMALL_KEYS, _SMALL_BYTES = 1024, 1024
 """So many tickets and ticks of this size always fit: the limit may have been lowered, or the reserve be used up."""
 
 
-def lock(store: Store, name: bytes, value: bytes, process: bytes, lease: int, ttl: int, waits: int) -> Result:
-    check_lease(store, lease, ttl)
-    key = key_of(name, lease)
-    if _ticket(store, key, lease) is None:
-        if not waits and store.tickets.of(name):
+def lock(store: Store, op: ops.Lock) -> Result:
+    check_lease(store, op.lease, op.ttl)
+    key = key_of(op.name, op.lease)
+    if _ticket(store, key, op.lease) is None:
+        if not op.waits and store.tickets.of(op.name):
             return NOT_DONE
-        _require_reserve(store, key, value)
-        use_lease(store, lease, ttl, process)
+        _require_reserve(store, key, op.value)
+        use_lease(store, op.lease, op.ttl, op.process)
         store.revision += 1
-        store.put(key, value, lease, store.revision)
-    return _position(store, key, store.tickets.of(name)[0][1] == key)
+        store.put(key, op.value, op.lease, store.revision)
+    return _position(store, key, store.tickets.of(op.name)[0][1] == key)
 
 
-def unlock(store: Store, name: bytes, _value: bytes, _tail: bytes, lease: int, revision: int) -> Result:
-    key = key_of(name, lease)
-    if (record := if_held(store, key, lease, revision)) is None:
+def unlock(store: Store, op: ops.Unlock) -> Result:
+    key = key_of(op.name, op.lease)
+    if (record := if_held(store, key, op.lease, op.revision)) is None:
         return NOT_DONE
     store.revision += 1
     store.delete(key, record, store.revision)
     return DONE
 
 
-def mark(store: Store, name: bytes, value: bytes, suffix: bytes, lease: int, revision: int, ttl: int) -> Result:
+def mark(store: Store, op: ops.Mark) -> Result:
     """Write the key `<name>/<suffix>` while the client holds the lock. Schedules record their runs so."""
-    if if_held(store, key_of(name, lease), lease, revision) is None:
+    if if_held(store, key_of(op.name, op.lease), op.lease, op.revision) is None:
         return NOT_DONE
-    key = name + b"/" + suffix
-    _require_reserve(store, key, value, is_counted=ttl > 0 and key.endswith(TICK))
-    store.put(key, value, store.lease_for_key(ttl), store.revision + 1)
+    key = op.name + b"/" + op.suffix
+    _require_reserve(store, key, op.value, is_counted=op.ttl > 0 and key.endswith(TICK))
+    store.put(key, op.value, store.lease_for_key(op.ttl, store.revision + 1), store.revision + 1)
     store.revision += 1
     return DONE
 
 
-def lock_shared(store: Store, name: bytes, value: bytes, process: bytes, lease: int, ttl: int, waits: int) -> Result:
-    if (claim := decode_claim(value)) is None:
+def lock_shared(store: Store, op: ops.LockShared) -> Result:
+    if (claim := decode_claim(op.claim)) is None:
         return MALFORMED
-    check_lease(store, lease, ttl)
-    waiting, holding = key_of(name + QUEUE, lease), key_of(name + HOLDERS, lease)
-    if _ticket(store, holding, lease) is not None:
+    check_lease(store, op.lease, op.ttl)
+    waiting, holding = key_of(op.name + QUEUE, op.lease), key_of(op.name + HOLDERS, op.lease)
+    if _ticket(store, holding, op.lease) is not None:
         return _position(store, holding, True)
-    if _ticket(store, waiting, lease) is None:
+    if _ticket(store, waiting, op.lease) is None:
         # A waiting client of 1.0.0 may just be moving, so all that wait count as holders.
-        is_free = _has_capacity(store, claim, name + HOLDERS, name + QUEUE)
-        if not (is_free or waits):
+        is_free = _has_capacity(store, claim, op.name + HOLDERS, op.name + QUEUE)
+        if not (is_free or op.waits):
             return NOT_DONE
-        key, value = (holding, claim.kind) if is_free else (waiting, value)
+        key, value = (holding, claim.kind) if is_free else (waiting, op.claim)
         _require_reserve(store, key, value)
-        use_lease(store, lease, ttl, process)
+        use_lease(store, op.lease, op.ttl, op.process)
         store.revision += 1
-        store.put(key, value, lease, store.revision)
+        store.put(key, value, op.lease, store.revision)
         return _position(store, key, is_free)
-    if next_holder(store, name) is not None:
+    if next_holder(store, op.name) is not None:
         store.revision += 1
-        _admit_waiters(store, name)
-    is_held = _ticket(store, holding, lease) is not None
+        _admit_waiters(store, op.name)
+    is_held = _ticket(store, holding, op.lease) is not None
     return _position(store, holding if is_held else waiting, is_held)
 
 
-def unlock_shared(store: Store, name: bytes, value: bytes, tail: bytes, lease: int, revision: int) -> Result:
-    result = unlock(store, name + HOLDERS, value, tail, lease, revision)
+def unlock_shared(store: Store, op: ops.UnlockShared) -> Result:
+    result = unlock(store, ops.Unlock(op.name + HOLDERS, op.lease, op.revision))
     if result is DONE:
-        _admit_waiters(store, name)
+        _admit_waiters(store, op.name)
     return result
 
 

@@ -13,7 +13,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from raftkv.protocol import errors
-from raftkv.protocol.operations import CHANGED, MAX_PROCESS_BYTES, Code, Fields, Operation, Result, Status
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.operations import CHANGED, MAX_PROCESS_BYTES, Operation, Result, Status
 from raftkv.protocol.requests import AUTH_CHANGES, ENDS_WITH_KEYS, LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.rpc.errors import RpcError
 from raftkv.state.etcd.auth_changes import change
@@ -27,8 +28,7 @@ from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _MALFORMED: Final = Result(Status.FAILED, errors.MALFORMED.number)
-# Constants, because reading a member of an Enum takes as long as finding a key.
-_PUT: Final = int(Code.PUT)
+# A constant, because reading a member of an Enum takes as long as finding a key.
 _DONE: Final = Status.DONE
 
 
@@ -52,35 +52,41 @@ def _digest_of_keys(lease: LeaseRecord | None, pause: Callable[[], None]) -> byt
     return digest.digest()
 
 
-def execute_request(store: Store, operation: Fields, is_checked: bool = False) -> Result:
-    """Carry out a PUT or a REQUEST. An invalid one gets an error as its result. `is_checked`: the log entry is of the
-    kind CHECKED, so the request may change users and roles."""
-    code, key, value, expected, _ = operation
+def execute_put(store: Store, op: ops.Put) -> Result:
+    key, value, encoded_lease = op
+    if store.alarms:
+        _check_alarms(store, RequestKind.PUT, b"")
+    lease = 0
+    if encoded_lease:
+        if len(encoded_lease) != LEASE_ID.size:
+            return _MALFORMED
+        lease = LEASE_ID.unpack(encoded_lease)[0]
+        check_lease(store, lease)
+    store.require_space([(key, len(value) + len(encoded_lease))])
+    store.put(key, value, lease, store.revision + 1)
+    store.revision += 1
+    return Result(_DONE, store.revision)
+
+
+def execute_request(store: Store, op: ops.Request) -> Result:
+    """An invalid request gets an error as its result."""
     try:
-        if code != _PUT and key[0] in AUTH_CHANGES:
-            if not is_checked:
+        kind = op.kind[0]
+        if kind in AUTH_CHANGES:
+            if not store.is_checked:
                 return _MALFORMED
-            message_type, response_type = MESSAGES[RequestKind(key[0])]
-            store.auth = change(store.auth, message_type.FromString(value), expected)
+            message_type, response_type = MESSAGES[RequestKind(kind)]
+            store.auth = change(store.auth, message_type.FromString(op.message), op.secret)
             return Result(Status.DONE, store.revision, response_type())
         if store.alarms:
-            _check_alarms(store, operation)
-        if code == _PUT:
-            lease = 0
-            if expected:
-                lease = LEASE_ID.unpack(expected)[0]
-                check_lease(store, lease)
-            store.require_space([(key, len(value) + len(expected))])
-            store.put(key, value, lease, store.revision + 1)
-            store.revision += 1
-            return Result(_DONE, store.revision)
-        request_type, carry_out = _KINDS[key[0]]
+            _check_alarms(store, RequestKind(kind), op.message)
+        request_type, carry_out = _KINDS[kind]
         before = store.revision
-        request = request_type.FromString(value)
-        if is_checked and expected and isinstance(request, rpc.LeaseRevokeRequest):
-            _check_keys(store, request.ID, expected)
+        request = request_type.FromString(op.message)
+        if store.is_checked and op.secret and isinstance(request, rpc.LeaseRevokeRequest):
+            _check_keys(store, request.ID, op.secret)
         response = carry_out(store, request)
-        if expected == ENDS_WITH_KEYS and store.has_renewals and isinstance(request, rpc.LeaseGrantRequest):
+        if op.secret == ENDS_WITH_KEYS and store.has_renewals and isinstance(request, rpc.LeaseGrantRequest):
             store.leases[request.ID].ends_with_keys = True
         message = response.message if isinstance(response, LargeResponse) else response
         if isinstance(message, rpc.TxnResponse):
@@ -107,7 +113,7 @@ def is_corrupt(store: Store) -> bool:
     return rpc.CORRUPT in {kind for _, kind in list(store.alarms)}
 
 
-def _check_alarms(store: Store, operation: Fields) -> None:
+def _check_alarms(store: Store, kind: RequestKind, message: bytes) -> None:
     """Refuse writes of etcd's API during an alarm, which only an operator can end, as in etcd. CORRUPT refuses all of
     them except changes of alarms and users. NOSPACE refuses new leases and all puts, even if there is space again, and
     any transaction with a put in either branch.
@@ -115,14 +121,12 @@ def _check_alarms(store: Store, operation: Fields) -> None:
     Writes outside etcd's API, such as SET, are never refused because of an alarm. Existing logs have such writes
     from during an alarm, and must give the same state again. Nor can the leader refuse to propose them: the write
     may be a repetition of one that was applied before the alarm, and then "not applied" would be wrong."""
-    code, key, value, *_ = operation
-    kind = RequestKind.PUT if code == Code.PUT else RequestKind(key[0])
     alarms = {alarm for _, alarm in store.alarms}
     if rpc.CORRUPT in alarms and kind != RequestKind.ALARM:
         raise errors.CORRUPT.new()
     if rpc.NOSPACE in alarms and (
         kind in (RequestKind.PUT, RequestKind.LEASE_GRANT)
-        or (kind == RequestKind.TXN and _has_put(rpc.TxnRequest.FromString(value)))
+        or (kind == RequestKind.TXN and _has_put(rpc.TxnRequest.FromString(message)))
     ):
         raise errors.NO_SPACE.new()
 

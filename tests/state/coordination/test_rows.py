@@ -8,9 +8,9 @@ import pytest
 from raftkv.cli.dump import describe
 from raftkv.protocol import errors
 from raftkv.protocol.operations import (
+    GUARDED,
     OPERATIONS,
     Code,
-    Encoding,
     Operation,
     Result,
     Returns,
@@ -18,18 +18,19 @@ from raftkv.protocol.operations import (
     encode_operations,
 )
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.server.access.permissions import WriteKeys, permissions_of_operation
 from raftkv.state.entries import UNCHECKED, proposal_of
-from raftkv.state.operations import RECALLS, STORE_EFFECTS
+from raftkv.state.operations import EFFECTS, RECALLS
 from raftkv.state.term_settings import encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.machines import digest_of, record_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import NAME, Workplace, operation
 
-WITH_NUMBERS = [Code(code) for code, row in OPERATIONS.items() if row.encoding is Encoding.NUMBERS]
-IN_SESSIONS = [Code(code) for code, row in OPERATIONS.items() if row.encoding is not Encoding.EMPTY]
+WITH_NUMBERS = [*map(Code, GUARDED)]
+IN_SESSIONS = [Code(code) for code, row in OPERATIONS.items() if row.layout.kinds]
 HOLDER, NEWCOMER = 7, 8
 
 
@@ -39,7 +40,7 @@ def each(codes):
 
 def prepared(code, **settings):
     """A state machine, and an operation with this code that succeeds on it. A new row needs a sample here."""
-    machine = Workplace(**settings)
+    machine = Workplace(STATE_VERSION, **settings)
     machine.write(b"n", b"7")
     machine.put_jobs(b"first", b"second")
     taken = machine.take(HOLDER)[1]
@@ -59,6 +60,9 @@ def prepared(code, **settings):
         operation(Code.SET_IF_ABSENT_WITH_TTL, b"1", name=b"new", ttl=5),
         operation(Code.INCREMENT_WITH_TTL, b"1", name=b"n", ttl=5),
         operation(Code.EXPIRE, name=b"n", ttl=5),
+        operation(Code.INCREMENT_EXISTING, b"10", name=b"n"),
+        operation(Code.COUNT_IN_WINDOW, b"1", name=b"n", ttl=5, now_ms=1000),
+        operation(Code.REAP, name=b"n"),
         operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5),
         operation(Code.UNLOCK, lease=HOLDER, revision=locked),
         operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5),
@@ -72,8 +76,8 @@ def prepared(code, **settings):
     return machine, next(sample for sample in samples if sample.code == code)
 
 
-def test_each_row_with_numbers_has_an_effect_and_each_value_can_be_found_again():
-    assert {*STORE_EFFECTS} == {*WITH_NUMBERS}, "see STORE_EFFECTS in state/operations.py"
+def test_each_row_has_an_effect_and_each_value_can_be_found_again():
+    assert {*EFFECTS} == {*OPERATIONS}, "see EFFECTS in state/operations.py"
     assert {*RECALLS} == {code for code, row in OPERATIONS.items() if row.returns is Returns.VALUE}, "see RECALLS"
 
 
@@ -102,8 +106,8 @@ def test_operation_is_one_revision_and_the_dump_shows_its_numbers(code):
     machine.run(sample)
     assert machine.revision == revision + 1
     [line] = describe(Entry(1, 1, EntryKind.BATCH, encode_operations([sample], 0, 0), 0))
-    assert line.startswith(OPERATIONS[code].usage.split()[0])
-    assert all(f" --{name}=" in line for name in OPERATIONS[code].numbers.split())
+    assert line.startswith(OPERATIONS[code].name)
+    assert all(f" --{name}=" in line for name in OPERATIONS[code].layout.numbers)
 
 
 def raise_alarm(machine, kind):
@@ -153,13 +157,15 @@ def draw_operation(draw, machine):
     if kind < 0.2:
         return Operation(code, draw.choice([b"", NAME]), draw.randbytes(2), draw.randbytes(draw.randrange(48)))
     held = [record_of(machine, key) for key in sorted(machine.leases[lease].keys)] if lease in machine.leases else []
-    numbers = {name: draw.choice([0, 0, 1, 2]) for name in OPERATIONS[code].numbers.split()}
+    numbers = {name: draw.choice([0, 0, 1, 2]) for name in OPERATIONS[code].layout.numbers}
     if "lease" in numbers:
         numbers["lease"] = lease
     if "revision" in numbers and held:
         numbers["revision"] = draw.choice(held).create_revision + 1
-    name = NAME if OPERATIONS[code].prefixes else key
+    name = NAME if "name" in OPERATIONS[code].layout.kinds else key
     value, tail = draw.choice([b"1", b" 2", b"read 1", b"write 1"]), draw.choice([b"a", b"b", b"c", b""])
+    if code is Code.INCREMENT_EXISTING and kind < 0.8:
+        value, tail = b"1", b""
     return operation(code, value, tail, name, **numbers)
 
 
@@ -173,7 +179,7 @@ def indexes_of(machine):
 @pytest.mark.parametrize("seed", range(8))
 def test_members_agree_whenever_they_have_built_their_indexes_and_no_operation_exceeds_its_rights(seed):
     draw, done = random.Random(seed), Counter()
-    machine, other = Workplace(), Workplace()
+    machine, other = Workplace(STATE_VERSION), Workplace(STATE_VERSION)
     for _ in range(2000):
         drawn, before, leases = draw_operation(draw, machine), dict(machine.copy_records().items()), {*machine.leases}
         [result], [same] = machine.run(drawn), other.run(drawn)

@@ -1,0 +1,222 @@
+"""The arguments of each operation, with the types of layout.py. The client and the operation's effect share them.
+
+An operation needs its rights (`Row.needs`) for its key. One that touches other keys lists them in a method `ranges`.
+A `revision` is counted as etcd counts it. A `ttl` beside a `lease` grants that lease, for the `process` that asks.
+"""
+
+from typing import NamedTuple
+
+from raftkv.protocol.layout import Expected, Key, LeaseId, Number, Seconds, Tail, Value
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, bounds
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN
+
+Ranges = list[tuple[bytes, bytes]]
+"""The first key and the end of each range. The end is empty for a single key."""
+
+
+def below(name: bytes, *parts: bytes) -> Ranges:
+    """The keys in these parts of a lock or a queue."""
+    return [bounds(name + part.removesuffix(b"/")) for part in parts]
+
+
+class Set(NamedTuple):
+    key: Key
+    value: Value
+
+
+class Delete(NamedTuple):
+    key: Key
+
+
+class SetIfAbsent(NamedTuple):
+    key: Key
+    value: Value
+
+
+class CompareAndSet(NamedTuple):
+    key: Key
+    new: Value
+    expected: Expected
+
+
+class OpenSession(NamedTuple):
+    pass
+
+
+class CloseSession(NamedTuple):
+    pass
+
+
+class Put(NamedTuple):
+    key: Key
+    value: Value
+    encoded_lease: Tail = b""
+    """Empty for a key without a lease (requests.py)."""
+
+
+class Request(NamedTuple):
+    """A request of etcd's API (requests.py). The message decides which rights it needs."""
+
+    kind: Key
+    message: Value
+    secret: Tail = b""
+
+
+class Increment(NamedTuple):
+    key: Key
+    amount: Value
+    """In decimal digits, like the key's value."""
+
+
+class SetWithTtl(NamedTuple):
+    key: Key
+    value: Value
+    ttl: Seconds
+
+
+class PutWithTtl(NamedTuple):
+    key: Key
+    value: Value
+    ttl: Seconds
+
+
+class SetIfAbsentWithTtl(NamedTuple):
+    key: Key
+    value: Value
+    ttl: Seconds
+
+
+class IncrementWithTtl(NamedTuple):
+    key: Key
+    amount: Value
+    ttl: Seconds
+
+
+class Expire(NamedTuple):
+    key: Key
+    ttl: Seconds
+
+
+class Lock(NamedTuple):
+    name: Key
+    value: Value
+    lease: LeaseId
+    ttl: Seconds = 0
+    waits: Number = 0
+    process: Tail = b""
+
+    def ranges(self) -> Ranges:
+        return [bounds(self.name)]
+
+
+class Unlock(NamedTuple):
+    name: Key
+    lease: LeaseId
+    revision: Number
+
+    def ranges(self) -> Ranges:
+        return [bounds(self.name)]
+
+
+class LockShared(NamedTuple):
+    name: Key
+    claim: Value
+    lease: LeaseId
+    ttl: Seconds = 0
+    waits: Number = 0
+    process: Tail = b""
+
+    def ranges(self) -> Ranges:
+        return below(self.name, QUEUE, HOLDERS)
+
+
+class UnlockShared(NamedTuple):
+    name: Key
+    lease: LeaseId
+    revision: Number
+
+    def ranges(self) -> Ranges:
+        return below(self.name, QUEUE, HOLDERS)
+
+
+class Mark(NamedTuple):
+    name: Key
+    value: Value
+    lease: LeaseId
+    revision: Number
+    ttl: Seconds
+    """That of the mark."""
+    suffix: Tail
+
+    def ranges(self) -> Ranges:
+        return [bounds(self.name)]
+
+
+class PutJob(NamedTuple):
+    name: Key
+    value: Value
+    delay: Seconds
+    id: Tail
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN) if self.delay else below(self.name, JOBS)
+
+
+class TakeJob(NamedTuple):
+    name: Key
+    lease: LeaseId
+    ttl: Seconds = 0
+    max_attempts: Number = 0
+    process: Tail = b""
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN, FAILED) if self.max_attempts else below(self.name, JOBS, TAKEN)
+
+
+class AckJob(NamedTuple):
+    name: Key
+    lease: LeaseId
+    revision: Number
+    id: Tail
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN)
+
+
+class ReturnJob(NamedTuple):
+    name: Key
+    lease: LeaseId
+    revision: Number = 0
+    delay: Seconds = 0
+    counts: Number = 0
+    sets_aside: Number = 0
+    id: Tail = b""
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN, FAILED) if self.sets_aside else below(self.name, JOBS, TAKEN)
+
+
+class IncrementExisting(NamedTuple):
+    key: Key
+    amount: Value
+    template: Tail = b""
+    """The form of the value, with `%d` in place of the number. Empty if the value is only the number."""
+
+
+class CountInWindow(NamedTuple):
+    """The key holds the end of a rate limit's window, and `<key>#count/<end>` its counter."""
+
+    key: Key
+    amount: Value
+    ttl: Seconds
+    now_ms: Number
+    """The caller's wall clock."""
+
+    def ranges(self) -> Ranges:
+        return [(self.key, b""), bounds(self.key + b"#count")]
+
+
+class Reap(NamedTuple):
+    """Deletes the key if it is overdue. A member sends it before it serves a read of such a key."""
+
+    key: Key
