@@ -22,7 +22,6 @@ theme:
 extra_css: [site.css]
 
 markdown_extensions:
-  - def_list
   - pymdownx.highlight: { default_lang: python }
   - pymdownx.superfences
   - sane_lists

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import html
 import posixpath
 import re
 from pathlib import Path
@@ -14,8 +13,6 @@ LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
 DIRECTIVE = re.compile(r"<!-- ::: (.*) -->")
 """Names a class for mkdocstrings, and perhaps the only members to show. `Name()` also shows the constructor, for the
 classes that programs create themselves. GitHub hides the comment."""
-SETTINGS = "<!-- config.ini -->"
-"""Stands for the lists of all settings."""
 OUTSIDE = "repository/"
 """The site's folder for the files outside of docs/ that a page links to."""
 
@@ -33,7 +30,6 @@ def on_config(config: MkDocsConfig) -> None:
 def on_files(files: Files, config: MkDocsConfig) -> None:
     """Add a page for each file of the repository that a page links to, and point the links there."""
     root = Path(config.docs_dir).parent
-    settings = _settings_lists((root / "config.ini").read_text(encoding="utf-8"))
     pending = [(f"docs/{page.src_uri}", page) for page in files.documentation_pages()]
 
     def relinked(source: str, link: str) -> str:
@@ -50,30 +46,13 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     while pending:
         source, page = pending.pop()
         text = LINK.sub(lambda link, source=source: relinked(source, link[0]), page.content_string)
-        page.content_string = DIRECTIVE.sub(_directive, text).replace(SETTINGS, settings)
+        page.content_string = DIRECTIVE.sub(_directive, text)
 
 
 def _directive(comment: re.Match[str]) -> str:
     name, *members = comment[1].split()
     options = {"merge_init_into_class": name.endswith("()")} | ({"members": members} if members else {})
     return f"::: {name.removesuffix('()')}\n    options: {options}\n"
-
-
-def _settings_lists(ini: str) -> str:
-    """Make a definition list of each section of config.ini. A paragraph is a heading, or a key with its comment."""
-    parts = []
-    for paragraph in ini.partition("[DEFAULT]")[2].strip().split("\n\n"):
-        if heading := re.match(r"# -+ (.*?) -+$", paragraph, re.MULTILINE):
-            parts += [f"### {heading[1]}", _prose(paragraph[heading.end() :])]
-        else:
-            comment, _, setting = paragraph.rpartition("\n")
-            parts.append(f"**`{setting}`**\n:   {_prose(comment)}")
-    return "\n\n".join(parts)
-
-
-def _prose(comment: str) -> str:
-    text = html.escape(" ".join(line.removeprefix("# ") for line in comment.splitlines()), quote=False)
-    return re.sub(r"\b[A-Z]+_[A-Z_0-9]+|--[a-z][a-z=-]+|\*", r"`\g<0>`", text).strip()
 
 
 def _uri(path: str) -> str:

@@ -134,6 +134,13 @@ def test_config_ini_gives_the_range_of_each_key(field):
         assert expected_words(field) in words
 
 
+def test_page_of_settings_is_current_and_has_every_key(tmp_path):
+    done = run([sys.executable, str(ROOT / "scripts/generate_settings.py"), "--check"], tmp_path, 60)
+    assert done.status == 0, done.stderr
+    listed = re.findall(r"(?m)^\| `(\w+)` \|", (ROOT / "docs/operating/settings.md").read_text(encoding="utf-8"))
+    assert sorted(listed) == sorted(field.name.upper() for field in dataclasses.fields(NodeConfig))
+
+
 def test_example_of_a_settings_file_can_be_read(tmp_path):
     examples = re.findall(
         r"```ini\n(.*?)```", (ROOT / "docs/operating/settings.md").read_text(encoding="utf-8"), re.DOTALL
