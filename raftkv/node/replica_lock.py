@@ -23,6 +23,10 @@ from typing import Final, Generic, Protocol, TypeVar
 
 Input = TypeVar("Input")
 
+_ROUND_WAIT: Final = 0.002
+"""How many seconds an event loop with new inputs waits for another thread's rounds. If it read on, it would wake for
+each request and compete with the round for the interpreter: that costs a leader a fifth of its processor time. The
+limit lets it go on serving reads while the disk is slow."""
 _LONGEST_SLEEP: Final = 60.0
 """Upper limit for one wait, in seconds: the operating system rejects very long timeouts."""
 
@@ -108,7 +112,8 @@ class ReplicaLock(Generic[Input]):
         me = threading.get_ident()
         if self._loops.get(me):
             del self._loops[me]  # no further call follows for what the callbacks of these rounds submit
-            self._try_run()
+            if not self._lock.acquire(timeout=_ROUND_WAIT) or self._run_and_release():
+                self._try_run()
         self._loops[me] = False
 
     def step_only(self, item: Input) -> None:

@@ -418,3 +418,12 @@ def test_finish_waits_for_the_current_round_and_leaves_the_queue_empty(running: 
     ending.join(10)
     holder.join(10)
     assert sorted(running.worker.seen + last.seen) == [1, 2]
+
+
+def test_event_loop_goes_on_while_another_threads_round_hangs(running: Running) -> None:
+    running.lock.run_queued()
+    with running.busy_with(1):
+        running.lock.enqueue(2)
+        running.lock.run_queued()
+        assert running.worker.batches == [[1]]
+    assert running.worker.batches == [[1], [2]]
