@@ -73,7 +73,7 @@ class PendingCall:
     __slots__ = (
         *("code", "key", "value", "expected", "deadline", "kind", "size"),
         *("outcome", "callbacks", "future", "order", "sequence", "was_sent", "in_doubt"),
-        *("_claim", "is_withdrawn", "is_submitted"),
+        *("_claim", "is_withdrawn", "is_submitted", "is_void"),
     )
 
     def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float) -> None:
@@ -101,6 +101,8 @@ class PendingCall:
         self._claim = [None]
         """The thread that removes the item has claimed the call. That is atomic, and callers must take no lock."""
         self.is_withdrawn = self.is_submitted = False
+        self.is_void: Callable[[], bool] | None = None
+        """Whether the lock or job in whose name the call is made is lost. It is checked before each attempt."""
 
     def claim(self) -> bool:
         """Return whether this is the first claim."""

@@ -407,6 +407,10 @@ class ClientSession:
                     if type(call) is UnattendedCall and waited < min(_NEW_STATUS_S, self._timeout / 2):
                         break
                     self.fail(call, "FAILED_PRECONDITION", OUTDATED)
+                elif call.is_void is not None and call.is_void():
+                    self.fail(call, "FAILED_PRECONDITION", "lost: the lock or job has ended")
+                    if call.sequence in self._abandoned:
+                        break  # later writes need a higher `lowest_pending`
                 elif self._claim(call):
                     call.was_sent = True
                     call.in_doubt += 1
