@@ -26,7 +26,7 @@ from raftkv.protocol.operations import OPERATIONS, Code, Operation, arguments_of
 from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
-from raftkv.state.entries import decode_writes
+from raftkv.state.entries import decode_writes, parts_of
 from raftkv.state.etcd.leases import decode_renewals
 from raftkv.state.snapshot_format import decode
 from raftkv.storage.data_directory import DataDirectory, stopped_node
@@ -143,6 +143,8 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
             return ["NO-OP"]
         if entry.kind is EntryKind.SETTINGS:
             return ["SETTINGS"]
+        if entry.kind is EntryKind.GROUP:
+            return [line for part in parts_of(entry) for line in describe(part, full)]
         if entry.kind is EntryKind.RENEWALS:
             return [f"LEASE-RENEW {id:x}" for id in decode_renewals(entry.payload)] or ["TIME"]
         if entry.kind is EntryKind.CONFIGURATION:

@@ -24,6 +24,7 @@ OPERATIONS: Final = {
     EntryKind.CHECKED: "CHECKED",
     EntryKind.INCREMENTS: "INCREMENTS",
     EntryKind.RENEWALS: "RENEWALS",
+    EntryKind.GROUP: "GROUP",
     EntryKind.BATCH: "",
 }
 """Kind of an entry -> the value of `LogEntry.operation`. In a TEXT entry, this field has the command, which is never

@@ -34,6 +34,8 @@ class EntryKind(IntEnum):
     RENEWALS = 7
     """The ids of the clients' leases that are renewed (`raftkv.state.etcd.leases`). Without ids, the entry only
     records the log time."""
+    GROUP = 8
+    """Several entries of the kinds BATCH, CHECKED and INCREMENTS in one (`raftkv.state.entries`)."""
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol.operations import Operation
+from raftkv.protocol.versions import GROUPS_VERSION
 from raftkv.raft import catch_up, core, founders, incarnations
 from raftkv.raft.configuration import ChangeRefused
 from raftkv.raft.log import Diverged, InvariantBroken
@@ -23,6 +24,7 @@ from raftkv.raft.member import ROLE_NAMES, Leader
 from raftkv.raft.messages import Message
 from raftkv.raft.transfer import TransferRefused
 from raftkv.raft.types import NO_MEMBERS, NOT_CAUGHT_UP, Config, Configuration, Entry, SnapshotMeta
+from raftkv.replica.groups import grouped
 from raftkv.replica.inputs import (
     Applied,
     ConfigurationChange,
@@ -209,7 +211,7 @@ class Replica:
         """
         # Process inputs before timeouts: after a stall, the inputs may include the messages whose absence would cause a
         # timeout.
-        self.step(inputs, now)
+        self.step(grouped(inputs) if self._may_group() else inputs, now)
         self.raft.tick(now)
         if self._held and not self._awaits_founders():
             held, self._held = self._held, []
@@ -255,6 +257,11 @@ class Replica:
             return
         position = self.raft.propose(write.proposal, now)
         self._writers[position.index] = (position.term, write.caller)
+
+    def _may_group(self) -> bool:
+        """Not while writes may be held for the founders: their callers may give up meanwhile."""
+        machine = self.machine
+        return machine.cluster_version >= GROUPS_VERSION and machine.revision > 0 and not self._held
 
     def _awaits_founders(self) -> bool:
         return not self.machine.revision and founders.are_awaited(self.raft)

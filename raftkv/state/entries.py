@@ -19,6 +19,20 @@ UNCHECKED: Final = 0
 _REVISION: Final = struct.Struct("<Q")
 _INCREMENT: Final = int(Code.INCREMENT)
 """The only operation with a kind of entry of its own. Existing logs and members of the previous release expect that."""
+_PART: Final = struct.Struct("<BH")
+"""Begins each part of a GROUP: its kind, and the size of its payload."""
+_KINDS_OF_PARTS: Final = {int(kind): kind for kind in (EntryKind.BATCH, EntryKind.CHECKED, EntryKind.INCREMENTS)}
+_BATCH: Final = EntryKind.BATCH
+_MAX_PART_BYTES: Final = 2048
+_GROUPED: Final = frozenset(
+    bytes([code])
+    for code in (
+        *(Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT, Code.INCREMENT_EXISTING),
+        *(Code.SET_WITH_TTL, Code.SET_IF_ABSENT_WITH_TTL, Code.INCREMENT_WITH_TTL, Code.COUNT_IN_WINDOW, Code.PUT_JOB),
+    )
+)
+"""The frequent operations whose results are only a status and a number. Others may depend on their place in the log, as
+a session's id does, or the leader looks at the state that they leave, as for locks."""
 
 Writes = tuple[int, int, int, bytes, list[Fields]]
 """The auth revision, followed by the result of `decode_fields`."""
@@ -32,6 +46,35 @@ def proposal_of(batch: bytes, auth_revision: int, text: str = "") -> Proposal:
     if auth_revision != UNCHECKED:
         return Proposal(EntryKind.CHECKED, _REVISION.pack(auth_revision) + batch)
     return Proposal(EntryKind.TEXT, text.encode()) if text else Proposal(EntryKind.BATCH, batch)
+
+
+def can_join_group(proposal: Proposal) -> bool:
+    """Whether it is a small batch of exactly one simple operation."""
+    kind, payload = proposal.kind, proposal.payload
+    if kind not in _KINDS_OF_PARTS or len(payload) > _MAX_PART_BYTES:
+        return False
+    return codes_of(payload if kind is _BATCH else payload[_REVISION.size :]) in _GROUPED
+
+
+def group_of(parts: list[Proposal]) -> Proposal:
+    payload = b"".join([_PART.pack(part.kind, len(part.payload)) + part.payload for part in parts])
+    return Proposal(EntryKind.GROUP, payload)
+
+
+def parts_of(entry: Entry) -> list[Entry]:
+    """The entries within a GROUP, which share its place and its time; any other entry is its own only part. Raises
+    Malformed."""
+    if entry.kind is not EntryKind.GROUP:
+        return [entry]
+    parts: list[Entry] = []
+    payload, end = entry.payload, 0
+    while end + _PART.size <= len(payload) and payload[end] in _KINDS_OF_PARTS:
+        kind, size = _PART.unpack_from(payload, end)
+        end += _PART.size + size
+        parts.append(Entry(entry.index, entry.term, _KINDS_OF_PARTS[kind], payload[end - size : end], entry.time_ms))
+    if end != len(payload) or not parts:
+        raise Malformed("not a group of batches")
+    return parts
 
 
 def decode_writes(entry: Entry) -> Writes:

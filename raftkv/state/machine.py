@@ -35,7 +35,7 @@ from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
-from raftkv.state.entries import UNCHECKED, decode_writes
+from raftkv.state.entries import UNCHECKED, decode_writes, parts_of
 from raftkv.state.etcd.leases import LeaseRecord, Leases, decode_renewals
 from raftkv.state.history import History
 from raftkv.state.hooks import NO_HOOKS, Hooks
@@ -273,6 +273,8 @@ class StateMachine(Store):
 
     def _apply_operations(self, entry: Entry) -> list[Result]:
         try:
+            if entry.kind is EntryKind.GROUP:
+                return [result for part in parts_of(entry) for result in self._apply_operations(part)]
             if entry.kind is EntryKind.RENEWALS:
                 self._renew_leases(entry.payload)
                 return []

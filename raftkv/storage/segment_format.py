@@ -21,12 +21,18 @@ from raftkv.protocol.checksum import crc32c
 from raftkv.raft.types import Entry, EntryKind, LogPosition
 from raftkv.storage.interface import Damaged, OtherVersion, StorageError
 
-FORMAT_VERSION: Final = 6
+FORMAT_VERSION: Final = 7
 """Each new kind of entry needs a new version: 2 added EntryKind.CONFIGURATION, 3 EntryKind.SETTINGS,
-4 EntryKind.CHECKED, 5 EntryKind.INCREMENTS, 6 EntryKind.RENEWALS."""
-READABLE_VERSIONS: Final = (1, 2, 3, 4, 5, 6)
+4 EntryKind.CHECKED, 5 EntryKind.INCREMENTS, 6 EntryKind.RENEWALS, 7 EntryKind.GROUP."""
+READABLE_VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7)
 _USUAL_VERSION: Final = 2
-_VERSION_OF_KIND: Final = {EntryKind.SETTINGS: 3, EntryKind.CHECKED: 4, EntryKind.INCREMENTS: 5, EntryKind.RENEWALS: 6}
+_VERSION_OF_KIND: Final = {
+    EntryKind.SETTINGS: 3,
+    EntryKind.CHECKED: 4,
+    EntryKind.INCREMENTS: 5,
+    EntryKind.RENEWALS: 6,
+    EntryKind.GROUP: 7,
+}
 _SEGMENT_MAGIC: Final = b"RAFTLOG\n"
 _SEGMENT: Final = struct.Struct("<8sIQ16sQQQ")
 _CHECKSUM: Final = struct.Struct("<I")

@@ -25,7 +25,7 @@ from raftkv.protocol import operations
 from raftkv.protocol.operations import Batch, Code, Malformed
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.replica.saving import load_snapshot
-from raftkv.state.entries import decode_writes
+from raftkv.state.entries import decode_writes, parts_of
 from raftkv.state.machine import StateMachine
 from raftkv.storage import Storage
 from raftkv.storage.interface import StorageError
@@ -222,7 +222,8 @@ class Replay:
             if entry.index > until:
                 break
             self._machine.apply(entry)
-            self._note_effects(entry)
+            for part in parts_of(entry):
+                self._note_effects(part)
         self.digest = digest_of(self._machine)
 
     def _note_effects(self, entry: Entry) -> None:

@@ -20,6 +20,7 @@ from raftkv.raft.messages import (
 )
 from raftkv.raft.types import Entry, EntryKind, Proposal
 from raftkv.replica.inputs import Applied, NotLeader, Outcome, Refused, Served, Unknown
+from raftkv.state.entries import parts_of
 from raftkv.state.machine import StateMachine
 from tests.simulation.snapshot_streams import ToFollower, ToLeader
 
@@ -113,6 +114,8 @@ def describe_payload(kind: EntryKind, payload: bytes) -> str:
         return "SETTINGS"
     if kind is EntryKind.CONFIGURATION:
         return f"members {describe_configuration(decode_configuration(payload))}"
+    if kind is EntryKind.GROUP:
+        return "; ".join(describe_payload(part.kind, part.payload) for part in parts_of(Entry(1, 1, kind, payload)))
     if kind is EntryKind.TEXT:
         return payload.decode()
     try:

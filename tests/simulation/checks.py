@@ -25,6 +25,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
 )
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
+from raftkv.state.entries import parts_of
 from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode
 from raftkv.state.store import KEY_OVERHEAD_BYTES
@@ -360,6 +361,8 @@ def _operations(entry: Entry) -> Sequence[Operation]:
     match entry.kind:
         case EntryKind.TEXT:
             return [parse_text(entry.payload.decode())]
+        case EntryKind.GROUP:
+            return [operation for part in parts_of(entry) for operation in _operations(part)]
         case EntryKind.BATCH:
             return decode_batch(entry.payload).operations
     return []

@@ -1,0 +1,54 @@
+"""Gives the single writes that a leader receives in one round a common log entry.
+
+Most programs send one write at a time from each process. Every member does some work for each entry, whatever its size,
+so a GROUP entry saves what a client's batch saves. No write waits for a group to fill.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from raftkv.raft.messages import AppendEntriesReply
+from raftkv.replica.inputs import Applied, Input, Outcome, Write
+from raftkv.state.entries import can_join_group, group_of
+
+MAX_GROUP_WRITES: Final = 32
+
+
+class _Callers:
+    """The `ReplicaCaller` of a group. Each of its writes has one operation, and so one result."""
+
+    def __init__(self, writes: list[Write]) -> None:
+        self._writes = writes
+
+    def is_waiting(self) -> bool:
+        return True
+
+    def respond(self, outcome: Outcome) -> None:
+        for position, write in enumerate(self._writes):
+            write.caller.respond(Applied([outcome.results[position]]) if isinstance(outcome, Applied) else outcome)
+
+
+def grouped(inputs: Iterable[Input]) -> Iterator[Input]:
+    """Yield the inputs, with consecutive writes joined. Only followers' replies overtake a write. Process each input
+    before taking the next: a refused write may forbid the later ones of its stream."""
+    writes: list[Write] = []
+    for item in inputs:
+        if isinstance(item, Write) and can_join_group(item.proposal):
+            writes.append(item)
+            if len(writes) == MAX_GROUP_WRITES:
+                yield from _joined(writes)
+                writes = []
+            continue
+        if writes and not isinstance(item, AppendEntriesReply):
+            yield from _joined(writes)
+            writes = []
+        yield item
+    yield from _joined(writes)
+
+
+def _joined(writes: list[Write]) -> list[Write]:
+    if len(writes) < 2 or not all(write.caller.is_waiting() for write in writes):
+        return writes
+    return [Write(group_of([write.proposal for write in writes]), _Callers(writes))]
