@@ -37,7 +37,7 @@ class Queues:
         for names in in_pieces([only] if only else sorted(queues), machine.pause):
             for name in names:
                 if name in queues and not user.denial(permissions_of(wire.QueuesRequest(name=name))):
-                    queue = _count(machine, name, time_ms)
+                    queue = count_jobs(machine, name, time_ms)
                     if queue.failed and user.denial([ReadKeys(*bounds(name + FAILED[:-1]))]):
                         queue.failed = 0
                     if queue.failed or queues[name].jobs:
@@ -45,7 +45,7 @@ class Queues:
         return response
 
 
-def _count(machine: StateMachine, name: bytes, time_ms: int) -> wire.QueuesResponse.Queue:
+def count_jobs(machine: StateMachine, name: bytes, time_ms: int) -> wire.QueuesResponse.Queue:
     queue, oldest = machine.jobs.queues[name], machine.jobs.oldest(name)
     return wire.QueuesResponse.Queue(
         name=name,

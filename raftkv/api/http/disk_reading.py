@@ -1,4 +1,4 @@
-"""Reads the metrics that come from a file system. It may hang, and the thread that collects them serves all clients."""
+"""Reads the metrics that may hang with a disk: the thread that collects them serves all clients."""
 
 from __future__ import annotations
 

@@ -9,11 +9,14 @@ from functools import partial
 
 from raftkv.api.admission import KINDS
 from raftkv.api.etcd_names import cluster_version
+from raftkv.api.http import exposition
+from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.gateway import PREFIXES, Gateway
 from raftkv.api.http.http2_exchange import Http2Exchange
 from raftkv.api.http.metrics import Metrics
 from raftkv.api.http.origins import Origins, names_one_of
 from raftkv.api.http.probes import Probes
+from raftkv.api.http.queue_metrics import MAX_LABELS, of_queues, read_queues
 from raftkv.api.http.session import ANY_SITE, MAX_BODY_BYTES, Handle, Headers, Http1Connection, HttpRequest, Response
 from raftkv.api.ports import ONLY_FOR_MEMBERS
 from raftkv.rpc.call import Call, Receiver
@@ -41,9 +44,12 @@ class HttpApi:
         self._gateway = Gateway(methods.find, server.run_in_background)
         self._origins = Origins(cors, self._own_addresses)
         self._metrics = metrics
+        self._named_queues = DiskReading(lambda: of_queues([*read_queues(server)], MAX_LABELS))
+        self._unnamed_queues = DiskReading(lambda: of_queues([*read_queues(server)], 0))
         probes = Probes(server, metrics.health_checks)
         self._monitoring: dict[str, Handle] = {"/metrics": self._show_metrics, **probes.pages}
         self.pages = {"/version": self._show_version, "/debug/vars": _show_variables, **self._monitoring, **more_pages}
+        self._monitoring["/metrics"] = partial(self._show_metrics, is_for_operators=True)
         self._max_body_bytes = max(MAX_BODY_BYTES, 2 * server.limits.max_request_bytes)  # base64 and JSON take more
 
     def begin_http1(self, connection: ServerConnection) -> Http1Connection:
@@ -96,8 +102,12 @@ class HttpApi:
         else:
             page(request, response)
 
-    def _show_metrics(self, _: HttpRequest, response: Response) -> None:
-        response.respond(200, self._metrics.text().encode(), "text/plain; version=0.0.4; charset=utf-8")
+    def _show_metrics(self, _: HttpRequest, response: Response, is_for_operators: bool = False) -> None:
+        # The metrics need no login, and the name of a queue is a part of keys that rights protect.
+        shows_names = is_for_operators or not self._server.host.state.auth.enabled
+        queues = self._named_queues if shows_names else self._unnamed_queues
+        text = self._metrics.text() + exposition.page(queues.collect())
+        response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")
 
     def _show_version(self, _: HttpRequest, response: Response) -> None:
         version = self._server.limits.etcd_version
