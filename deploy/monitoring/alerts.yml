@@ -225,3 +225,58 @@ groups:
           summary: "{{ $labels.instance }}: calls have failed because of a bug"
           description: >-
             Report it with the lines of the node's log that contain "a call has failed".
+
+      # Workers that keep up take a job within seconds. Raise the limit for queues that are meant to have a backlog.
+      - alert: RaftkvJobsWait
+        expr: max by (job, queue) (raftkv_queue_oldest_age_seconds{job=~"raftkv.*"}) > 900
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a job has waited for {{ $value | humanizeDuration }} in {{ $labels.queue }}"
+          description: >-
+            The queue has no workers, or too few. The command QUEUES shows how many jobs are running.
+
+      # A backlog takes memory on every member. One that is shrinking needs no operator.
+      - alert: RaftkvQueueGrows
+        expr: >-
+          max by (job, queue) (raftkv_queue_jobs{job=~"raftkv.*", state="waiting"}) > 10000
+          and max by (job, queue) (delta(raftkv_queue_jobs{job=~"raftkv.*", state="waiting"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} jobs wait in {{ $labels.queue }}, and their number grows"
+          description: >-
+            Start more workers, or slow the producers down. A quota keeps the queue from filling the store.
+
+      # A failed job has used up its attempts, and stays until somebody retries or deletes it.
+      - alert: RaftkvJobsFailed
+        expr: max by (job, queue) (raftkv_queue_jobs{job=~"raftkv.*", state="failed"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} jobs of {{ $labels.queue }} have failed"
+          description: >-
+            The command FAILED shows them. Mend the cause, and then run RETRY.
+
+      # The time comes from BACKUP --metrics or from kube-state-metrics, since a node can't know whether a backup has
+      # reached the disk. The limit is for hourly backups, and lets two of them fail.
+      - alert: RaftkvBackupOld
+        expr: >-
+          time() - (raftkv_backup_timestamp_seconds or kube_cronjob_status_last_successful_time{cronjob="kv-backup"})
+          > 3 * 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "the last backup is {{ $value | humanizeDuration }} old"
+          description: >-
+            Look at the log of raftkv-backup.service, or of the CronJob kv-backup.
+
+      # A backup that has never worked has no age.
+      - alert: RaftkvNoBackup
+        expr: absent(raftkv_backup_timestamp_seconds or kube_cronjob_status_last_successful_time{cronjob="kv-backup"})
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: "no backup is known"
+          description: >-
+            Set backups up, as "Make backups regularly" in the manual says.

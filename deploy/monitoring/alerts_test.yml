@@ -421,3 +421,87 @@ tests:
         eval_time: 3m
         exp_samples:
           - { labels: '{alertname="RaftkvInternalErrors"}', value: 1 }
+
+  # A queue has no workers.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_queue_oldest_age_seconds{job="raftkv",queue="mail"}'
+        values: '0+60x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples:
+          - { labels: '{alertname="RaftkvJobsWait"}', value: 1 }
+
+  # A backlog shrinks, and then grows.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_queue_jobs{job="raftkv",queue="mail",state="waiting"}'
+        values: '50000-100x15 50000+100x15'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 29m
+        exp_samples:
+          - { labels: '{alertname="RaftkvQueueGrows"}', value: 1 }
+
+  # A job has failed.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_queue_jobs{job="raftkv",queue="mail",state="failed"}'
+        values: '0x5 1x10'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="RaftkvJobsFailed"}', value: 1 }
+
+  # The timer's backups fail.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_backup_timestamp_seconds{job="node"}'
+        values: '0x200'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 198m
+        exp_samples:
+          - { labels: '{alertname="RaftkvBackupOld"}', value: 1 }
+
+  # The CronJob's backups fail.
+  - interval: 1m
+    input_series:
+      - series: 'kube_cronjob_status_last_successful_time{cronjob="kv-backup"}'
+        values: '0x200'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 198m
+        exp_samples:
+          - { labels: '{alertname="RaftkvBackupOld"}', value: 1 }
+
+  # Nothing makes backups.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="node"}'
+        values: '1'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5h
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 361m
+        exp_samples:
+          - { labels: '{alertname="RaftkvNoBackup"}', value: 1 }

@@ -8,11 +8,14 @@ always complete, even if the client or its machine has crashed. The next backup 
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
 from io import BytesIO
+from pathlib import Path
 from typing import BinaryIO, Final, cast
 
 from raftkv.client.cluster import Cluster
@@ -50,16 +53,20 @@ class BackupInfo:
     size: int
     """The size of the file in bytes."""
     cluster_id: bytes
+    path: str = field(default="", compare=False)
+    """The file's absolute path."""
 
 
 def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progress, saving: Progress) -> BackupInfo:
-    """Ask the leader for a backup, and write it to `path`, which must not exist yet. Raises NotApplied, or
-    OutcomeUnknown if the file is complete, but its name may not be durable."""
+    """Ask the leader for a backup, and write it to `path`, which is a directory or does not exist yet. Raises
+    NotApplied, or OutcomeUnknown if the file is complete, but its name may not be durable."""
     if not isinstance(path, str | os.PathLike):
         raise WrongType(f"path must be str or a path, not {type(path).__name__}")
     cluster.check(NOT_DONE)
-    path = os.path.abspath(os.fspath(path))
-    directory = os.path.dirname(path)
+    if not os.fspath(path):  # as from a script's unset variable
+        raise WrongValue(f"the path is empty: name a new file or a directory; {NOT_DONE}")
+    directory = os.path.abspath(os.path.dirname(path))
+    path = os.path.abspath(path)
     if not os.path.isdir(directory):
         raise WrongValue(f"{directory} is no directory: make it, or name a file in another one; {NOT_DONE}")
     try:
@@ -73,19 +80,38 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
 
 def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress) -> BackupInfo:
     is_posix = hasattr(os, "pwrite")
-    with _locked(path + PART_SUFFIX) if is_posix else nullcontext():
+    is_directory = os.path.isdir(path)
+    part = (os.path.join(path, "raftkv") if is_directory else path) + PART_SUFFIX
+    with _locked(part) if is_posix else nullcontext():
         disk = OS_DISK if is_posix else cast(Disk, WindowsDisk())
-        file = SnapshotFile.create(disk, path + PART_SUFFIX, at_disks_pace=False)
+        file = SnapshotFile.create(disk, part, at_disks_pace=False)
         try:
-            _refuse_existing(path)
+            if not is_directory:
+                _refuse_existing(path)
             contents = _receive(cluster, file, progress, saving)
             file.finish()
+            if is_directory:
+                path = os.path.join(path, _name_for(contents))
             _move(file, path)
         except BaseException:
             file.discard()
             raise
     last = contents.meta.last
-    return BackupInfo(last.index, last.term, contents.keys, contents.size, contents.cluster_id)
+    return BackupInfo(last.index, last.term, contents.keys, contents.size, contents.cluster_id, path)
+
+
+def _name_for(contents: Contents) -> str:
+    moment = f"{datetime.now(timezone.utc):%Y%m%dT%H%M%S.%f}"[:-3]
+    return f"{moment}Z-{contents.cluster_id.hex()}-{contents.meta.last.index}.raftkv"
+
+
+def earlier_backups(made: BackupInfo) -> list[Path]:
+    """The other backups of this cluster in the same directory, the latest first. The log's index orders them, since a
+    clock may be wrong. Those of other clusters don't count, so a cluster that was founded anew by mistake can't
+    displace the only copies of the data. Raises OSError."""
+    own, name = Path(made.path), re.compile(rf"[0-9T.]+Z-{made.cluster_id.hex()}-([0-9]+)\.raftkv")
+    found = [(int(match[1]), path) for path in own.parent.iterdir() if (match := name.fullmatch(path.name))]
+    return [path for index, path in sorted(found, reverse=True) if path != own and index <= made.last_index]
 
 
 def _refuse_existing(path: str) -> None:
@@ -113,7 +139,9 @@ def _locked(path: str) -> BinaryIO:
         file = open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))  # noqa: SIM115
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+            if not os.path.samestat(os.fstat(file.fileno()), os.stat(path)):
+                raise BlockingIOError  # the former holder has renamed it
+        except (BlockingIOError, FileNotFoundError):
             file.close()
             text = f"{path}: another client is writing this backup; {_NO_BACKUP}"
             raise NotApplied(text, "FAILED_PRECONDITION") from None

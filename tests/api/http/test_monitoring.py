@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.api.http.queue_metrics import of_queues
+from raftkv.cli.commands.backups import METRIC as BACKUP_METRIC
 from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
 from tests.support.promtool import needs_promtool, promtool
@@ -21,7 +23,12 @@ def existing_names(directory):
         members.start()
         kinds = dict(re.findall(r"^# TYPE (\S+) (\S+)$", members.nodes[1].apis.metrics.text(), re.MULTILINE))
     histograms = {name for name, kind in kinds.items() if kind == "histogram"}
-    return {*kinds, *(f"{name}_{part}" for name in histograms for part in ("bucket", "sum", "count"))}
+    return {
+        BACKUP_METRIC,
+        *(metric.name for metric in of_queues([], 0)),
+        *kinds,
+        *(f"{name}_{part}" for name in histograms for part in ("bucket", "sum", "count")),
+    }
 
 
 def expressions():
