@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import pickle
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -12,11 +13,12 @@ import django
 import pytest
 from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
-from django.core.cache import CacheKeyWarning
+from django.core.cache import CacheKeyWarning, caches
 from django.core.management import CommandError, call_command
 from django.db import transaction
 from django.test import override_settings
 from django.utils import timezone
+from django.views.debug import ExceptionReporter
 
 from raftkv import Error
 from raftkv.contrib.django import Cache
@@ -94,6 +96,19 @@ def test_keys_expire_and_incr_keeps_their_time(cache, client, prefix):
         cache.incr("counter")
 
 
+@pytest.mark.parametrize(
+    ("value", "delta"), [(0, 1), (1, -1), (True, 1), (0.5, 1), (1, 0.5), (2**63 - 2, 1), (2**70, -1)]
+)
+def test_counters_stay_pickles_which_any_release_reads_and_writes(cache, client, prefix, value, delta):
+    cache.set("counter", value)
+    [key] = client.keys(f"django/cache/{prefix}/")
+    for stored in (client.get(key), pickle.dumps(value)):
+        client.set(key, stored)
+        assert repr(cache.get("counter")) == repr(value)
+        for sum in (value + delta, value + 2 * delta):
+            assert repr(cache.incr("counter", delta)) == repr(pickle.loads(client.get(key))) == repr(sum)
+
+
 def test_add_and_incr_are_atomic_across_clients(url, prefix):
     def count(number):
         cache = Cache(url, {"KEY_PREFIX": prefix, "OPTIONS": {"timeout": 60 + number}})
@@ -126,6 +141,41 @@ def test_session_is_stored_in_the_cache(url):
 def test_cache_raises_without_a_cluster():
     with pytest.raises(Error, match="connection refused"):
         Cache(free_addresses(1), {"OPTIONS": {"timeout": 0.2}}).get("key")
+
+
+def test_ignore_exceptions_turns_an_outage_into_misses_but_not_a_wrong_setting():
+    cache = Cache(free_addresses(1), {"OPTIONS": {"SOCKET_TIMEOUT": 0.05, "IGNORE_EXCEPTIONS": True}})
+    assert (cache.get_or_set("key", 1), cache.get_many(["key"]), cache.set_many({"key": 1})) == (1, {}, ["key"])
+    with pytest.raises(Error, match="write raftkv://"):
+        Cache("redis://127.0.0.1:1", {"OPTIONS": {"IGNORE_EXCEPTIONS": True}}).set("key", 1)
+
+
+@pytest.mark.parametrize("size", [2**21, 2**24])
+def test_refused_set_drops_the_old_value_unless_that_is_the_only_copy_of_a_session(cache, size):
+    copy, only = "django.contrib.sessions.cached_db123", "django.contrib.sessions.cache123"
+    cache.set_many(dict.fromkeys([copy, only, "a", "b"], "old"))
+    cache.set(copy, bytes(size))
+    assert cache.set_many({"a": bytes(size), "b": "new"}) == ["a"]
+    with pytest.raises(Error, match="not applied"):
+        cache.set(only, bytes(size))
+    assert cache.get_many([copy, only, "a", "b"]) == {only: "old", "b": "new"}
+
+
+def test_wrong_option_in_upper_case_gets_only_a_warning(addresses, prefix, caplog):
+    cache = Cache([f"raftkv://{each}/0" for each in addresses], {"KEY_PREFIX": prefix, "OPTIONS": {"PASSWORD": "x"}})
+    assert cache.add("key", 1)
+    assert "user is missing" in caplog.text
+
+
+@pytest.mark.parametrize("end", ["/7", "?ca=/missing", "?typo=1", "?timeout=0.05"])
+def test_error_report_shows_no_password(end):
+    location = f"raftkv://ann:hunter2@{free_addresses(1)[0]}{end}"
+    setting = {"default": {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": location}}
+    with override_settings(CACHES=setting), pytest.raises(Error) as caught:
+        caches["default"].get("key")
+    frames = ExceptionReporter(None, caught.type, caught.value, caught.tb.tb_next).get_traceback_frames()
+    assert frames
+    assert "hunter2" not in repr([caught.value, *(frame["vars"] for frame in frames)])
 
 
 def test_worker_runs_tasks_of_all_queues_and_records_their_results(jobs, worker, client, prefix):

@@ -3,18 +3,34 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Iterable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import wraps
 from itertools import islice
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
-from raftkv import Client
-from raftkv.contrib.common import fitting, shared_client
+from raftkv import Client, Error, NotApplied
+from raftkv.client.arguments import checked_ttl
+from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage
 
+Method = TypeVar("Method", bound=Callable[..., Any])
 _STEP_KEYS: Final = 500
+_SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
+"""Begins the key of a session whose only copy is in the cache."""
+_COUNTER: Final = b"I%d\n."
+"""An integer in pickle's protocol 0. The cluster can add to it, and `pickle.loads` reads it."""
+
+
+def _is_counter(value: Any) -> bool:
+    return type(value) is int and value.bit_length() < 64
+
+
+def _pickled(value: Any) -> bytes:
+    return _COUNTER % value if _is_counter(value) else pickle.dumps(value)
 
 
 def _in_steps(items: Iterable[Any]) -> Iterator[list[Any]]:
@@ -24,17 +40,49 @@ def _in_steps(items: Iterable[Any]) -> Iterator[list[Any]]:
         yield some
 
 
+def _in_outage(fallback: Callable[..., Any] = lambda *_, **__: None) -> Callable[[Method], Method]:
+    """With IGNORE_EXCEPTIONS, a method that can't reach the cluster returns what `fallback` does for its arguments."""
+
+    def decorate(method: Method) -> Method:
+        @wraps(method)
+        def call(self: Cache, *arguments: Any, **options: Any) -> Any:
+            try:
+                return method(self, *arguments, **options)
+            except Error as error:
+                if not (self._ignores_outages and is_outage(error)):
+                    raise
+                LOG.warning("raftkv: cache.%s has failed: %s", method.__name__, error)
+                return fallback(*arguments, **options)
+
+        return cast(Method, call)
+
+    return decorate
+
+
+class _CacheClient(SharedClient):
+    def _create(self, options: Mapping[str, Any]) -> Client | Error:
+        """raftkv 1.1.0 ignored the options in upper case, so a wrong one must not stop a site that ran with it."""
+        if not isinstance(first := super()._create(options), Error):
+            return first
+        second = super()._create({name: value for name, value in options.items() if name.islower()})
+        if isinstance(second, Error):
+            return first
+        LOG.warning("raftkv: the cache's client ignores its options in upper case: %s", first)
+        return second
+
+
 class Cache(BaseCache):
     def __init__(self, location: str | Iterable[str], params: dict[str, Any]) -> None:
-        """`OPTIONS` in lower case are arguments of `Client`."""
+        """`OPTIONS` other than those below are arguments of `Client`."""
         super().__init__(params)
-        self._location = (location if isinstance(location, str) else ",".join(location)) or None
-        self._options = {name: value for name, value in params.get("OPTIONS", {}).items() if name.islower()}
+        options = dict(params.get("OPTIONS", {}))
+        self._ignores_outages = options.pop("IGNORE_EXCEPTIONS", options.pop("ignore_exceptions", False))
+        self._shared = _CacheClient(location, options, fail_fast=True)
         self._prefix = f"django/cache/{quote(str(self.key_prefix), safe='')}/"
 
     @property
     def _client(self) -> Client:
-        return shared_client(self._location, **self._options)
+        return self._shared.get()
 
     def _key(self, key: Any, version: int | None) -> bytes:
         return fitting(self._prefix + self.make_and_validate_key(key, version=version))
@@ -44,37 +92,55 @@ class Cache(BaseCache):
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return None if seconds is None else max(float(seconds), 0)
 
+    @_in_outage()
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return not self.has_key(key, version)
-        return self._client.set_if_absent(self._key(key, version), pickle.dumps(value), ttl)
+        return self._client.set_if_absent(self._key(key, version), _pickled(value), ttl)
 
+    @_in_outage(lambda key, default=None, version=None: default)
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         data = self._client.get(self._key(key, version))
         return default if data is None else pickle.loads(data)
 
+    @_in_outage()
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             self.delete(key, version)
-        else:
-            self._client.set(self._key(key, version), pickle.dumps(value), ttl)
+            return
+        client, ttl = self._client, ttl and checked_ttl(ttl)  # their errors are no refusals
+        try:
+            client.set(self._key(key, version), _pickled(value), ttl)
+        except NotApplied as error:
+            self._drop_refused(key, version, error)
 
+    def _drop_refused(self, key: Any, version: int | None, error: NotApplied) -> None:
+        """A value that does not fit is not cached, and the old one is outdated. Raises any other error."""
+        if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT") or _SESSION.match(str(key)):
+            raise error
+        LOG.warning("raftkv: a value is not cached: %s", error)
+        self.delete(key, version)
+
+    @_in_outage()
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return self.delete(key, version)
         return self._client.expire(self._key(key, version), ttl)
 
+    @_in_outage()
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._client.delete(self._key(key, version))
 
+    @_in_outage()
     def has_key(self, key: Any, version: int | None = None) -> bool:
         return self._client.exists(self._key(key, version))
 
+    @_in_outage()
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        def add(data: bytes | None) -> bytes:  # not `Client.incr`, which would create a key that has just expired
+        def add(data: bytes | None) -> bytes:
             if data is None:
                 raise ValueError(f"Key '{key}' not found")
-            return pickle.dumps(pickle.loads(data) + delta)
+            return _pickled(pickle.loads(data) + delta)
 
         return pickle.loads(cast(bytes, self._client.update(self._key(key, version), add)))
 
@@ -82,28 +148,37 @@ class Cache(BaseCache):
         """Before Django 6.1, the inherited method reads and then writes."""
         return await sync_to_async(self.incr)(key, delta, version)
 
+    @_in_outage(lambda keys, version=None: {})
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         keys = list(keys)
         steps = _in_steps(self._key(key, version) for key in keys)
         found = [data for some in steps for data in self._client.get_many(some)]
         return {key: pickle.loads(data) for key, data in zip(keys, found, strict=True) if data is not None}
 
+    @_in_outage(lambda data, *_, **__: [*data])
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             self.delete_many(data, version)
             return []
-        items = [(self._key(key, version), pickle.dumps(value)) for key, value in data.items()]
+        items = [(key, self._key(key, version), _pickled(value)) for key, value in data.items()]
+        refused = []
         for some in _in_steps(items):
-            for write in [self._client.set_async(key, value, ttl=ttl) for key, value in some]:
-                write.result()
-        return []
+            for key, write in [(key, self._client.set_async(name, value, ttl=ttl)) for key, name, value in some]:
+                try:
+                    write.result()
+                except NotApplied as error:
+                    self._drop_refused(key, version, error)
+                    refused.append(key)
+        return refused
 
+    @_in_outage()
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         for some in _in_steps(keys):
             for write in [self._client.delete_async(self._key(key, version)) for key in some]:
                 write.result()
 
+    @_in_outage()
     def clear(self) -> None:
         self._client.delete_prefix(self._prefix)
