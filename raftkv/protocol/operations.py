@@ -62,6 +62,8 @@ class Code(IntEnum):
     INCREMENT_EXISTING = 24
     COUNT_IN_WINDOW = 25
     REAP = 26
+    PUT_JOB_WITH_OPTIONS = 40
+    TAKE_ANY_JOB = 41
 
 
 class Returns(Enum):
@@ -153,6 +155,8 @@ OPERATIONS: Final[dict[int, Row]] = {
     Code.MARK: _of_worker("MARK", ops.Mark, Returns.CONDITION, version=8),
     Code.PUT_JOB: Row("PUT-JOB", ops.PutJob, Returns.CONDITION, Needs.WRITE, version=8),
     Code.TAKE_JOB: _of_worker("TAKE-JOB", ops.TakeJob, Returns.VALUE, version=8),
+    Code.PUT_JOB_WITH_OPTIONS: Row("PUT-JOB", ops.PutJobWithOptions, Returns.CONDITION, Needs.WRITE, version=9),
+    Code.TAKE_ANY_JOB: _of_worker("TAKE-ANY-JOB", ops.TakeAnyJob, Returns.VALUE, version=9),
     Code.ACK_JOB: _of_worker("ACK-JOB", ops.AckJob, Returns.CONDITION, version=8),
     Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),
     Code.INCREMENT_EXISTING: Row("INCRX", ops.IncrementExisting, Returns.NUMBER, Needs.READ_WRITE, version=9),

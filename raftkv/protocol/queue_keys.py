@@ -6,14 +6,23 @@ goes, and the job is free again. The dots keep these keys apart from those of a 
 
 A delayed job has a key in `.taken` whose lease nobody renews, so the cluster times the delay, and no clocks are
 compared. A job that is set aside moves to `<name>/.failed/<id>`.
+
+A priority other than 0 is a decimal number at `<name>/.taken/.priority/<id>`, where a worker's rights cover it. It
+counts only if it is not older than the job. A job that expires has a time to live on its keys until it is first taken.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 JOBS, TAKEN, FAILED = b"/.jobs/", b"/.taken/", b"/.failed/"
+PRIORITY: Final = TAKEN + b".priority/"
+MAX_PRIORITY: Final = 255
+"""The lowest priority is the negative of this."""
+MAX_GROUP: Final = 1000
+"""The most queues of one take."""
 IN_QUEUES: Final = b"/."
 """All keys of queues contain this."""
 _HEAD: Final = struct.Struct("<Q?I")
@@ -43,12 +52,22 @@ def is_delayed(job_version: int, taken_version: int) -> bool:
     return job_version == 1 or taken_version > 1
 
 
+def join_names(names: Iterable[bytes]) -> bytes:
+    """Encode the names of queues. No name contains JOBS, or ends with `/.jobs`."""
+    return JOBS.join(names)
+
+
+def split_names(joined: bytes) -> list[bytes]:
+    return joined.split(JOBS, MAX_GROUP)[:MAX_GROUP]
+
+
 class TakenJob(NamedTuple):
     id: bytes
+    """After a take from several queues, the job's whole key."""
     value: bytes
     attempts: int
     has_more: bool
-    """Whether other jobs of the queue were free."""
+    """Whether other jobs were free."""
 
     def encode(self) -> bytes:
         return _HEAD.pack(self.attempts, self.has_more, len(self.id)) + self.id + self.value

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from raftkv.protocol.layout import Expected, Key, LeaseId, Number, Seconds, Tail, Value
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, bounds
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, split_names
 
 Ranges = list[tuple[bytes, bytes]]
 """The first key and the end of each range. The end is empty for a single key."""
@@ -171,6 +171,34 @@ class TakeJob(NamedTuple):
 
     def ranges(self) -> Ranges:
         return below(self.name, JOBS, TAKEN, FAILED) if self.max_attempts else below(self.name, JOBS, TAKEN)
+
+
+class PutJobWithOptions(NamedTuple):
+    name: Key
+    value: Value
+    delay: Seconds
+    priority: Number
+    expires: Seconds
+    id: Tail
+
+    def ranges(self) -> Ranges:
+        return below(self.name, JOBS, TAKEN) if self.delay or self.priority else below(self.name, JOBS)
+
+
+class TakeAnyJob(NamedTuple):
+    name: Key
+    """The names of several queues (`join_names`)."""
+    lease: LeaseId
+    ttl: Seconds = 0
+    max_attempts: Number = 0
+    turn: Number = 0
+    """0: take from the first queue that has a free job. Otherwise the worker counts its takes here, and this chooses
+    among the queues whose next job has the highest priority."""
+    process: Tail = b""
+
+    def ranges(self) -> Ranges:
+        takes = [TakeJob(name, self.lease, max_attempts=self.max_attempts) for name in split_names(self.name)]
+        return [keys for take in takes for keys in take.ranges()]
 
 
 class AckJob(NamedTuple):

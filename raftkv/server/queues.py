@@ -1,20 +1,39 @@
-"""Counts the jobs of work queues, for people and their programs."""
+"""Counts the jobs of work queues, for people and their programs, and for the budget of responses."""
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
+from typing import Final
 
 from raftkv.protocol.lock_keys import bounds
-from raftkv.protocol.queue_keys import FAILED
+from raftkv.protocol.operations import Code, codes_of, decode_fields, has_any
+from raftkv.protocol.queue_keys import FAILED, split_names
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys, permissions_of
 from raftkv.server.backend import Backend
 from raftkv.server.methods import Respond
+from raftkv.state.coordination.job_index import JobIndex
+from raftkv.state.coordination.queues import TAKEN_BYTES_PER_ENTRY
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import in_pieces
 from raftkv.state.record import create_revision_of
 from raftkv.state.revision_times import age_ms
 from raftkv.wire import raft_pb2 as wire
+
+_TAKES: Final = bytes([Code.TAKE_JOB, Code.TAKE_ANY_JOB])
+
+
+def bytes_to_take(jobs: JobIndex, batch: bytes) -> int:
+    """Estimate the size of the large jobs in the response to a valid batch. Safe from any thread."""
+    if not (jobs.large_bytes and has_any(codes_of(batch), _TAKES)):
+        return 0
+    size = 0
+    for names, takes in Counter(each[1] for each in decode_fields(batch)[-1] if each[0] in _TAKES).items():
+        queues = [queue for queue in map(jobs.queues.get, split_names(names)) if queue is not None]
+        largest = max((queue.largest for queue in queues), default=0)
+        size += min(takes * largest, sum(queue.large_bytes for queue in queues), TAKEN_BYTES_PER_ENTRY + largest)
+    return size
 
 
 class Queues:

@@ -18,6 +18,7 @@ from typing import Final
 
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, key_of, name_of
 from raftkv.protocol.operations import TRY_NOW
+from raftkv.protocol.queue_keys import split_names
 from raftkv.server.backend import Backend
 from raftkv.state.coordination.locks import next_holder
 from raftkv.state.machine import StateMachine
@@ -30,11 +31,16 @@ _OFFER_S: Final = 0.25
 @dataclass(eq=False, slots=True)
 class Waiter:
     name: bytes
+    """That of a lock or a queue, or those of several queues (`join_names`)."""
     lease: int
     """That of its ticket; 0: it waits for a job."""
     is_shared: bool
     wake: Callable[[int], None]
     """Called once, unless the waiter is removed first, with the revision of a `Wakeup` (raft.proto). Must not block."""
+
+    @property
+    def queues(self) -> list[bytes]:
+        return [*dict.fromkeys(split_names(self.name))]
 
     @property
     def ticket(self) -> bytes:
@@ -69,13 +75,14 @@ class Waits:
         if waiter.lease:
             return _ask_for_lock(machine, waiter)
         self.follow(machine)
-        workers = self._of_queues.get(waiter.name) if takes_turns else None
-        if machine.jobs.free(waiter.name) <= (0 if workers is None else len(workers.offers)):
-            return 0
-        if workers is not None:
-            workers.offers.append(time.monotonic() + _OFFER_S)
-            self._with_offers[waiter.name] = None
-        return TRY_NOW
+        for name in waiter.queues:
+            workers = self._of_queues.get(name) if takes_turns else None
+            if machine.jobs.free(name) > (0 if workers is None else len(workers.offers)):
+                if workers is not None:
+                    workers.offers.append(time.monotonic() + _OFFER_S)
+                    self._with_offers[name] = None
+                return TRY_NOW
+        return 0
 
     def add(self, machine: StateMachine, waiter: Waiter) -> None:
         """Let a client wait, for which `ask` has just returned 0."""
@@ -87,7 +94,8 @@ class Waits:
             self._of_tickets.setdefault(waiter.ticket, []).append(waiter)
         else:
             machine.jobs.changed = machine.jobs.changed or {}
-            self._of_queues.setdefault(waiter.name, _Workers()).waiters[waiter] = None
+            for name in waiter.queues:
+                self._of_queues.setdefault(name, _Workers()).waiters[waiter] = None
 
     def remove(self, waiter: Waiter) -> None:
         if waiter.lease:
@@ -96,10 +104,11 @@ class Waits:
             if not waiters:
                 del self._of_tickets[key]
         else:
-            workers = self._of_queues[waiter.name]
-            del workers.waiters[waiter]
-            if not (workers.waiters or workers.offers):
-                del self._of_queues[waiter.name]
+            for name in waiter.queues:
+                workers = self._of_queues[name]
+                del workers.waiters[waiter]
+                if not (workers.waiters or workers.offers):
+                    del self._of_queues[name]
 
     def follow(self, machine: StateMachine) -> None:
         """Wake the waiters whose turn has come by the changes since the last call."""
@@ -143,7 +152,8 @@ class Waits:
         while workers.waiters and len(offers) < free + workers.missed:
             offers.append(time.monotonic() + _OFFER_S)
             self._with_offers[name] = None
-            workers.waiters.popitem(last=False)[0].wake(TRY_NOW)
+            self.remove(first := next(iter(workers.waiters)))
+            first.wake(TRY_NOW)
         if not (workers.waiters or offers):
             del self._of_queues[name]
 
@@ -164,9 +174,8 @@ class Waits:
         """The clients ask again, and find the new leader."""
         groups = [*self._of_tickets.values(), *(workers.waiters for workers in self._of_queues.values())]
         self._of_tickets, self._of_queues = {}, {}
-        for waiters in groups:
-            for waiter in waiters:
-                waiter.wake(0)
+        for waiter in dict.fromkeys(waiter for waiters in groups for waiter in waiters):
+            waiter.wake(0)
 
 
 def _ask_for_lock(machine: StateMachine, waiter: Waiter) -> int:

@@ -29,6 +29,7 @@ _GROUPED: Final = frozenset(
     for code in (
         *(Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT, Code.INCREMENT_EXISTING),
         *(Code.SET_WITH_TTL, Code.SET_IF_ABSENT_WITH_TTL, Code.INCREMENT_WITH_TTL, Code.COUNT_IN_WINDOW, Code.PUT_JOB),
+        Code.PUT_JOB_WITH_OPTIONS,
     )
 )
 """The frequent operations whose results are only a status and a number. Others may depend on their place in the log, as

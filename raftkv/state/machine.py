@@ -137,6 +137,7 @@ class StateMachine(Store):
         elif entry.kind is EntryKind.CONFIGURATION and self.profiles:
             self.profiles = without_removed(self.profiles, entry.payload)
         self._drop_sessions()
+        self.jobs.handed_out = 0
         before = self.revision
         results = self._apply_operations(entry)
         if self.revision != before and self.cluster_version >= QUEUES_VERSION:

@@ -47,13 +47,18 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.MARK: locks.mark,
     Code.PUT_JOB: queues.put_job,
     Code.TAKE_JOB: queues.take_job,
+    Code.PUT_JOB_WITH_OPTIONS: queues.put_job_with_options,
+    Code.TAKE_ANY_JOB: queues.take_any_job,
     Code.ACK_JOB: queues.ack_job,
     Code.RETURN_JOB: queues.return_job,
     Code.INCREMENT_EXISTING: effects.increment_existing,
     Code.COUNT_IN_WINDOW: effects.count_in_window,
     Code.REAP: effects.reap,
 }
-RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {Code.TAKE_JOB: queues.recall_job}
+RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {
+    Code.TAKE_JOB: queues.recall_job,
+    Code.TAKE_ANY_JOB: queues.recall_job,
+}
 """For each row that returns a value, the function that finds it again. It takes the store, the operation's arguments,
 and the revision of the stored result."""
 

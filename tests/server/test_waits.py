@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.protocol.operations import TRY_NOW, Code
+from raftkv.protocol.queue_keys import join_names
 from raftkv.server import waits
 from tests.support.workers import NAME, Workplace
 
@@ -18,8 +19,8 @@ class Leader:
     def run_locked(self, work):
         work(self.machine)
 
-    def wait(self, who, lease=0, is_shared=False):
-        waiter = waits.Waiter(NAME, lease, is_shared, lambda revision: self._woken.update({who: revision}))
+    def wait(self, who, lease=0, is_shared=False, name=NAME):
+        waiter = waits.Waiter(name, lease, is_shared, lambda revision: self._woken.update({who: revision}))
         assert self.waits.ask(self.machine, waiter) == 0
         self.waits.add(self.machine, waiter)
         return waiter
@@ -73,6 +74,17 @@ def test_workers_get_jobs_in_turn_and_a_newcomer_does_not_pass_them(leader):
     assert leader.woken(after=9) == {}
     leader.machine.revoke(1)
     assert leader.woken() == {"d": TRY_NOW}
+
+
+def test_worker_of_several_queues_is_woken_for_one_job_and_leaves_them_all(leader):
+    for who in "abc":
+        leader.wait(who, name=join_names([b"other", NAME, NAME]))
+    leader.machine.put_jobs(b"1")
+    assert leader.woken() == {"a": TRY_NOW}
+    leader.machine.do(Code.PUT_JOB, tail=b"1", name=b"other")
+    assert leader.woken() == {"b": TRY_NOW}
+    leader.host.is_leader = False
+    assert leader.woken() == {"c": 0}
 
 
 def test_offer_that_nobody_accepts_goes_to_twice_as_many_workers(leader):

@@ -204,6 +204,9 @@ class UnaryCall(NativeRequests):
 
     def _with_results(self, results: Sequence[Result]) -> wire.ServeClientReply:
         values = [each.response if isinstance(each.response, bytes) else b"" for each in results]
+        if size := sum(map(len, values)):
+            self.context.response_budget.charge(size, 0, self.account)
+            Reservation(self._call, size).hold(self.context.response_budget)
         pairs = zip(results, values, strict=True)
         return self._success(
             results=[wire.OperationResult(status=r.status, value=r.value, response=v) for r, v in pairs]

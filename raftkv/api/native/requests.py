@@ -35,6 +35,7 @@ from raftkv.server.access.authorize import Authorization
 from raftkv.server.access.batches import authorize_batch, denied_keys
 from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import ReadKeys
+from raftkv.server.queues import bytes_to_take
 from raftkv.state.entries import proposal_of
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import lease_of, pack_head
@@ -105,7 +106,10 @@ class NativeRequests:
         self, id: int, batch: bytes, auth_revision: int, respond: Callable[[Sequence[Result]], None], text: str = ""
     ) -> None:
         """Propose a checked batch. For the arguments see `proposal_of`."""
-        waiter = _Waiter(self, id, len(text.encode() or batch), respond, is_write=True)
+        if taken := bytes_to_take(self.context.host.state.jobs, batch):
+            waiter: _Waiter = _TakingWaiter(self, id, len(batch), respond, taken)
+        else:
+            waiter = _Waiter(self, id, len(text.encode() or batch), respond, is_write=True)
         self.context.host.enqueue(Write(proposal_of(batch, auth_revision, text), waiter))
 
     def read_keys(
@@ -192,6 +196,27 @@ class _Waiter:
         else:
             assert not isinstance(outcome, Refused), "only changes of the configuration are refused"
             requests.fail(self._id, outcome, self._is_write)
+
+
+class _TakingWaiter(_Waiter):
+    """For a write that takes large jobs. Its response is reserved in advance, since it can't be refused afterwards."""
+
+    __slots__ = ("_taken",)
+
+    def __init__(
+        self, requests: NativeRequests, id: int, size: int, respond: Callable[[Any], None], taken: int
+    ) -> None:
+        requests.context.response_budget.reserve(taken, requests.account)
+        self._taken = taken
+        try:
+            super().__init__(requests, id, size, respond, is_write=True)
+        except RpcError:
+            requests.context.response_budget.release(taken, requests.account)
+            raise
+
+    def respond(self, outcome: Outcome) -> None:
+        super().respond(outcome)
+        self._requests.context.response_budget.release(self._taken, self._requests.account)
 
 
 class _SlowWaiter(_Waiter):

@@ -22,6 +22,8 @@ from raftkv.state.machine import StateMachine
 from raftkv.wire import raft_pb2 as wire
 
 LOCKS: Final = codes_where(lambda row: "waits" in row.layout.numbers)
+_BYTES_PER_QUEUE: Final = 256
+"""A worker that waits for several queues has a place among the waiters of each."""
 
 
 class StreamWaits:
@@ -61,7 +63,8 @@ class StreamWaits:
         machine, waiter = self._server.host.state, Waiter(name, lease, is_shared, partial(self._wake, token))
         revision = self._server.waits.ask(machine, waiter, takes_turns=bool(token))
         if token and not revision and not self._stream.is_over:
-            self._waiters[token] = waiter, self._budget.reserve(len(name), self._account)
+            size = len(name) + _BYTES_PER_QUEUE * len(waiter.queues)
+            self._waiters[token] = waiter, self._budget.reserve(size, self._account)
             self._server.waits.add(machine, waiter)
         return revision
 

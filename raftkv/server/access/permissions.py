@@ -16,7 +16,7 @@ from raftkv.protocol.key_ranges import describe_keys
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.protocol.operations import OPERATIONS, Code, Malformed, Needs, Operation, arguments_of
 from raftkv.protocol.requests import decode_request, lease_of_put
-from raftkv.protocol.signatures import Lock, LockShared, TakeJob
+from raftkv.protocol.signatures import Lock, LockShared, TakeAnyJob
 from raftkv.state.auth.rights import Rights
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
@@ -186,7 +186,7 @@ def _of_waiter(request: locks.LockRequest | elections.CampaignRequest) -> Iterat
 
 def _of_name(request: wire.WaitRequest | wire.QueuesRequest) -> list[Permission]:
     """A client that waits for a lock or a job, or counts jobs, learns which keys there are."""
-    ranges = TakeJob(request.name, lease=0).ranges()
+    ranges = TakeAnyJob(request.name, lease=0).ranges()
     if isinstance(request, wire.WaitRequest) and request.lease:
         ranges = (LockShared if request.is_shared else Lock)(request.name, b"", request.lease).ranges()
     return [ReadKeys(*keys) for keys in ranges]

@@ -1,4 +1,4 @@
-"""Knows the oldest free job of each queue (protocol/queue_keys.py), and how many jobs are in each state.
+"""Knows the next free job of each queue (protocol/queue_keys.py), and how many jobs are in each state.
 
 The index is derived from the keys, and any write keeps it right, also one of an older worker or of etcd's API. What it
 returns depends only on the keys, so it is the same whenever the index was built.
@@ -11,14 +11,17 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import Final
 
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, is_delayed, split_key
+from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, is_delayed, split_key
 from raftkv.state.pauses import in_pieces
-from raftkv.state.record import create_revision_of, version_of
+from raftkv.state.record import create_revision_of, mod_revision_of, value_of, version_of
 
 _REVISION_BYTES: Final = 8
 _PIECE: Final = 500
+_PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, MAX_PRIORITY + 1)}
+_OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
+_LARGE_BYTES: Final = 16 << 10
 _SLACK: Final = 64
-"""A heap is rebuilt when it has so many items more than twice the number of jobs."""
+"""A queue's heaps are rebuilt when they have so many items more than twice the number of jobs and priorities."""
 
 
 @dataclass(slots=True)
@@ -28,9 +31,15 @@ class QueueIndex:
     delayed: int = 0
     held: dict[bytes, bool] = field(default_factory=dict)
     """The id of each job that has a key in `.taken` -> whether that is a delay."""
-    heap: list[bytes] = field(default_factory=list)
-    """For each free job its create revision, big-endian, and its id. Bytes need half the memory of tuples. An item
-    stays when its job is no longer free, until it comes to the top."""
+    heaps: dict[int, list[bytes]] = field(default_factory=dict)
+    """Priority -> for each free job its create revision, big-endian, and its id. Bytes need half the memory of tuples.
+    An item stays when its job is no longer free, until it comes to the top."""
+    items: int = 0
+    """Of all heaps."""
+    large_bytes: int = 0
+    """The size of all large jobs."""
+    largest: int = 0
+    """No large job is larger. This depends on when the index was built, so only the server's estimates use it."""
 
     @property
     def free(self) -> int:
@@ -48,6 +57,11 @@ class JobIndex:
         """The queues that have a job, failed or not."""
         self.taken_keys = self.taken_bytes = 0
         """The number of all keys in `.taken`, and the size of these keys and their records."""
+        self.large_bytes = 0
+        """The size of the large jobs of all queues."""
+        self.handed_out = 0
+        """The bytes that the takes of the current entry have copied."""
+        self._priority_keys = 0
         self.changed: dict[bytes, int] | None = None
         """The names of the queues that have changed -> how many jobs were taken, if the server has put a dict here."""
 
@@ -59,12 +73,35 @@ class JobIndex:
         """Return the id and the record of the free job that was created first. Among the jobs of one transaction, it is
         the one with the lowest id."""
         queue = self.queues.get(name)
-        while queue is not None and queue.heap:
-            if record := self._if_free(name, queue, queue.heap[0]):
-                return queue.heap[0][_REVISION_BYTES:], record
-            heappop(queue.heap)
-            if not len(queue.heap) % _PIECE:  # half of a long queue may have been cancelled
+        if queue is None:
+            return None
+        tops = [top for priority in list(queue.heaps) if (top := self._top(name, queue, priority))]
+        return min(tops, key=lambda top: (create_revision_of(top[1]), top[0]), default=None)
+
+    def most_urgent(self, name: bytes) -> tuple[bytes, bytes] | None:
+        """As `oldest`, among the free jobs with the highest priority."""
+        queue = self.queues.get(name)
+        while queue is not None and queue.heaps:
+            if top := self._top(name, queue, max(queue.heaps)):
+                return top
+        return None
+
+    def priority(self, name: bytes, id: bytes, job: bytes) -> int:
+        record = self._find(name + PRIORITY + id) if self._priority_keys else None
+        if record is None or mod_revision_of(record) < create_revision_of(job):
+            return 0
+        return _PRIORITIES.get(value_of(record), 0)
+
+    def _top(self, name: bytes, queue: QueueIndex, priority: int) -> tuple[bytes, bytes] | None:
+        heap = queue.heaps[priority]
+        while heap:
+            if record := self._if_free(name, queue, priority, heap[0]):
+                return heap[0][_REVISION_BYTES:], record
+            heappop(heap)
+            queue.items -= 1
+            if not queue.items % _PIECE:  # half of a long queue may have been cancelled
                 self._pause()
+        del queue.heaps[priority]
         return None
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
@@ -80,11 +117,18 @@ class JobIndex:
             queue.failed += created
         elif part == JOBS:
             queue.jobs += created
+            if growth := _size_if_large(new) - _size_if_large(old):
+                self.large_bytes += growth
+                queue.large_bytes += growth
+                queue.largest = max(queue.largest, _size_if_large(new))
             self._update_job(name, queue, id, created > 0)
         else:
             self.taken_keys += created
             self.taken_bytes += created * len(key) + len(new or b"") - len(old or b"")
             self._update_job(name, queue, id, False)
+            if id.startswith(_OF_PRIORITY):
+                self._priority_keys += created
+                self._update_job(name, queue, id.removeprefix(_OF_PRIORITY), True)
         if self.changed is not None:
             self.changed[name] = self.changed.get(name, 0) + (not was_running and queue.held.get(id) is False)
         if not (queue.jobs or queue.failed):
@@ -99,23 +143,32 @@ class JobIndex:
             queue.held[id] = delays = is_delayed(version_of(job), version_of(taken))
             queue.delayed += delays
         elif job is not None and (is_new or was_delayed is not None):
-            heappush(queue.heap, create_revision_of(job).to_bytes(_REVISION_BYTES, "big") + id)
-        if len(queue.heap) > 2 * queue.jobs + _SLACK:
+            item = create_revision_of(job).to_bytes(_REVISION_BYTES, "big") + id
+            heappush(queue.heaps.setdefault(self.priority(name, id, job), []), item)
+            queue.items += 1
+        if queue.items > 2 * (queue.jobs + self._priority_keys) + _SLACK:
             self._rebuild(name, queue)
 
     def _rebuild(self, name: bytes, queue: QueueIndex) -> None:
         """Drop the items of jobs that were cancelled, or that older workers have taken."""
-        items, queue.heap = queue.heap, []
+        heaps, queue.heaps = queue.heaps, {}
         seen: set[bytes] = set()
-        for some in in_pieces(items, self._pause):
-            for item in some:
-                if item not in seen and self._if_free(name, queue, item):
-                    seen.add(item)
-                    heappush(queue.heap, item)
+        for priority, items in heaps.items():
+            for some in in_pieces(items, self._pause):
+                for item in some:
+                    if item not in seen and self._if_free(name, queue, priority, item):
+                        seen.add(item)
+                        heappush(queue.heaps.setdefault(priority, []), item)
+        queue.items = len(seen)
 
-    def _if_free(self, name: bytes, queue: QueueIndex, item: bytes) -> bytes | None:
-        """The record of an item's job, if that is still free."""
+    def _if_free(self, name: bytes, queue: QueueIndex, priority: int, item: bytes) -> bytes | None:
+        """The record of an item's job, if that is still free and has this priority."""
         id = item[_REVISION_BYTES:]
         job = None if id in queue.held else self._find(name + JOBS + id)
-        is_same = job is not None and create_revision_of(job) == int.from_bytes(item[:_REVISION_BYTES], "big")
-        return job if is_same else None
+        if job is None or create_revision_of(job) != int.from_bytes(item[:_REVISION_BYTES], "big"):
+            return None
+        return job if self.priority(name, id, job) == priority else None
+
+
+def _size_if_large(record: bytes | None) -> int:
+    return len(record) if record is not None and len(record) > _LARGE_BYTES else 0

@@ -7,52 +7,108 @@ from emptying a full store.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE, Result, Status
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, with_revision
+from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, TakenJob, split_names, with_revision
+from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import create_revision_of, lease_of, value_of, version_of
 from raftkv.state.store import KEY_OVERHEAD_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
 
+TAKEN_BYTES_PER_ENTRY: Final = 4 << 20
+"""Once the takes of an entry have copied so much, its further ones have to be sent again. This bounds the time of the
+entry and the size of its response. All members must use the same number."""
+_BYTES_PER_EXPIRED_JOB: Final = 8 << 10
+"""Deleting an expired job counts so much towards that limit."""
+
+_Next = tuple[bytes, bytes, bytes]
+"""A queue's name, and the id and the record of its next job."""
+
 
 def put_job(store: Store, op: ops.PutJob) -> Result:
+    return put_job_with_options(store, ops.PutJobWithOptions(op.name, op.value, op.delay, 0, 0, op.id))
+
+
+def put_job_with_options(store: Store, op: ops.PutJobWithOptions) -> Result:
     """Returns NOT_DONE if the queue has a job with this id."""
-    key, taken = op.name + JOBS + op.id, op.name + TAKEN + op.id
-    if not op.id:
+    key = op.name + JOBS + op.id
+    if not op.id or abs(op.priority) > MAX_PRIORITY:
         return MALFORMED
     if store.find(key) is not None:
         return NOT_DONE
-    if not store.fits(key, len(op.value) + (len(taken) + store.ttl_bytes + KEY_OVERHEAD_BYTES if op.delay else 0)):
+    others = [(op.name + TAKEN + op.id, b"", op.delay)] if op.delay else []
+    if op.priority:
+        others.append((op.name + PRIORITY + op.id, b"%d" % op.priority, op.expires))
+    size = len(op.value) + (store.ttl_bytes if op.expires else 0)
+    for other, value, ttl in others:
+        size += len(other) + len(value) + KEY_OVERHEAD_BYTES + (store.ttl_bytes if ttl else 0)
+    if not store.fits(key, size):
         return NO_SPACE
-    if op.delay:
-        store.put_with_ttl(taken, b"", op.delay, store.revision + 1)
+    for other, value, ttl in others:
+        store.put_with_ttl(other, value, ttl, store.revision + 1)
+    store.put_with_ttl(key, op.value, op.expires, store.revision + 1)
     store.revision += 1
-    store.put(key, op.value, 0, store.revision)
     return DONE
 
 
 def take_job(store: Store, op: ops.TakeJob) -> Result:
-    """Give the oldest free job to the lease. If that job has had all its attempts, because its last worker has died,
-    set it aside instead, and return it with NOT_DONE. Without a free job, the revision is 0."""
+    return _take(store, op, [op.name], 0)
+
+
+def take_any_job(store: Store, op: ops.TakeAnyJob) -> Result:
+    return _take(store, op, split_names(op.name), op.turn)
+
+
+def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], turn: int) -> Result:
+    """Give the next free job to the lease. If that job has had all its attempts, because its last worker has died, set
+    it aside instead, and return it with NOT_DONE. Without a free job, the revision is 0. After NOT_DONE with another
+    revision, the worker sends the operation again."""
     check_lease(store, op.lease, op.ttl)
-    if (oldest := store.jobs.oldest(op.name)) is None:
-        return NOT_DONE
-    id, job = oldest
+    while True:
+        store.pause()
+        if (found := _choose(store, names, turn)) is None:
+            return NOT_DONE
+        if store.jobs.handed_out >= TAKEN_BYTES_PER_ENTRY and store.cluster_version >= DEADLINES_VERSION:
+            return Result(Status.NOT_DONE, store.revision + 1)
+        name, id, job = found
+        break
+    store.jobs.handed_out += len(job)
     store.revision += 1
     if 0 < op.max_attempts < version_of(job):
-        _set_aside(store, op.name, id, job)
-        return Result(Status.NOT_DONE, store.revision + 1, TakenJob(id, b"", version_of(job) - 1, True).encode())
+        _set_aside(store, name, id, job)
+        failed = TakenJob(_label(op, name, id), b"", version_of(job) - 1, True)
+        return Result(Status.NOT_DONE, store.revision + 1, failed.encode())
     use_lease(store, op.lease, op.ttl, op.process)
-    store.put(op.name + TAKEN + id, b"", op.lease, store.revision)
-    store.put(op.name + JOBS + id, value_of(job), 0, store.revision)
-    return Result(Status.DONE, store.revision + 1, _encode_job(store, op.name, id) if store.needs_responses else None)
+    store.put(name + TAKEN + id, b"", op.lease, store.revision)
+    store.put(name + JOBS + id, value_of(job), 0, store.revision)
+    if lease_of(job) and (priority := _priority_record(store, name, id, job)):  # it no longer expires either
+        store.put(name + PRIORITY + id, value_of(priority), 0, store.revision)
+    response = _encode_job(store, op, names, name, id) if store.needs_responses else None
+    return Result(Status.DONE, store.revision + 1, response)
 
 
-def recall_job(store: Store, op: ops.TakeJob, revision: int) -> bytes | None:
+def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:
+    jobs = store.jobs
+    by_priority: dict[int, list[_Next]] = {}
+    for name in names:
+        if found := jobs.most_urgent(name) if store.cluster_version >= DEADLINES_VERSION else jobs.oldest(name):
+            id, job = found
+            if not turn:
+                return name, id, job
+            by_priority.setdefault(jobs.priority(name, id, job), []).append((name, id, job))
+    if not by_priority:
+        return None
+    highest = by_priority[max(by_priority)]
+    return highest[(turn - 1) % len(highest)]
+
+
+def recall_job(store: Store, op: ops.TakeJob | ops.TakeAnyJob, revision: int) -> bytes | None:
     """Find the job that a lease has taken at this revision, if it still holds it."""
-    held = _jobs_of(store, op.name, op.lease)
-    return next((_encode_job(store, op.name, id) for id, at in held if at == revision), None)
+    names = split_names(op.name) if isinstance(op, ops.TakeAnyJob) else [op.name]
+    held = ((name, id) for name in names for id, at in _jobs_of(store, name, op.lease) if at == revision)
+    return next((_encode_job(store, op, names, name, id) for name, id in held), None)
 
 
 def ack_job(store: Store, op: ops.AckJob) -> Result:
@@ -60,7 +116,7 @@ def ack_job(store: Store, op: ops.AckJob) -> Result:
         return NOT_DONE
     store.revision += 1
     if (job := _job_of(store, op.name + JOBS + op.id, taken)) is not None:
-        store.delete(op.name + JOBS + op.id, job, store.revision)
+        _delete_job(store, op.name, op.id, job)
     store.delete(op.name + TAKEN + op.id, taken, store.revision)
     return DONE
 
@@ -75,6 +131,7 @@ def return_job(store: Store, op: ops.ReturnJob) -> Result:
     if (taken := if_held(store, taken_key, op.lease, revision)) is None:
         return NOT_DONE
     job = _job_of(store, key, taken)
+    store.pause()  # an entry may copy hundreds of large jobs
     store.revision += 1
     if job and op.sets_aside:
         _set_aside(store, op.name, id, job)
@@ -105,9 +162,26 @@ def _set_aside(store: Store, name: bytes, id: bytes, job: bytes) -> None:
     while store.find(failed) is not None:
         failed = with_revision(failed, create_revision_of(job) + 1)
     store.put(failed, value_of(job), 0, store.revision)
+    _delete_job(store, name, id, job)
+
+
+def _delete_job(store: Store, name: bytes, id: bytes, job: bytes) -> None:
     store.delete(name + JOBS + id, job, store.revision)
+    if priority := _priority_record(store, name, id, job):
+        store.delete(name + PRIORITY + id, priority, store.revision)
 
 
-def _encode_job(store: Store, name: bytes, id: bytes) -> bytes | None:
-    job = store.find(name + JOBS + id)
-    return job and TakenJob(id, value_of(job), version_of(job) - 1, store.jobs.free(name) > 0).encode()
+def _priority_record(store: Store, name: bytes, id: bytes, job: bytes) -> bytes | None:
+    has_priority = store.cluster_version >= DEADLINES_VERSION and store.jobs.priority(name, id, job) != 0
+    return store.find(name + PRIORITY + id) if has_priority else None
+
+
+def _label(op: ops.TakeJob | ops.TakeAnyJob, name: bytes, id: bytes) -> bytes:
+    return name + JOBS + id if isinstance(op, ops.TakeAnyJob) else id
+
+
+def _encode_job(
+    store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes
+) -> bytes | None:
+    job, has_more = store.find(name + JOBS + id), any(store.jobs.free(each) > 0 for each in names)
+    return job and TakenJob(_label(op, name, id), value_of(job), version_of(job) - 1, has_more).encode()

@@ -23,7 +23,7 @@ from raftkv.api.native.context import ClientContext
 from raftkv.api.native.stream_requests import StreamRequests
 from raftkv.protocol.operations import ASK_AGAIN, FOUND, Code, Operation, decode_batch
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.replica.inputs import Query, Served, Write
+from raftkv.replica.inputs import NotLeader, Query, Served, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call
 from raftkv.rpc.errors import RpcError
@@ -39,6 +39,7 @@ from tests.api.native.test_client_stream import LARGE, Client, batch
 from tests.support.compiled import plain_only
 from tests.support.fake_host import LIMITS, FakeCall, FakeHost, FakeNode, fake_node
 from tests.support.processes import wait_until
+from tests.support.workers import Workplace, operation
 
 MIB = 1 << 20
 EXHAUSTED = grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -763,3 +764,17 @@ def test_memory_is_released_after_a_value_that_is_not_utf8() -> None:
         node.serve(batch=batch(Operation(Code.SET, b"b", b"\xff")))
         assert node.refusal(request="GET b")[0] is grpc.StatusCode.FAILED_PRECONDITION
         wait_until_released(node)
+
+
+def test_take_of_a_large_job_is_proposed_only_within_the_budget(host: FakeHost) -> None:
+    host.machine, host.submit_instead = Workplace(9), lambda _: None
+    host.machine.run(*[operation(Code.PUT_JOB, bytes(MIB), b"%d" % id) for id in range(3)])
+    stream = Wire(host, 4 * MIB)
+    for lease, name in enumerate([b"q", b"q", b"small", b"q"], 1):
+        stream.receive(id=lease, batch=batch(operation(Code.TAKE_JOB, name=name, lease=lease, ttl=5)))
+    [refusal] = map(wire.ClientReply.FromString, stream.unsent)
+    assert (refusal.id, "MAX_UNSENT_BYTES" in refusal.details, len(host.writes)) == (4, True, 3)
+    for write in host.writes:
+        write.caller.respond(NotLeader(2))
+    stream.stream.disconnect()
+    assert is_released(stream.budget)

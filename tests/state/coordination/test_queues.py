@@ -3,6 +3,7 @@
 import pytest
 
 from raftkv.protocol.operations import Code, Operation, Status, encode_operations
+from raftkv.protocol.queue_keys import PRIORITY, decode_job, join_names
 from raftkv.raft.types import EntryKind
 from raftkv.state.record import create_revision_of
 from raftkv.state.revision_times import age_ms, with_time
@@ -93,7 +94,7 @@ def test_cancelled_jobs_do_not_stay_in_the_index(machine):
     machine.put_jobs(b"first")
     for number in range(1000):
         machine.run(operation(Code.PUT_JOB, tail=b"%d" % number), operation(Code.DELETE, name=b"q/.jobs/%d" % number))
-    assert len(machine.jobs.queues[NAME].heap) < 100
+    assert len(machine.jobs.queues[NAME].heaps[0]) < 100
     assert machine.take(1)[0].id == b"first"
 
 
@@ -121,3 +122,55 @@ def test_take_behind_many_cancelled_jobs_lets_heartbeats_pass(machine, monkeypat
     monkeypatch.setattr(machine.jobs, "_pause", lambda: pauses.append(None))
     assert machine.take(1)[0].id == b"1500"
     assert pauses
+
+
+def put(id, value=b"", **options):
+    return operation(Code.PUT_JOB_WITH_OPTIONS, value, id, **options)
+
+
+def run_at(machine, seconds, *operations):
+    return machine.enter(EntryKind.BATCH, encode_operations(operations, 0, 0), seconds * 1000)
+
+
+def test_priority_orders_the_jobs_also_after_a_death_and_a_snapshot_and_leaves_no_key():
+    machine = Workplace(9)
+    machine.run(put(b"low", priority=-1), put(b"plain"), put(b"b", priority=5), put(b"a", priority=5))
+    assert (machine.take(1)[0].id, machine.jobs.oldest(NAME)[0], counts(machine)) == (b"b", b"low", (3, 1, 0, 0))
+    machine.revoke(1)
+    machine = machine.restored()
+    for id in (b"b", b"a", b"plain", b"low"):
+        assert machine.do(Code.ACK_JOB, tail=id, lease=2, revision=machine.take(2)[1]).status is Status.DONE
+    assert len(machine) == 0
+
+
+def test_job_does_not_inherit_the_priority_of_a_deleted_one_with_its_id():
+    machine = Workplace(9)
+    machine.run(put(b"a"), put(b"b", priority=5), Operation(Code.DELETE, NAME + b"/.jobs/b"), put(b"b"))
+    assert machine.take(1)[0].id == b"a"
+
+
+@pytest.mark.parametrize(("version", "first"), [(8, b"a"), (9, b"b")])
+def test_priorities_begin_with_the_version_that_has_them(version, first):
+    machine = Workplace(version)
+    machine.put_jobs(b"a", b"b")
+    machine.write(NAME + PRIORITY + b"b", b"5")
+    assert machine.take(1)[0].id == first
+
+
+@pytest.mark.parametrize(("turns", "order"), [(range(1, 8), b"cbababa"), ([0] * 7, b"aaabbbc")])
+def test_take_from_several_queues_goes_by_priority_and_turn_or_by_their_order(turns, order):
+    machine, names = Workplace(9), join_names([b"a", b"empty", b"b", b"c"])
+    machine.run(*[put(b"%d" % id, name=name) for name in (b"a", b"b") for id in range(3)])
+    machine.run(put(b"0", name=b"c", priority=1))
+    jobs = [decode_job(machine.do(Code.TAKE_ANY_JOB, name=names, lease=1, turn=turn).response) for turn in turns]
+    assert (bytes(job.id[0] for job in jobs), [job.has_more for job in jobs]) == (order, [True] * 6 + [False])
+
+
+@pytest.mark.parametrize(("version", "taken"), [(8, 6), (9, 4)])
+def test_entry_hands_out_a_bounded_size_and_the_other_takes_are_sent_again(version, taken):
+    machine = Workplace(version)
+    machine.run(*[operation(Code.PUT_JOB, bytes(1 << 20), b"%d" % id) for id in range(7)])
+    results = machine.run(*[operation(Code.TAKE_JOB, lease=lease, ttl=5) for lease in range(1, 7)])
+    assert (sum(bool(each.response) for each in results), len(machine.leases)) == (taken, taken)
+    assert all(each.revision for each in results)
+    assert machine.take(9)[0].id == b"%d" % taken

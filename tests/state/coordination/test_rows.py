@@ -70,6 +70,8 @@ def prepared(code, **settings):
         operation(Code.MARK, b"1", b"done", lease=HOLDER, revision=locked),
         operation(Code.PUT_JOB, b"1", b"third"),
         operation(Code.TAKE_JOB, lease=NEWCOMER, ttl=5),
+        operation(Code.PUT_JOB_WITH_OPTIONS, b"1", b"third", delay=1, priority=3, expires=5),
+        operation(Code.TAKE_ANY_JOB, name=b"empty/.jobs/" + NAME, lease=NEWCOMER, ttl=5, turn=1),
         operation(Code.ACK_JOB, tail=b"first", lease=HOLDER, revision=taken),
         operation(Code.RETURN_JOB, tail=b"first", lease=HOLDER, revision=taken, delay=5, counts=1),
     ]
@@ -137,7 +139,7 @@ def test_corrupt_store_takes_nothing(code):
 
 _KEYS = [NAME + part + id for part in (b"/.jobs/", b"/.taken/", b"/.failed/") for id in (b"a", b"b")]
 _KEYS += [NAME + part + b"/%x" % lease for part in (b"", b"/queue", b"/holders") for lease in (1, 2)]
-_KEYS += [NAME + b"/tick"]
+_KEYS += [NAME + b"/tick", NAME + b"/.taken/.priority/a"]
 
 
 def draw_operation(draw, machine):
@@ -146,7 +148,7 @@ def draw_operation(draw, machine):
     if kind < 0.15:
         return draw.choice(
             [
-                Operation(Code.SET, key, b"x"),
+                Operation(Code.SET, key, draw.choice([b"x", b"1"])),
                 Operation(Code.DELETE, key),
                 put_operation(rpc.PutRequest(key=key, lease=lease)),
                 request_operation(RequestKind.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease)),
@@ -173,7 +175,8 @@ def indexes_of(machine):
     queues = {name: (each.jobs, each.failed, each.delayed, each.held) for name, each in machine.jobs.queues.items()}
     tickets = [[*machine.tickets.of(NAME + part)] for part in (b"", b"/queue", b"/holders")]
     tickets.append(len(machine.tickets.keys))
-    return queues, machine.jobs.oldest(NAME), machine.jobs.taken_keys, machine.jobs.taken_bytes, tickets
+    next_jobs = machine.jobs.oldest(NAME), machine.jobs.most_urgent(NAME)
+    return queues, next_jobs, machine.jobs.taken_keys, machine.jobs.taken_bytes, tickets
 
 
 @pytest.mark.parametrize("seed", range(8))
