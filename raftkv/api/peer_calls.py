@@ -198,7 +198,13 @@ class PeerCalls:
     def to_wire(self, reply: Reply) -> WireReply:
         assert not isinstance(reply, InstallSnapshotReply), "the receiver responds to these"
         membership = self._host.membership
-        return reply_to_wire(reply, membership.incarnation, membership.directory_joined, self._host.wants_commits)
+        return reply_to_wire(
+            reply,
+            membership.incarnation,
+            membership.directory_joined,
+            self._host.wants_commits,
+            int(time.time() * 1000),
+        )
 
     def check_leader(self, leader: int) -> None:
         """A stream of this leader has ended. If its process seems to have ended too, tell the algorithm."""

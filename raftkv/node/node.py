@@ -17,6 +17,7 @@ import math
 import os
 import random
 import threading
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -159,6 +160,7 @@ class NodeRuntime:
             saver=self._snapshot_thread,
             index_reached=lambda: self._checks.comparison.index_reached(),
             state_replaced=lambda: self._checks.comparison.state_replaced(),
+            wall_clocks=self._wall_clocks,
         )
         self._recorder, self._commit_times, self._delays = Recorder(self._replica), CommitTimes(), RoundDelays()
         self.deadline, self.status, self.leads = self._replica.deadline, self._replica.status, self._replica.leads
@@ -423,6 +425,14 @@ class NodeRuntime:
             self._ping_at = now + PING_INTERVAL_S
             peers.keep_connected()
         return more or self._pause_at != first_pause  # a heartbeat during a pause may have committed entries
+
+    def _wall_clocks(self) -> dict[int, tuple[float, float]]:
+        before, wall, now = self.now(), time.time(), self.now()
+        clocks = {self.member_id: (wall - now, wall - before)}
+        for peer, sender in self._peers.senders_in_use.items():
+            if ahead := sender.wall_clock.ahead(self.term, now):
+                clocks[peer] = ahead
+        return clocks
 
     def _accepts(self, item: Input) -> bool:
         is_accepted = self._peers.accepts(item) and self._cluster.accepts(item)

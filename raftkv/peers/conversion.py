@@ -150,7 +150,9 @@ def _check_position(position: LogPosition) -> None:
 # ---- replies ---------------------------------------------------------------------------------------------------------
 
 
-def reply_to_wire(reply: Reply, incarnation: bytes = b"", joined: int = 0, wants_commits: bool = False) -> WireReply:
+def reply_to_wire(
+    reply: Reply, incarnation: bytes = b"", joined: int = 0, wants_commits: bool = False, wall_clock_ms: int = 0
+) -> WireReply:
     """`incarnation` is the random id of the replying member's data directory, and `joined` the index of the entry that
     added the member."""
     if isinstance(reply, AppendEntriesReply):
@@ -166,6 +168,7 @@ def reply_to_wire(reply: Reply, incarnation: bytes = b"", joined: int = 0, wants
             joined=joined,
             state_version=STATE_VERSION,
             wants_commits=wants_commits,
+            wall_clock_ms=wall_clock_ms,
             own_delay_ms=reply.own_delay_ms,
         )
     if isinstance(reply, TimeoutNowReply):
@@ -174,6 +177,7 @@ def reply_to_wire(reply: Reply, incarnation: bytes = b"", joined: int = 0, wants
         term=reply.term,
         vote_granted=reply.granted,
         remaining_lease=reply.remaining_lease_ms,
+        wall_clock_ms=wall_clock_ms,
         pre_vote=reply.pre_vote,
         incarnation=incarnation,
         joined=joined,

@@ -33,6 +33,7 @@ from raftkv.peers.conversion import (
 )
 from raftkv.peers.link import LinkEstimate, SilenceTimeout
 from raftkv.peers.membership import Membership
+from raftkv.peers.wall_clock import PeerClock
 from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from raftkv.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from raftkv.rpc import StatusCode
@@ -188,6 +189,9 @@ class PeerSender:
         self._version_term = 0
         """The term of that reply."""
         self._needed_version = needed_version
+        self.wall_clock = PeerClock()
+        self._asked_for_vote = 0, 0.0
+        """The latest term in which the peer was asked for its vote, and when it was first asked."""
         self.link = LinkEstimate()
         self._control = ControlStream(
             self._connect,
@@ -240,6 +244,8 @@ class PeerSender:
         if isinstance(request, AppendEntries):
             self._send_append(request)
         elif not self.is_paused:
+            if isinstance(request, RequestVote) and not request.pre_vote and request.term > self._asked_for_vote[0]:
+                self._asked_for_vote = request.term, self._clock()
             message = request_to_wire(request, self._identity, *self._claim)
             assert not isinstance(message, wire.AppendEntriesRequest)
             if not self._control.send(message):
@@ -418,6 +424,7 @@ class PeerSender:
         else:
             self.round_trips.add(now - sent_at)
         self.state_version, self._version_term = reply.state_version, reply.term
+        self.wall_clock.add(reply.wall_clock_ms, reply.term, sent_at, now)
         self._take_reply(reply, appends.path)
 
     def _stream_ended(self, appends: _AppendStream, status: RpcError) -> None:
@@ -431,6 +438,10 @@ class PeerSender:
 
     def _take_reply(self, message: WireReply, path: _Path | None = None) -> None:
         reply, path = reply_from_wire(message, self._peer, self._me), path or self._heartbeats
+        if isinstance(message, wire.RequestVoteReply) and message.vote_granted and not message.pre_vote:
+            term, asked_at = self._asked_for_vote
+            if message.term == term:
+                self.wall_clock.add(message.wall_clock_ms, term, asked_at, self._clock())
         if not self.has_responded or path.failure:
             self.has_responded = True
             self._recover(path)

@@ -61,7 +61,6 @@ class Code(IntEnum):
     RETURN_JOB = 23
     INCREMENT_EXISTING = 24
     COUNT_IN_WINDOW = 25
-    REAP = 26
     PUT_JOB_WITH_OPTIONS = 40
     TAKE_ANY_JOB = 41
 
@@ -161,7 +160,6 @@ OPERATIONS: Final[dict[int, Row]] = {
     Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),
     Code.INCREMENT_EXISTING: Row("INCRX", ops.IncrementExisting, Returns.NUMBER, Needs.READ_WRITE, version=9),
     Code.COUNT_IN_WINDOW: Row("COUNT-IN-WINDOW", ops.CountInWindow, Returns.NUMBER, Needs.READ_WRITE, version=9),
-    Code.REAP: Row("REAP", ops.Reap, Returns.NOTHING, Needs.WRITE, version=9, limits_key=False),
 }
 _BY_SIGNATURE: Final = {row.signature: (Code(code), Layout(row.signature)) for code, row in OPERATIONS.items()}
 
@@ -192,9 +190,9 @@ def has_any(codes: bytes, wanted: bytes) -> bool:
 
 
 ETCD_WRITES: Final = codes_where(lambda row: row.returns is Returns.RESPONSE)
-GUARDED: Final = codes_where(lambda row: row.version >= 8 and row.signature is not ops.Reap)
+GUARDED: Final = codes_where(lambda row: row.version >= 8)
 """The state machine refuses these during an alarm, and with an empty key. Logs have older operations that were applied
-in spite of both, and reads need REAP."""
+in spite of both."""
 NEED_HISTORY: Final = ETCD_WRITES + GUARDED
 """These operations are valid only once the history has begun, since only then do snapshots have leases."""
 

@@ -242,9 +242,3 @@ class CountInWindow(NamedTuple):
 
     def ranges(self) -> Ranges:
         return [(self.key, b""), bounds(self.key + b"#count")]
-
-
-class Reap(NamedTuple):
-    """Deletes the key if it is overdue. A member sends it before it serves a read of such a key."""
-
-    key: Key

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -100,6 +100,10 @@ class Query:
 
     read: Callable[[StateMachine], Any]
     caller: ReplicaCaller
+    keys: Sequence[bytes] = ()
+    """The keys that the read names. Those that are overdue are deleted first."""
+    deadlines: Sequence[int] = ()
+    """Further such keys, by the ids of their deadlines."""
 
 
 @dataclass(frozen=True, slots=True)

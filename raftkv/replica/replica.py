@@ -52,6 +52,7 @@ from raftkv.replica.inputs import (
 )
 from raftkv.replica.saving import Saver, SnapshotFailed, SnapshotSaved
 from raftkv.replica.snapshots import SnapshotPolicy, Snapshots
+from raftkv.replica.timekeeper import ReadAfterTick, Timekeeper, WallClocks
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
 from raftkv.state.term_starts import has_another_term_at, show_two_leaders
@@ -120,10 +121,11 @@ class Replica:
         saver: Saver,
         index_reached: Callable[[], None] = _ignore,
         state_replaced: Callable[[], None] = _ignore,
+        wall_clocks: WallClocks = dict,
     ) -> None:
         """`machine` has loaded the storage's snapshot (`load_snapshot`) and has applied the log up to
-        `storage.commit_index` (`LogStorage.replay`). `note` adds a line to the node's log. For the last two arguments
-        see the methods of `Comparison` with these names."""
+        `storage.commit_index` (`LogStorage.replay`). `note` adds a line to the node's log. For `index_reached` and
+        `state_replaced` see the methods of `Comparison`."""
         if machine.applied_index != storage.commit_index:
             raise ValueError(f"applied index {machine.applied_index} differs from commit index {storage.commit_index}")
         self.machine = machine
@@ -147,6 +149,7 @@ class Replica:
         self.deadline = self.raft.deadline
         """A function that returns when to call `run_round` next, if there is no input before."""
         self._snapshots = Snapshots(policy, storage, machine, self.raft, saver, note)
+        self._timekeeper = Timekeeper(self.raft, machine, wall_clocks)
         self._storage = storage
         self._damage = storage.damage
         self.send = send
@@ -216,11 +219,14 @@ class Replica:
         if self._held and not self._awaits_founders():
             held, self._held = self._held, []
             self.step(held, now)
+        self._timekeeper.keep_time(now)
         ready = self.raft.ready()
         is_more = False
         if ready is not None:
             self._carry_out(ready)
             self._snapshots.after_round(ready.committed, now)
+            if ready.committed and self.machine.leases.deadlines.count:
+                self._timekeeper.keep_time(self.raft.now)
             is_more = self.raft.has_ready()
         if self._damage.is_pending:
             is_more = self._snapshots.repair(now) or is_more
@@ -255,6 +261,7 @@ class Replica:
         if self._held or self._awaits_founders():
             self._held.append(write)
             return
+        self._timekeeper.keep_time(now)
         position = self.raft.propose(write.proposal, now)
         self._writers[position.index] = (position.term, write.caller)
 
@@ -318,14 +325,29 @@ class Replica:
         if self._local_readers:
             self._serve_local_readers()
         for token in ready.reads:
-            query = self._readers.pop(token)
-            query.caller.respond(Served(query.read(self.machine)))
+            self._serve(self._readers.pop(token))
         for token in ready.lost_reads:
             self._readers.pop(token).caller.respond(NotLeader(self.raft.leader_id))
         if self._writers and not self.leads(next(iter(self._writers.values()))[0]):
             self._abandon_writers("leadership was lost before the write was committed")
         if self._transfer is not None:
             self._respond_to_transfer(self._transfer)
+
+    def _serve(self, query: Query) -> None:
+        machine, now = self.machine, self.raft.now
+        overdue: list[int] = []
+        if machine.leases.deadlines.count:
+            records = [*map(machine.find, query.keys), *map(machine.find_by_deadline, query.deadlines)]
+            overdue = self._timekeeper.overdue(records, now)
+        if not overdue:
+            query.caller.respond(Served(query.read(machine)))
+            return
+        try:
+            position = self._timekeeper.propose_deletion(overdue, now)
+        except core.NotLeaderError as error:
+            query.caller.respond(NotLeader(error.leader_id))
+        else:
+            self._writers[position.index] = (position.term, ReadAfterTick(query, machine))
 
     def _serve_local_readers(self) -> None:
         while self._local_readers and self._local_readers[0][0] <= self.machine.applied_index:
@@ -440,6 +462,8 @@ class Replica:
         if self.machine.applied_index < raft.log.committed_index:
             return None
         found = self.machine.find_each(keys)
+        if self.machine.has_renewals and self._timekeeper.overdue(found.records, clock()):
+            return None
         if self.machine.transaction_count != transaction_count:
             return None  # the transaction may have deleted a key and not put it again yet
         # The thread may have been stopped for any time, so the member may have stepped down in between.

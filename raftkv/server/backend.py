@@ -3,7 +3,7 @@
 * The leader collects writes into batches. A follower forwards them to the leader (leader_link.py), and responds once it
   has applied the write itself, so that its client can read its own writes there.
 * For a linearizable read, a follower asks for the leader's applied index, and reads its own state once it has applied
-  the entry at this index.
+  the entry at this index. It names the deadlines of the read's keys, since only the leader can tell which have passed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
@@ -26,6 +26,7 @@ from raftkv.server.access.callers import Caller
 from raftkv.server.host import Host
 from raftkv.state.entries import proposal_of
 from raftkv.state.machine import StateMachine
+from raftkv.state.record import lease_of
 from raftkv.wire.etcd.rpc_pb2 import ResponseHeader
 
 log = logging.getLogger("raftkv")
@@ -47,13 +48,14 @@ _BYTES_PER_TIMEOUT: Final = 1 << 19
 its entry is on the way."""
 _REVISION: Final[int] = ResponseHeader.REVISION_FIELD_NUMBER << 3
 """The tag of the field `revision` in an encoded header."""
+_ASK_AGAIN: Final = object()
 
 
 class Link(Protocol):
     """The way to the leader (leader_link.LeaderLink)."""
 
     def write(self, operation: Operation, done: Done, auth_revision: int, call: int) -> None: ...
-    def read_index(self, done: Done) -> None: ...
+    def read_index(self, done: Done, deadlines: Sequence[int]) -> None: ...
     def flush(self) -> None: ...
 
 
@@ -148,24 +150,29 @@ class Backend:
                 self.forward(operation, number, auth_revision)
 
     def read(
-        self, read: Callable[[StateMachine], T], caller: Caller | None, done: Done, serializable: bool = False
+        self,
+        read: Callable[[StateMachine], T],
+        caller: Caller | None,
+        done: Done,
+        serializable: bool = False,
+        keys: Sequence[bytes] = (),
     ) -> None:
         """Call `done` with what `read` returns. The state that `read` gets has every write that was acknowledged before
         this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock, and may
         raise RpcError. It fails if the caller is unchecked and that state needs users. `caller` is None if anyone may
-        see the result."""
+        see the result. `keys` is as in `Query`."""
         number = self._last_read = self._begin(done)
         guarded = _guarded(read, caller is not None and caller.is_unchecked)
         if serializable:
             self.host.enqueue(LocalQuery(guarded, _PendingRead(self, number)))
         elif self.host.is_leader:
-            self.host.enqueue(Query(guarded, _PendingRead(self, number, guarded)))
+            self.host.enqueue(Query(guarded, _PendingRead(self, number, guarded, keys), keys))
         else:
-            self.read_later(guarded, number)
+            self.read_later(guarded, number, keys)
 
-    def read_as_leader(self, read: Callable[[StateMachine], T], done: Done) -> None:
+    def read_as_leader(self, read: Callable[[StateMachine], T], done: Done, deadlines: Sequence[int] = ()) -> None:
         """Like `read`, but only if this member is the leader. Otherwise `done` gets LEADER_CHANGED."""
-        self.host.enqueue(Query(_guarded(read), _PendingRead(self, self._begin(done))))
+        self.host.enqueue(Query(_guarded(read), _PendingRead(self, self._begin(done)), (), deadlines))
 
     def read_after(self, index: int, read: Callable[[StateMachine], T], done: Done) -> None:
         """Read this member's own state once it has applied the entry at `index`. `done` is called before the state
@@ -234,18 +241,31 @@ class Backend:
     def forward(self, operation: Operation, number: int, auth_revision: int) -> None:
         self._link.write(operation, lambda outcome: self.finish(number, outcome), auth_revision, number)
 
-    def read_later(self, read: Callable[[StateMachine], Any], number: int) -> None:
+    def read_later(
+        self, read: Callable[[StateMachine], Any], number: int, keys: Sequence[bytes], is_repeated: bool = False
+    ) -> None:
         """Read once this member has applied everything that the leader has applied by now."""
+        deadlines = _deadlines_of(self.host.state, keys) if keys else set()
+
+        def read_unless_behind(machine: StateMachine) -> Any:
+            # A deadline that is new at the second attempt was set during this read.
+            return read(machine) if is_repeated or _deadlines_of(machine, keys) <= deadlines else _ASK_AGAIN
 
         def go_on(index: int | RpcError) -> None:
             if isinstance(index, RpcError):
                 self.failed_read_indexes += 1
                 self.finish(number, index)
             else:
-                self.host.submit(LocalQuery(read, _PendingRead(self, number), index))
+                self.host.submit(LocalQuery(read_unless_behind, _PendingRead(self, number, read, keys, True), index))
 
-        self._link.read_index(go_on)
+        self._link.read_index(go_on, [*deadlines])
         self.flush_soon()
+
+
+def _deadlines_of(machine: StateMachine, keys: Sequence[bytes]) -> set[int]:
+    if not (keys and machine.leases.deadlines.count):
+        return set()
+    return {lease_of(record) for key in keys if (record := machine.find(key)) and machine.has_deadline(record)}
 
 
 def in_batches(writes: list[PendingWrite], max_bytes: int, max_operations: int) -> list[list[PendingWrite]]:
@@ -330,21 +350,33 @@ class _Proposer:
 class _PendingRead:
     """Receives the outcome of a read (a `ReplicaCaller`)."""
 
-    __slots__ = ("_backend", "_number", "_read")
+    __slots__ = ("_backend", "_is_local", "_keys", "_number", "_read")
 
-    def __init__(self, backend: Backend, number: int, read: Callable[[StateMachine], Any] | None = None) -> None:
-        """`read` is given if the read may be repeated through a new leader."""
+    def __init__(
+        self,
+        backend: Backend,
+        number: int,
+        read: Callable[[StateMachine], Any] | None = None,
+        keys: Sequence[bytes] = (),
+        is_local: bool = False,
+    ) -> None:
+        """`read` is given if the read may be repeated through a new leader. A local query fails
+        only if this member stops."""
         self._backend = backend
         self._number = number
         self._read = read
+        self._keys = keys
+        self._is_local = is_local
 
     def is_waiting(self) -> bool:
         return self._backend.is_open(self._number)
 
     def respond(self, outcome: Outcome) -> None:
-        if isinstance(outcome, Served):
+        if isinstance(outcome, Served) and outcome.value is _ASK_AGAIN and self._read is not None:
+            self._backend.read_later(self._read, self._number, self._keys, is_repeated=True)
+        elif isinstance(outcome, Served):
             self._backend.finish(self._number, outcome.value)
-        elif isinstance(outcome, NotLeader) and self._read is not None:
-            self._backend.read_later(self._read, self._number)
+        elif isinstance(outcome, NotLeader) and self._read is not None and not self._is_local:
+            self._backend.read_later(self._read, self._number, self._keys)
         else:
             self._backend.finish(self._number, failures.LEADER_CHANGED)

@@ -87,7 +87,7 @@ class KV:
             response.header.MergeFromString(header)
             return response
 
-        backend.read(read, caller, respond, is_serializable)
+        backend.read(read, caller, respond, is_serializable, (key,))
         return None
 
     def put(self, request: rpc.PutRequest, caller: Caller, respond: Respond) -> None:

@@ -100,8 +100,8 @@ class LeaderLink:
         self._bytes_in_flight = 0
         """The size of all `_batches`."""
         self._requests: dict[int, _PendingRequest] = {}
-        self._waiting_reads: deque[tuple[float, Done]] = deque()
-        """The reads for which no index has been requested, with their deadlines."""
+        self._waiting_reads: deque[tuple[float, Done, Sequence[int]]] = deque()
+        """The reads for which no index has been requested, with their timeouts and the deadlines of their keys."""
         self._read_index = self._opening = 0
         """The ids of the latest requests for the read index, and for a session."""
 
@@ -114,10 +114,10 @@ class LeaderLink:
                 return
         done(failures.TOO_MANY_REQUESTS)
 
-    def read_index(self, done: Done) -> None:
+    def read_index(self, done: Done, deadlines: Sequence[int] = ()) -> None:
         """`done` gets the leader's applied index, which covers all writes acknowledged so far, or an RpcError."""
         with self._lock:
-            self._waiting_reads.append((time.monotonic() + self._timeout, done))
+            self._waiting_reads.append((time.monotonic() + self._timeout, done, deadlines))
 
     def keep_alive(self, lease: int, done: Done, is_anonymous: bool = False) -> None:
         """Let the leader call `LeaseService.renew`. `done` gets the outcome."""
@@ -214,9 +214,11 @@ class LeaderLink:
         if self._stream is None:
             return
         if self._waiting_reads and self._read_index not in self._requests:
-            waiting = [done for _, done in self._waiting_reads]
+            waiting = [done for _, done, _ in self._waiting_reads]
+            deadlines = {id for _, _, ids in self._waiting_reads for id in ids}
+            request = wire.ClientRequest(read_index=True, sender=self._me, deadlines=deadlines)
             self._waiting_reads.clear()
-            self._read_index = self._send_request(wire.ClientRequest(read_index=True, sender=self._me), waiting)
+            self._read_index = self._send_request(request, waiting)
         if self._writes and self.session and self._bytes_in_flight < _MAX_BYTES_IN_FLIGHT:
             self._send_writes(self._stream)
         elif self._writes and not self.session and self._opening not in self._requests:

@@ -128,7 +128,8 @@ class RangeRead(Pending):
         self._reads.forget(self)
 
     def begin(self, is_serializable: bool) -> Pending:
-        self._reads.backend.read(self._read_if_quick, self._caller, self._go_on, is_serializable)
+        named = [each.key for each in self._ranges if not each.range_end]
+        self._reads.backend.read(self._read_if_quick, self._caller, self._go_on, is_serializable, named)
         return self
 
     def take_turn(self) -> None:

@@ -20,6 +20,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, filterfalse
 from typing import Final
 
+from raftkv.state.stored_key import stored_key
+
 PARTS: Final = 256
 """Twice as many or more would make each write 3% to 5% slower."""
 _SLOT_BITS: Final = 12
@@ -104,6 +106,10 @@ class CopyOnWriteDict:
         if record is None:
             record = self.below.slots[slot].get(key)
         return record or None
+
+    def stored_key(self, key: bytes) -> bytes:
+        slot = hash(key) >> SLOT_SHIFT
+        return stored_key(key, self.below.slots[slot], self.on_top[slot])
 
     def put(self, key: bytes, record: bytes) -> None:
         slot = hash(key) >> SLOT_SHIFT

@@ -8,7 +8,7 @@ from typing import Final
 from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE, Malformed, Result, Status
-from raftkv.state.record import lease_of, value_of
+from raftkv.state.record import lease_of, value_of, value_size_of
 from raftkv.state.store import LEASE_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
 
 _NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
@@ -54,11 +54,6 @@ def delete(store: Store, op: ops.Delete) -> Result:
         return NOT_DONE
     store.delete(op.key, old, store.revision + 1)
     store.revision += 1
-    return DONE
-
-
-def reap(store: Store, op: ops.Reap) -> Result:
-    """Nothing is left to do, since an overdue key is deleted before any operation that names it."""
     return DONE
 
 
@@ -111,6 +106,7 @@ def count_in_window(store: Store, op: ops.CountInWindow) -> Result:
     if is_over := float(end) <= op.now_ms / 1000:
         end = b"%d.%03d" % divmod(op.now_ms + 1000 * op.ttl, 1000)
     counter = op.key + b"#count/" + end
+    store.reap(counter)
     old = store.find(counter)
     number = _sum(old and value_of(old), op.amount)
     value = b"%d" % number
@@ -141,7 +137,7 @@ def _count(store: Store, key: bytes, old: bytes | None, value: bytes, number: in
     if old is None or (ttl and not lease):
         if (result := _write(store, key, value, ttl)) is not DONE:
             return result
-    elif store.fits(key, len(value) + (LEASE_BYTES if lease else 0)):
+    elif len(value) <= value_size_of(old) or store.fits(key, len(value) + store.lease_bytes(lease)):
         store.put(key, value, lease, store.revision + 1)
         store.revision += 1
     else:

@@ -31,15 +31,17 @@ from raftkv.protocol.operations import (
     Status,
     has_any,
 )
-from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
+from raftkv.protocol.versions import DEADLINES_VERSION, QUEUES_VERSION, STATE_VERSION
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
+from raftkv.state.deadlines.clock import NEW_CLOCK, Clock, decode_tick
+from raftkv.state.deadlines.expiry import apply_tick
 from raftkv.state.entries import UNCHECKED, decode_writes, parts_of
 from raftkv.state.etcd.leases import LeaseRecord, Leases, decode_renewals
 from raftkv.state.history import History
 from raftkv.state.hooks import NO_HOOKS, Hooks
-from raftkv.state.operations import execute_operations, recall
+from raftkv.state.operations import execute_batch, recall
 from raftkv.state.pauses import in_pieces
 from raftkv.state.profiles import Profiles, Schemes, with_announced, without_removed
 from raftkv.state.revision_times import RevisionTimes, with_time
@@ -65,7 +67,6 @@ _OUTDATED: Final = Result(Status.FAILED, errors.OLD_AUTH_REVISION.number)
 # Plain ints, because a comparison with a member of an Enum takes as long as looking up a key in the store.
 _OPEN_SESSION: Final = int(Code.OPEN_SESSION)
 _CLOSE_SESSION: Final = int(Code.CLOSE_SESSION)
-_SETS: Final = bytes([Code.SET])
 
 Execute = Callable[[bytes, list[Fields]], list[Result]]
 """Takes the codes of a batch's operations, and the operations. Applies them, or refuses all of them."""
@@ -96,6 +97,7 @@ class FrozenState:
     profiles: Profiles = field(default_factory=dict)
     schemes: Schemes = field(default_factory=dict)
     revision_times: RevisionTimes = ()
+    clock: Clock = NEW_CLOCK
 
 
 def require_known_version(version: int, where: str) -> None:
@@ -134,6 +136,7 @@ class StateMachine(Store):
         self.time_ms = max(self.time_ms, entry.time_ms)
         if entry.kind in (EntryKind.NO_OP, EntryKind.SETTINGS):
             self._adopt_settings(entry.payload)
+            self._advance_clock(entry)
         elif entry.kind is EntryKind.CONFIGURATION and self.profiles:
             self.profiles = without_removed(self.profiles, entry.payload)
         self._drop_sessions()
@@ -142,7 +145,7 @@ class StateMachine(Store):
         results = self._apply_operations(entry)
         if self.revision != before and self.cluster_version >= QUEUES_VERSION:
             self.revision_times = with_time(self.revision_times, before + 1, self.time_ms) if self.jobs.queues else ()
-        if self.leases.emptied:
+        if self.leases.emptied or self.leases.replaced:
             self.leases.drop_emptied()
         self._limit_history()
         if entry.term != self.applied_term:
@@ -184,6 +187,7 @@ class StateMachine(Store):
             self.profiles,
             self.schemes,
             self.revision_times,
+            self.clock,
         )
 
     def thaw(self) -> None:
@@ -202,7 +206,7 @@ class StateMachine(Store):
         self.cluster_version, self.has_renewals = state.cluster_version, state.has_renewals
         self.profiles, self.schemes, self.revision_times = state.profiles, state.schemes, state.revision_times
         self._sessions = OrderedDict(state.sessions)
-        self.time_ms, self.cluster_id = state.time_ms, state.cluster_id
+        self.time_ms, self.clock, self.cluster_id = state.time_ms, state.clock, state.cluster_id
         self._use_settings(state.settings)
         self.term_starts = state.term_starts
         self.applied_term = state.applied_term
@@ -233,6 +237,12 @@ class StateMachine(Store):
             self.history.clear(self.revision)
         self._use_settings(settings)
         self.cluster_id = self.cluster_id or settings.cluster_id
+
+    def _advance_clock(self, entry: Entry) -> None:
+        if entry.kind is EntryKind.NO_OP:
+            self.clock = self.clock.at_new_term(self.time_ms, self.revision)
+        elif self.cluster_version >= DEADLINES_VERSION and (tick := decode_tick(entry.payload)) is not None:
+            apply_tick(self, tick)
 
     def _use_settings(self, settings: TermSettings) -> None:
         self._settings = settings
@@ -317,16 +327,17 @@ class StateMachine(Store):
         ids = decode_renewals(payload) if self.has_renewals else [*self.leases]
         for some in in_pieces(list(ids), self.pause):
             for id in some:
+                if id not in self.leases:
+                    self.reap_lease(id)
+                    self.make_lease(id)
                 self.leases.renew(id, self.time_ms)
         self.has_renewals = True
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
-        if not codes.strip(_SETS):
-            return self.set_all(operations)
         if not self.has_renewals and has_any(codes, GUARDED):
             self._renew_leases(b"")  # without renewals, a snapshot would not say which leases end with their keys
         before, self.is_checked = self.auth, is_checked
-        results = execute_operations(self, operations)
+        results = execute_batch(self, codes, operations)
         if self.auth is not before:
             self._auth_changed()
         return results

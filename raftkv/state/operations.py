@@ -2,7 +2,8 @@
 
 An effect takes the store and the operation's arguments (protocol/signatures.py). It checks everything before it changes
 anything, and returns a result, or raises Malformed or an error of protocol/errors.py. All its changes share one new
-revision, unless it admits several holders of a shared lock.
+revision, unless it admits several holders of a shared lock. If the operation's key was overdue, it has been deleted
+before; an effect calls `Store.reap` for any other key that it reads.
 
 Every member applies the effect, also when it replays an old log. So an effect depends on its arguments alone. Once it
 is released, it may change only from a new `Store.cluster_version` on.
@@ -16,9 +17,11 @@ from typing import Any, Final
 
 from raftkv.protocol import errors
 from raftkv.protocol.operations import GUARDED, MAX_TTL_S, OPERATIONS, Code, Fields, Malformed, Result, Status
+from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.rpc.errors import RpcError
 from raftkv.state import effects
 from raftkv.state.coordination import locks, queues
+from raftkv.state.deadlines.expiry import sweep
 from raftkv.state.etcd import requests
 from raftkv.state.store import MALFORMED, Store
 
@@ -53,7 +56,6 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.RETURN_JOB: queues.return_job,
     Code.INCREMENT_EXISTING: effects.increment_existing,
     Code.COUNT_IN_WINDOW: effects.count_in_window,
-    Code.REAP: effects.reap,
 }
 RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {
     Code.TAKE_JOB: queues.recall_job,
@@ -62,8 +64,31 @@ RECALLS: Final[dict[int, Callable[[Store, Any, int], bytes | None]]] = {
 """For each row that returns a value, the function that finds it again. It takes the store, the operation's arguments,
 and the revision of the stored result."""
 
+_SETS: Final = bytes([Code.SET, Code.SET_WITH_TTL])
+_SET_WITH_TTL: Final = int(Code.SET_WITH_TTL)
 _DECODERS: Final = {int(code): row.layout.decode for code, row in OPERATIONS.items()}
 _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in GUARDED}
+
+
+def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[Result]:
+    if store.may_have_overdue:
+        sweep(store, len(operations))  # so keys are deleted as fast as they are written, however slow the ticks are
+        for operation in operations if store.may_have_overdue else ():
+            store.reap(operation[1])
+    ttls = None if codes.strip(_SETS) else _ttls_of_sets(store, codes, operations)
+    return execute_operations(store, operations) if ttls is None else store.set_all(operations, ttls)
+
+
+def _ttls_of_sets(store: Store, codes: bytes, operations: list[Fields]) -> dict[bytes, int] | None:
+    """The argument for `Store.set_all`; None if an operation may fail for a reason that only `_guard` knows."""
+    ttls: dict[bytes, int] = {}
+    if _SET_WITH_TTL not in codes:
+        return ttls
+    for code, has_key, encoded in {(each[0], each[1] != b"", each[3]) for each in operations}:
+        ttl = ttls[encoded] = int.from_bytes(encoded, "little")
+        if not has_key or len(encoded) != (8 if code == _SET_WITH_TTL else 0) or ttl > MAX_TTL_S:
+            return None
+    return None if store.alarms or store.cluster_version < DEADLINES_VERSION else ttls
 
 
 def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:

@@ -1,6 +1,9 @@
 """A key's record: its revisions, its value and its lease in one bytes object.
 
-    create revision u64 | mod revision u64 | version u64 | value | lease i64, if the highest bit of the version is set
+    create revision u64 | mod revision u64 | version u64 | value | ttl i64, if TIMED | lease i64, if LEASED
+
+The two flags are the highest bits of the version. A key with a deadline has both: in place of a lease it has the id of
+the deadline (deadlines/index.py), after the seconds for which it was written.
 
 Revisions count from 0, so each is one less than etcd's. The version is the number of writes since the key was created,
 including the first. A deletion has version 0; only the history has such records.
@@ -22,15 +25,22 @@ _MOD_REVISION: Final = struct.Struct("<8xQ")
 VALUE_AT: Final = _HEAD.size
 LEASED: Final = 1 << 63
 """The highest bit of the version, which is set if the record ends with a lease."""
+TIMED: Final = LEASED | 1 << 62
+TIMED_FLAGS: Final = TIMED >> 56
+VERSION_MASK: Final = (1 << 62) - 1
 FLAGS_AT: Final = VALUE_AT - 1
-"""The position of the byte with this bit."""
+"""The position of the byte with these bits."""
 LEASE_AT: Final = -_LEASE.size
+TTL_AT: Final = 2 * LEASE_AT
 
+pack_deadline: Final = struct.Struct("<qq").pack
 pack_head: Final = _HEAD.pack
 unpack_head: Final = _HEAD.unpack_from
 
 
-def encode_record(value: bytes, created: int, modified: int, version: int, lease: int) -> bytes:
+def encode_record(value: bytes, created: int, modified: int, version: int, lease: int, ttl: int = 0) -> bytes:
+    if ttl:
+        return pack_head(created, modified, version | TIMED) + value + pack_deadline(ttl, lease)
     if lease:
         return pack_head(created, modified, version | LEASED) + value + _LEASE.pack(lease)
     return pack_head(created, modified, version) + value
@@ -39,15 +49,23 @@ def encode_record(value: bytes, created: int, modified: int, version: int, lease
 def is_record(data: bytes) -> bool:
     """Whether the bytes are long enough for the fields that they claim to have."""
     size = len(data)
-    return size >= VALUE_AT - LEASE_AT or (size >= VALUE_AT and data[FLAGS_AT] < 0x80)
+    return size >= VALUE_AT - TTL_AT or (size >= VALUE_AT and value_size_of(data) >= 0)
 
 
 def value_of(record: bytes) -> bytes:
-    return record[VALUE_AT:] if record[FLAGS_AT] < 0x80 else record[VALUE_AT:LEASE_AT]
+    flags = record[FLAGS_AT]
+    return record[VALUE_AT:] if flags < 0x80 else record[VALUE_AT : LEASE_AT if flags < TIMED_FLAGS else TTL_AT]
 
 
 def value_size_of(record: bytes) -> int:
-    return len(record) - VALUE_AT + (0 if record[FLAGS_AT] < 0x80 else LEASE_AT)
+    flags = record[FLAGS_AT]
+    return len(record) - VALUE_AT + (0 if flags < 0x80 else LEASE_AT if flags < TIMED_FLAGS else TTL_AT)
+
+
+def ttl_of(record: bytes) -> int:
+    """Return the seconds for which a key with a deadline was written; 0 for other keys."""
+    ttl: int = 0 if record[FLAGS_AT] < TIMED_FLAGS else _LEASE.unpack_from(record, len(record) + TTL_AT)[0]
+    return ttl
 
 
 def lease_of(record: bytes) -> int:
@@ -60,7 +78,7 @@ def lease_of(record: bytes) -> int:
 
 def version_of(record: bytes) -> int:
     _, _, version = unpack_head(record)
-    return int(version) & ~LEASED
+    return int(version) & VERSION_MASK
 
 
 def create_revision_of(record: bytes) -> int:

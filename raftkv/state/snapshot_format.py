@@ -1,7 +1,7 @@
 """Encodes and decodes snapshots, the whole state of the state machine. docs/maintaining/formats.md has the format.
 
 A member writes the lowest format that can hold the state, so that its format does not change without need. Format 1 has
-no HISTORY and LEASES frames, format 2 no AUTH frame, and format 3 no times of leases.
+no HISTORY and LEASES frames, format 2 no AUTH frame, format 3 no times of leases, and format 4 no deadlines.
 
 `encode` yields the file in pieces of up to about 128 KiB. Encoding one takes about a millisecond, and the thread that
 saves a snapshot sleeps after each, so that other threads can run. A larger record is still one piece, and so is the
@@ -21,10 +21,12 @@ from typing import Any, Final
 from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.json_fields import MALFORMED, number
 from raftkv.protocol.operations import Result, Status
+from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.raft.types import LogPosition, SnapshotMeta
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.auth.auth_format import decode_auth, encode_auth
 from raftkv.state.copy_on_write_dict import ShardedDict
+from raftkv.state.deadlines.clock import NEW_CLOCK, clock_from_json
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED
 from raftkv.state.history_format import HistoryDecoder, decode_leases, encode_changes, encode_leases
@@ -32,13 +34,13 @@ from raftkv.state.machine import BEFORE_SETTINGS, FrozenState, require_known_ver
 from raftkv.state.profiles import profiles_from_json, profiles_to_json, schemes_from_json
 from raftkv.state.record import is_record
 from raftkv.state.sessions import SessionRecord
-from raftkv.state.store import count_state_bytes
+from raftkv.state.store import count_index_bytes, count_state_bytes
 from raftkv.state.term_settings import decode_settings, encode_settings
 from raftkv.state.term_starts import TermStart
 from raftkv.storage.interface import OtherVersion, SnapshotContent
 from raftkv.storage.segment_format import damaged
 
-FORMAT_VERSION: Final = 4
+FORMAT_VERSION: Final = 5
 _MAGIC: Final = b"RAFTSNAP"
 _START: Final = struct.Struct("<8sI")
 _CHECKSUM: Final = struct.Struct("<I")
@@ -96,8 +98,10 @@ def encode(state: FrozenState, configuration: bytes) -> Iterator[bytes]:
 
 
 def _version_for(state: FrozenState) -> int:
-    if state.has_renewals:
+    if state.cluster_version >= DEADLINES_VERSION:
         return FORMAT_VERSION
+    if state.has_renewals:
+        return 4
     return 3 if state.auth != NO_AUTH else 2 if state.settings.max_history_changes else 1
 
 
@@ -131,6 +135,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
         **({"has_renewals": True} if state.has_renewals else {}),
         **({"profiles": profiles_to_json(state.profiles)} if state.profiles else {}),
         **({"schemes": sorted(state.schemes.items())} if state.schemes else {}),
+        **({"clock": state.clock} if state.clock != NEW_CLOCK else {}),
         **({"revision_times": state.revision_times} if state.revision_times else {}),
     }
     if state.settings.max_history_changes:
@@ -294,6 +299,7 @@ def _decode_header(body: bytes, name: str) -> dict[str, Any]:
         "profiles": profiles_from_json(fields.get("profiles", ())),
         "schemes": schemes_from_json(fields.get("schemes", ())),
         "revision_times": tuple((number(revision), number(ms)) for revision, ms in fields.get("revision_times", ())),
+        "clock": clock_from_json(fields.get("clock", NEW_CLOCK)),
         "alarms": frozenset((number(member), _signed(kind)) for member, kind in fields.get("alarms", ())),
     }
     # Format 1 has no history, so only the last revision can be read.
@@ -316,7 +322,7 @@ def _decode_piece(body: bytes, records: ShardedDict) -> int:
     if not all(map(is_record, parts[count:])):
         raise ValueError
     records.update(zip(parts[:count], parts[count:], strict=True))
-    return count_state_bytes(count, sum(lengths))
+    return count_state_bytes(count, sum(lengths)) + count_index_bytes(parts[count:])
 
 
 def _decode_sessions(body: bytes) -> Iterator[tuple[int, SessionRecord]]:

@@ -9,18 +9,21 @@ records with `CopyOnWriteDict.get`, and records never change.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
-from raftkv.protocol.operations import DONE, Code, Fields, Operation, Result, Status
+from raftkv.protocol.operations import DONE, MAX_TTL_S, Code, Fields, Operation, Result, Status
 from raftkv.protocol.queue_keys import IN_QUEUES
+from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.activity import Activity
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.ticket_index import TicketIndex
 from raftkv.state.copy_on_write_dict import CopyOnWriteDict, ShardedDict
+from raftkv.state.deadlines.clock import NEW_CLOCK
+from raftkv.state.deadlines.index import last_id_at
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import History, size_of_changes
 from raftkv.state.hooks import NO_HOOKS, Hooks
@@ -30,11 +33,17 @@ from raftkv.state.record import (
     FLAGS_AT,
     LEASE_AT,
     LEASED,
+    TIMED,
+    TIMED_FLAGS,
+    TTL_AT,
     VALUE_AT,
+    VERSION_MASK,
     deletion_at,
     encode_record,
     lease_of,
+    pack_deadline,
     pack_head,
+    ttl_of,
     unpack_head,
     value_of,
 )
@@ -45,6 +54,10 @@ value themselves. All members must use the same number, so it can never change."
 
 LEASE_BYTES: Final = -LEASE_AT
 """A key with a lease counts so much more."""
+
+_INDEX_BYTES: Final = 24
+DEADLINE_BYTES: Final = _INDEX_BYTES - TTL_AT
+"""A key with a deadline counts so much more: for the end of its record, and for its place in the index."""
 
 _NO_LIMIT: Final = 1 << 64
 """More bytes than a setting can allow."""
@@ -63,6 +76,11 @@ NOT_DONE: Final = Result(Status.NOT_DONE)
 def count_state_bytes(count: int, size: int) -> int:
     """How much `count` records add to `Store.state_bytes`. `size`: the bytes of these records and their keys."""
     return size + count * (KEY_OVERHEAD_BYTES - VALUE_AT)
+
+
+def count_index_bytes(records: Iterable[bytes]) -> int:
+    """What the deadlines of these records add to `count_state_bytes`."""
+    return _INDEX_BYTES * len([record for record in records if record[FLAGS_AT] >= TIMED_FLAGS])
 
 
 MAX_READ_BYTES: Final = 8 << 20
@@ -99,6 +117,10 @@ class Store:
         self.activity = Activity()
         self.time_ms = 0
         """The log time (`Entry.time_ms`) of the latest entry."""
+        self.clock = NEW_CLOCK
+        self.expects_deadline = False
+        """Set before a write with a time to live is proposed, so that a tick precedes it. Not part of the replicated
+        state."""
         self.cluster_version = 0
         """The highest version of the state machine that all members have supported; 0: none is recorded. Only the
         effects from version 9 on depend on it, since old logs do not record it."""
@@ -142,6 +164,8 @@ class Store:
 
     def fits(self, key: bytes, value_bytes: int, reserve: int = 0) -> bool:
         """Whether a value of this size needs no more space, or stays within the limit plus `reserve`."""
+        if self.state_bytes + len(key) + value_bytes + KEY_OVERHEAD_BYTES <= (self.max_state_bytes or _NO_LIMIT):
+            return True
         growth = _growth(key, value_bytes, self._records.get(key))
         return growth <= 0 or self.state_bytes + growth <= self._limit + reserve
 
@@ -196,45 +220,54 @@ class Store:
         self._all_keys, self._all_keys_at = [], -1
         self.jobs, self.tickets = JobIndex(self.find, self.pause), TicketIndex()
         for part in records.parts:
-            if leases or IN_QUEUES in b"".join(part):
+            if leases or count_index_bytes(part.values()) or IN_QUEUES in b"".join(part):
                 # Not `self.pause`: the algorithm takes no input while a snapshot is being installed.
                 for some in in_pieces(list(part), let_others_run):
                     for key in some:
-                        self._update_indexes(key, None, part[key])
+                        self._update_indexes(key, None, record := part[key])
+                        if self.has_deadline(record):
+                            leases.deadlines.add(lease_of(record), key)
 
     def _update_indexes(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Call this after each change of a key, with its records before and after."""
-        if IN_QUEUES in key:
+        if key.find(IN_QUEUES) >= 0:  # `in` takes twice as long
             self.jobs.update(key, old, new)
-        if old is not None and old[FLAGS_AT] & 0x80:
+        if old is not None and old[FLAGS_AT] == 0x80:
             self.tickets.remove(key, old)
-        if new is not None and new[FLAGS_AT] & 0x80:
+        if new is not None and new[FLAGS_AT] == 0x80:
             self.tickets.add(key, new)
 
-    def set_all(self, operations: list[Fields]) -> list[Result]:
-        """Apply a batch of SETs.
+    def set_all(self, operations: list[Fields], ttls: Mapping[bytes, int]) -> list[Result]:
+        """Apply a batch of SETs. `ttls` has the time to live for each encoding that they have.
 
         The outcome is that of their effect, but that would double the time of a batch on every member. So the loop
         only writes records and notes the changes, and `_settle` does the rest for all of them at once."""
         records, history, limit = self._records, self.history, self._limit
         revision, state_bytes, has_detached = self.revision, self.state_bytes, False
         results: list[Result] = []
-        for _, key, value, _, _ in operations:
-            old = records.get(key)
+        leases, now_ms = self.leases, self.time_ms + self.clock.skipped_ms
+        for _, key, value, encoded_ttl, _ in operations:
+            old, ttl = records.get(key), ttls[encoded_ttl] if ttls else 0
             if old is None:
-                record = pack_head(revision + 1, revision + 1, 1) + value
-                growth = len(key) + len(value) + KEY_OVERHEAD_BYTES
+                created, version, growth = revision + 1, 0, len(key) + len(value) + KEY_OVERHEAD_BYTES
             else:
                 created, _, version = unpack_head(old)
-                if version >= LEASED:
-                    version, has_detached = version - LEASED, True
-                record = pack_head(created, revision + 1, version + 1) + value
-                growth = len(record) - len(old)
+                growth = len(value) + VALUE_AT - len(old) - (_INDEX_BYTES if version >= TIMED else 0)
+            if ttl:
+                growth += DEADLINE_BYTES
             if growth > 0 and state_bytes + growth > limit:
                 results.append(NO_SPACE)
                 continue
             revision += 1
             state_bytes += growth
+            if old is not None and (ttl or version >= LEASED):
+                has_detached = has_detached or LEASED <= version < TIMED
+                key, version = self._detach(key, old), version & VERSION_MASK
+            if ttl:
+                id = leases.deadlines.add_new(key, now_ms + 1000 * ttl, revision, leases)
+                record = pack_head(created, revision, version + 1 + TIMED) + value + pack_deadline(ttl, id)
+            else:
+                record = pack_head(created, revision, version + 1) + value
             records.put(key, record)
             if old is None:
                 self._key_count += 1
@@ -249,14 +282,12 @@ class Store:
         return results
 
     def _settle(self, changes: int, has_detached: bool) -> None:
-        """Update the counts, the leases and the indexes for so many last changes of the history."""
+        """Update the counts and the indexes for so many last changes of the history."""
         history = self.history
         history.size += size_of_changes(history.new_previous[-changes:])
         self.activity.puts += changes
         if has_detached or IN_QUEUES in b"".join(history.new_keys[-changes:]):
             for key, record, old in history.changes(len(history) - changes):
-                if old and lease_of(old) != lease_of(record):
-                    self.leases.detach(lease_of(old), key)
                 self._update_indexes(key, old, record)
 
     # ---- what effects use --------------------------------------------------------------------------------------------
@@ -264,41 +295,74 @@ class Store:
     @property
     def ttl_bytes(self) -> int:
         """A key counts so much more if `put_with_ttl` gives it a time to live."""
-        return LEASE_BYTES
+        return DEADLINE_BYTES if self.cluster_version >= DEADLINES_VERSION else LEASE_BYTES
+
+    def lease_bytes(self, lease: int) -> int:
+        """A key counts so much more if `put` gives it this lease."""
+        if not lease:
+            return 0
+        return DEADLINE_BYTES if lease not in self.leases or self._stands_for_ttl(lease) else LEASE_BYTES
+
+    def _stands_for_ttl(self, id: int) -> bool:
+        """A transaction has no field for a time to live. So a client grants a lease for it that ends with its keys."""
+        lease = self.leases[id]
+        is_unused = lease.ends_with_keys and not lease.keys and id not in self.leases.emptied
+        return is_unused and 0 < lease.ttl <= MAX_TTL_S and self.cluster_version >= DEADLINES_VERSION
 
     def put_with_ttl(self, key: bytes, value: bytes, ttl: int, revision: int) -> None:
         """Write a key that ends after `ttl` seconds; never if that is 0."""
-        self.put(key, value, self.lease_for_key(ttl, revision), revision)
+        if ttl and self.cluster_version < DEADLINES_VERSION:
+            self.put(key, value, self.lease_for_key(ttl, revision), revision)
+        else:
+            self.put(key, value, 0, revision, 1, ttl)
 
-    def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1) -> None:
-        """Write a key, and attach it to this lease (0: to none) instead of its previous one. Its version grows by
-        `step`."""
-        old = self._records.get(key)
-        created, version = revision, 0
+    def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1, ttl: int = 0) -> None:
+        """Write a key, and attach it to this lease (0: to none) instead of its previous one. The id of the key's own
+        deadline keeps that. Its version grows by `step`. `ttl` is for `put_with_ttl`."""
+        old, leases = self._records.get(key), self.leases
+        if lease and lease in leases and self._stands_for_ttl(lease):
+            leases.replaced.append(lease)
+            lease, ttl = 0, leases[lease].ttl
+        created, version, growth = revision, 0, len(key) + KEY_OVERHEAD_BYTES - VALUE_AT
         if old is None:
             self._key_count += 1
             self.index.changed.append(key)
         else:
             created, _, version = unpack_head(old)
-            self.state_bytes -= _size(key, old)
-            if old_lease := lease_of(old):
-                version -= LEASED
-                self.leases.detach(old_lease, key)
-        record = encode_record(value, created, revision, version + step, lease)
-        self.state_bytes += _size(key, record)
-        if lease:
-            self.leases.attach(lease, key)
+            growth = -len(old) - (_INDEX_BYTES if version >= TIMED else 0)
+            if lease and lease not in leases:
+                ttl = ttl_of(old)
+            elif ttl or version >= LEASED:
+                key = self._detach(key, old)
+        if ttl:
+            deadline_ms = self.time_ms + self.clock.skipped_ms + 1000 * ttl
+            lease = lease or leases.deadlines.add_new(key, deadline_ms, revision, leases)
+            growth += _INDEX_BYTES
+        elif lease:
+            leases.attach(lease, key)
+        record = encode_record(value, created, revision, (version & VERSION_MASK) + step, lease, ttl)
+        self.state_bytes += growth + len(record)
         self._records.put(key, record)
         self.history.add(key, record, old)
         self.activity.puts += 1
         self._update_indexes(key, old, record)
 
+    def _detach(self, key: bytes, old: bytes) -> bytes:
+        """Take a key that is being overwritten from its lease or deadline. Returns the object that the store has for
+        the key: a copy in an index would take memory that is not counted."""
+        lease = lease_of(old)
+        if lease and lease not in self.leases:
+            return self.leases.deadlines.remove(lease) or key
+        if lease:
+            self.leases.detach(lease, key)
+        return self._records.stored_key(key)
+
     def delete(self, key: bytes, old: bytes, revision: int) -> None:
         """Delete a key whose record is `old`."""
         self._records.delete(key)
-        self.state_bytes -= _size(key, old)
+        self.state_bytes -= size_of(key, old)
         self._key_count -= 1
-        if (lease := lease_of(old)) in self.leases:
+        if lease := lease_of(old):
             self.leases.detach(lease, key)
         self.history.add(key, deletion_at(revision), old)
         self.index.changed.append(key)
@@ -315,7 +379,7 @@ class Store:
         if not ttl:
             return 0
         id = _FIRST_LEASE + revision - 1
-        while id in self.leases:  # a client has chosen it
+        while self.leases.is_in_use(id):  # a client has chosen it
             id += 1
         self.grant(id, ttl, ends_with_keys=True)
         return id
@@ -326,12 +390,13 @@ class Store:
         for some in in_pieces(keys, self.pause):
             records = self._records.pop_all(some)
             self.state_bytes -= count_state_bytes(len(some), sum(map(len, some)) + sum(map(len, records)))
+            self.state_bytes -= count_index_bytes(records)
             self._key_count -= len(some)
             are_indexed = IN_QUEUES in b"".join(some) or not self.tickets.keys.isdisjoint(some)
-            if self.leases or are_indexed:
+            if self.leases or self.leases.deadlines.count or are_indexed:
                 for key, record in zip(some, records, strict=True):
-                    if record[FLAGS_AT] & 0x80 and (lease := lease_of(record)) in self.leases:
-                        self.leases.detach(lease, key)
+                    if record[FLAGS_AT] & 0x80:
+                        self.leases.detach(lease_of(record), key)
                     if are_indexed:
                         self._update_indexes(key, record, None)
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
@@ -352,12 +417,64 @@ class Store:
         if left < 0 and sum(_growth(key, value_bytes, self.find(key)) for key, value_bytes in puts) > max(free, 0):
             raise errors.NO_SPACE.new()
 
+    # ---- deadlines ---------------------------------------------------------------------------------------------------
 
-def _size(key: bytes, record: bytes) -> int:
+    def has_deadline(self, record: bytes) -> bool:
+        """Safe from any thread."""
+        return record[FLAGS_AT] >= TIMED_FLAGS and lease_of(record) not in self.leases
+
+    def left_ms(self, record: bytes, log_time_ms: int) -> int:
+        """The time that a record with a deadline has left. Safe from any thread."""
+        return self.clock.left_ms(lease_of(record), ttl_of(record), log_time_ms)
+
+    def find_by_deadline(self, id: int) -> bytes | None:
+        """The record that has the deadline with this id."""
+        key = self.leases.deadlines.key_of(id)
+        return None if key is None else self.find(key)
+
+    @property
+    def may_have_overdue(self) -> bool:
+        deadlines, clock = self.leases.deadlines, self.clock
+        return deadlines.count > 0 and (
+            bool(clock.late) or deadlines.first <= last_id_at(self.time_ms + clock.skipped_ms)
+        )
+
+    def is_overdue(self, record: bytes) -> bool:
+        return self.has_deadline(record) and self.left_ms(record, self.time_ms) <= 0
+
+    def reap(self, key: bytes) -> None:
+        """Delete the key if it is overdue, in a revision of its own."""
+        record = self._records.get(key)
+        if record is not None and self.is_overdue(record):
+            self.delete(key, record, self.revision + 1)
+            self.revision += 1
+
+    def reap_lease(self, id: int) -> None:
+        if (key := self.leases.deadlines.key_of(id)) is not None:
+            self.reap(key)
+
+    def make_lease(self, id: int) -> None:
+        """If the id is that of a deadline, make a lease of it with the same time left, since a client uses it as one.
+        The key's record stays as it is."""
+        leases = self.leases
+        if id not in leases and (key := leases.deadlines.key_of(id)) is not None and (record := self.find(key)):
+            ttl = ttl_of(record)
+            leases.grant(id, ttl, max(self.time_ms + self.left_ms(record, self.time_ms) - 1000 * ttl, 0), b"", True)
+            leases.attach(id, key)
+            leases.deadlines.remove(id)
+
+
+def size_of(key: bytes, record: bytes) -> int:
     """The share of a key in `state_bytes`."""
-    return len(key) + len(record) + KEY_OVERHEAD_BYTES - VALUE_AT
+    return (
+        len(key)
+        + len(record)
+        + KEY_OVERHEAD_BYTES
+        - VALUE_AT
+        + (_INDEX_BYTES if record[FLAGS_AT] >= TIMED_FLAGS else 0)
+    )
 
 
 def _growth(key: bytes, value_bytes: int, old: bytes | None) -> int:
     """The change of `state_bytes` when a value of this size replaces the record `old`."""
-    return len(key) + value_bytes + KEY_OVERHEAD_BYTES if old is None else value_bytes + VALUE_AT - len(old)
+    return len(key) + value_bytes + KEY_OVERHEAD_BYTES - (0 if old is None else size_of(key, old))

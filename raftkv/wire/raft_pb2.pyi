@@ -78,7 +78,7 @@ class AppendEntriesRequest(_message.Message):
     def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., leader_commit: _Optional[int] = ..., lease_duration: _Optional[int] = ..., round: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
 
 class AppendEntriesReply(_message.Message):
-    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms")
+    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     CONFLICTING_TERM_FIELD_NUMBER: _ClassVar[int]
@@ -91,6 +91,7 @@ class AppendEntriesReply(_message.Message):
     WANTS_COMMITS_FIELD_NUMBER: _ClassVar[int]
     STATE_VERSION_FIELD_NUMBER: _ClassVar[int]
     OWN_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    WALL_CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     term: int
     success: bool
     conflicting_term: int
@@ -103,7 +104,8 @@ class AppendEntriesReply(_message.Message):
     wants_commits: bool
     state_version: int
     own_delay_ms: int
-    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ...) -> None: ...
+    wall_clock_ms: int
+    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
     __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process")
@@ -172,20 +174,22 @@ class Introduction(_message.Message):
     def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ...) -> None: ...
 
 class RequestVoteReply(_message.Message):
-    __slots__ = ("term", "vote_granted", "remaining_lease", "pre_vote", "incarnation", "joined")
+    __slots__ = ("term", "vote_granted", "remaining_lease", "pre_vote", "incarnation", "joined", "wall_clock_ms")
     TERM_FIELD_NUMBER: _ClassVar[int]
     VOTE_GRANTED_FIELD_NUMBER: _ClassVar[int]
     REMAINING_LEASE_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
+    WALL_CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     term: int
     vote_granted: bool
     remaining_lease: int
     pre_vote: bool
     incarnation: bytes
     joined: int
-    def __init__(self, term: _Optional[int] = ..., vote_granted: bool = ..., remaining_lease: _Optional[int] = ..., pre_vote: bool = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ...) -> None: ...
+    wall_clock_ms: int
+    def __init__(self, term: _Optional[int] = ..., vote_granted: bool = ..., remaining_lease: _Optional[int] = ..., pre_vote: bool = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ...) -> None: ...
 
 class ServeClientRequest(_message.Message):
     __slots__ = ("request", "batch", "get", "keys")
@@ -226,7 +230,7 @@ class ServeClientReply(_message.Message):
     def __init__(self, data: _Optional[str] = ..., leader_id: _Optional[int] = ..., success: bool = ..., leader_address: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ClientRequest(_message.Message):
-    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message", "read")
+    __slots__ = ("id", "batch", "get", "keys", "read_index", "keep_alive", "time_to_live", "statuses_only", "auth_revision", "is_anonymous", "sender", "call", "message", "read", "deadlines")
     ID_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
@@ -241,6 +245,7 @@ class ClientRequest(_message.Message):
     CALL_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
+    DEADLINES_FIELD_NUMBER: _ClassVar[int]
     id: int
     batch: bytes
     get: _containers.RepeatedScalarFieldContainer[bytes]
@@ -255,7 +260,8 @@ class ClientRequest(_message.Message):
     call: str
     message: bytes
     read: Read
-    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: bool = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: bool = ..., auth_revision: _Optional[int] = ..., is_anonymous: bool = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ...) -> None: ...
+    deadlines: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, id: _Optional[int] = ..., batch: _Optional[bytes] = ..., get: _Optional[_Iterable[bytes]] = ..., keys: _Optional[bytes] = ..., read_index: bool = ..., keep_alive: _Optional[int] = ..., time_to_live: _Optional[int] = ..., statuses_only: bool = ..., auth_revision: _Optional[int] = ..., is_anonymous: bool = ..., sender: _Optional[int] = ..., call: _Optional[str] = ..., message: _Optional[bytes] = ..., read: _Optional[_Union[Read, str]] = ..., deadlines: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WaitRequest(_message.Message):
     __slots__ = ("token", "name", "lease", "is_shared", "ended")

@@ -26,7 +26,9 @@ def test_bug_in_a_read_fails_that_call_alone():
 def test_follower_reads_only_when_it_has_applied_the_read_index():
     queries, asked = [], []
     host = SimpleNamespace(is_leader=False, submit=queries.append, is_batching=lambda: True)
-    Backend(host, SimpleNamespace(read_index=asked.append), 10.0).read(lambda _: None, None, lambda _: None)
+    Backend(host, SimpleNamespace(read_index=lambda done, _: asked.append(done)), 10.0).read(
+        lambda _: None, None, lambda _: None
+    )
     assert not queries
     asked[0](17)
     assert [query.index for query in queries] == [17]

@@ -8,7 +8,7 @@ import pytest
 from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.protocol.operations import Code
 from raftkv.state.machine import StateMachine
-from raftkv.state.operations import execute_operations
+from raftkv.state.operations import execute_batch
 from raftkv.state.record import lease_of
 from raftkv.state.store import KEY_OVERHEAD_BYTES, Store
 from tests.support.machines import Record, record_of
@@ -55,7 +55,7 @@ def test_batch_has_the_outcome_of_puts_and_deletes(lease):
             store.put(key, b"1", lease, 1)
             store.revision = 1
         operations = [(code, key, b"99", b"", 0) for code in codes]
-        (Store.set_all if {*codes} == {Code.SET} else execute_operations)(batched, operations)
+        execute_batch(batched, bytes(codes), operations)
         for code in codes:
             old, revision = single.find(key), single.revision + 1
             if code is Code.INCREMENT and old:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 import struct
 from collections.abc import Generator, Iterator
 from functools import partial
@@ -13,6 +14,7 @@ from google.protobuf.message import Message
 from raftkv.api.etcd.database.auth_buckets import auth_buckets
 from raftkv.api.etcd.database.bolt_file import MAX_KEY_BYTES, Buckets, encode_database
 from raftkv.api.etcd.database.contents import DatabaseContents, changes_in, copy_at, encode_revision, hash_of
+from raftkv.api.etcd.database.deadlines import BUCKET
 from raftkv.api.etcd_names import alarm_name
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.replica.inputs import NotLeader, NotTransferred, Transferred, TransferRequest
@@ -169,8 +171,11 @@ def _blobs_of(pages: Iterator[bytes]) -> Iterator[bytes]:
 
 def _buckets_of(contents: DatabaseContents) -> Buckets:
     compacted = encode_revision(max(contents.history.compacted + 1, 0))
-    ids = sorted(contents.leases, key=lambda id: id % (1 << 64))  # as their encodings: a bucket is sorted by its keys
-    leases = ((struct.pack(">q", id), _encode_lease(id, contents.leases[id].ttl)) for id in ids)
+    deadlines, ttls = contents.deadlines(), {id: lease.ttl for id, lease in contents.leases.items()}
+    for id, ttl in deadlines.ttls.items():
+        ttls[id] = max(math.ceil(contents.clock.left_ms(id, ttl, contents.time_ms) / 1000), 1)
+    ids = sorted(ttls, key=lambda id: id % (1 << 64))  # as their encodings: a bucket is sorted by its keys
+    leases = ((struct.pack(">q", id), _encode_lease(id, ttls[id])) for id in ids)
     return {
         b"key": changes_in(contents, has_overwritten=True),
         b"meta": [
@@ -179,6 +184,7 @@ def _buckets_of(contents: DatabaseContents) -> Buckets:
             (b"scheduledCompactRev", compacted),
         ],
         b"lease": leases,
+        **({BUCKET: deadlines.items()} if deadlines.ttls else {}),
         **auth_buckets(contents.auth),
         **dict.fromkeys(_EMPTY_BUCKETS, ()),
     }

@@ -47,6 +47,7 @@ Refusals = Mapping[int, str]
 NOT_READ: Final = Found([], 0)
 """The client has to ask for all keys again."""
 _NEW_OPERATIONS: Final = codes_where(lambda row: row.version > OLDEST_VERSION)
+_WITH_TTL: Final = codes_where(lambda row: "delay" in row.layout.kinds or {"key", "ttl"} <= row.layout.kinds.keys())
 _EMPTY: Final = pack_head(0, 0, 1)
 """A record with an empty value."""
 _REQUEST: Final = int(Code.REQUEST)
@@ -88,6 +89,8 @@ class NativeRequests:
         if denied or invalid or outdated:
             refused = self.refuse(denied, invalid, outdated)
             batch = without_operations(batch, refused)
+        if has_any(codes, _WITH_TTL):
+            self.context.host.state.expects_deadline = True
         if _REQUEST in codes:
             self.context.server.leases.prepare_for(batch)
         return batch, refused
@@ -145,7 +148,7 @@ class NativeRequests:
         needs_lock = read in (wire.TIMES_TO_LIVE, wire.VALUES_TOGETHER)
         found = NOT_READ if len(refused) == len(keys) else None if needs_lock else host.read_under_lease(keys)
         if found is None:
-            host.enqueue(Query(find, _Waiter(self, id, size, respond_if_allowed)))
+            host.enqueue(Query(find, _Waiter(self, id, size, respond_if_allowed), keys))
         else:
             respond_if_allowed(found)
 

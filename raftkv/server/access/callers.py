@@ -95,8 +95,7 @@ class Caller:
         return not (self.name or self.is_unchecked)
 
     def keys_of_lease(self, lease: int) -> tuple[bytes, ...]:
-        found = self.state.leases.get(lease)
-        return () if found is None else tuple(found.keys)  # this copy is atomic
+        return self.state.leases.keys_of(lease)
 
     def denial(self, permissions: Iterable[Permission]) -> str:
         """Name the first of the permissions that the user lacks; empty if it has all."""

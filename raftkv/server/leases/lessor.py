@@ -128,7 +128,8 @@ class Lessor:
             for lease in new.values():
                 known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
         for lease in new.values():
-            self._deadlines[lease.grant] = known.get(lease.grant, now + lease.ttl)
+            rest = _rest_of(lease, table.time_ms) if lease.ends_with_keys else lease.ttl  # it may have been a deadline
+            self._deadlines[lease.grant] = known.get(lease.grant, now + rest)
         self._push(new)
         if now - self._checked_at > _STALL_S:
             # Up to the check before, so that leases also end if one stall follows the other.

@@ -32,6 +32,7 @@ from raftkv.state.etcd.requests import is_corrupt
 from raftkv.state.key_index import sorted_in_pieces
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import in_pieces
+from raftkv.state.record import ttl_of
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -117,7 +118,7 @@ class LeaseService:
     def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller, respond: Respond) -> None:
         def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:
             response = rpc.LeaseLeasesResponse()
-            for some in in_pieces(list(machine.leases), machine.pause):
+            for some in in_pieces([*machine.leases, *machine.leases.deadlines], machine.pause):
                 response.leases.extend([rpc.LeaseStatus(ID=id) for id in some])
             return response
 
@@ -126,7 +127,7 @@ class LeaseService:
     @stepwise
     def time_to_live(self, request: rpc.LeaseTimeToLiveRequest, caller: Caller) -> Steps[object]:
         def read(machine: StateMachine) -> rpc.LeaseTimeToLiveResponse:
-            lease = machine.leases.get(request.ID)
+            lease = _find(machine, request.ID)
             if lease is None:
                 return rpc.LeaseTimeToLiveResponse(ID=request.ID, TTL=_EXPIRED)
             response = rpc.LeaseTimeToLiveResponse(ID=request.ID, grantedTTL=lease.ttl)
@@ -157,6 +158,9 @@ class LeaseService:
             if is_anonymous and host.state.auth.enabled:
                 return NEEDS_LOGIN
             term = host.term
+            if id not in host.state.leases:  # a deadline, which becomes a lease by its first renewal
+                yield partial(self._renewals.record, [id], term)
+                return lease.ttl if id in host.state.leases else 0
             if self.lessor.keep_alive(lease, term):
                 yield partial(self._renewals.record, [id], term)
                 if self.lessor.keep_alive(lease, term):  # again, since etcd's clients count the TTL from the response
@@ -181,14 +185,21 @@ class LeaseService:
             if error.kind is not failures.LEADER_CHANGED:
                 raise
             return int((yield partial(self._leader.time_to_live, id)))
-        return _EXPIRED if lease is None else self.lessor.remaining(lease, host.term, self._log_time(host.status()))
+        return _EXPIRED if lease is None else self.time_left(host.state)(id)
 
     def time_left(self, machine: StateMachine) -> Callable[[int], int]:
         """Return a function from the id of a lease to its remaining seconds. Only for a leader under the replica's
         lock."""
         host = self._backend.host
         term, time_ms = host.term, self._log_time(host.status())
-        return lambda id: self.lessor.remaining(machine.leases[id], term, time_ms)
+
+        def left(id: int) -> int:
+            if id in machine.leases:
+                return self.lessor.remaining(machine.leases[id], term, time_ms)
+            record = machine.find_by_deadline(id) or b""
+            return max(min(machine.left_ms(record, time_ms or machine.time_ms) // 1000, ttl_of(record) - 1), 0)
+
+        return left
 
     def _find_as_leader(self, id: int) -> Steps[LeaseRecord | None]:
         """Raises LEADER_CHANGED unless this member leads. With a lease, the steps go on under the replica's lock."""
@@ -196,15 +207,17 @@ class LeaseService:
             return None  # no lease has the id 0, which protobuf omits: the leader would refuse the request as empty
         if not self._backend.host.is_leader:
             raise failures.LEADER_CHANGED.new()
-        lease: LeaseRecord | None = yield partial(self._backend.read_as_leader, lambda machine: machine.leases.get(id))
+        lease: LeaseRecord | None = yield partial(self._backend.read_as_leader, partial(_find, id=id), deadlines=[id])
         return lease
 
     def prepare_for(self, batch: bytes) -> None:
         """Call this before a client's batch is proposed. A lease ends with its keys only if the log has an entry of the
         kind RENEWALS before the grant. If the mark is only part of a value, that entry does no harm."""
         host = self._backend.host
-        if not host.state.has_renewals and ENDS_WITH_KEYS in batch:
-            self._renewals.record_time(host.term)
+        if ENDS_WITH_KEYS in batch:
+            host.state.expects_deadline = True
+            if not host.state.has_renewals:
+                self._renewals.record_time(host.term)
 
     def _read_table(self) -> LeaseTable:
         host = self._backend.host
@@ -259,6 +272,13 @@ class LeaseService:
         batch, revision = encode_operations(revocations, 0, 0), self._callers.this_member().revision
         yield lambda done: self._backend.propose_in_term(proposal_of(batch, revision), term, [done])
         self.expired += len(leases)
+
+
+def _find(machine: StateMachine, id: int) -> LeaseRecord | None:
+    """A lease, or a deadline as etcd's clients see it."""
+    if id not in machine.leases and (record := machine.find_by_deadline(id)):
+        return LeaseRecord(ttl_of(record), set(machine.leases.keys_of(id)))
+    return machine.leases.get(id)
 
 
 def _still_exists(machine: StateMachine, id: int, lease: LeaseRecord) -> bool:

@@ -10,7 +10,7 @@ from raftkv.state.store import Store
 
 def check_lease(store: Store, lease: int, ttl: int) -> None:
     """Raise RpcError unless `use_lease` would succeed. With a `ttl` the lease has to be new, and otherwise to exist."""
-    if ttl and (not lease or lease in store.leases):
+    if ttl and (not lease or store.leases.is_in_use(lease)):
         raise errors.LEASE_EXISTS.new()
     if not ttl and (not lease or lease not in store.leases):
         raise errors.LEASE_NOT_FOUND.new()

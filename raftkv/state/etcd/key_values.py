@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftkv.protocol.protobuf import key_value_head, lease_field
 from raftkv.state.pauses import let_others_run
-from raftkv.state.record import FLAGS_AT, LEASED, VALUE_AT, lease_of, unpack_head, value_of, value_size_of
+from raftkv.state.record import FLAGS_AT, LEASED, VALUE_AT, VERSION_MASK, lease_of, unpack_head, value_of, value_size_of
 
 KVS: Final = 0x12
 """The tag of the field `kvs` of a RangeResponse."""
@@ -37,7 +37,7 @@ def _around_value(tag: int, key: bytes, record: bytes, value_bytes: int) -> tupl
     if version < LEASED:
         return key_value_head(tag, key, created + 1 if version else 0, modified + 1, version, value_bytes, b""), b""
     lease = lease_field(lease_of(record))
-    return key_value_head(tag, key, created + 1, modified + 1, version - LEASED, value_bytes, lease), lease
+    return key_value_head(tag, key, created + 1, modified + 1, version & VERSION_MASK, value_bytes, lease), lease
 
 
 class KeyValues:

@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from raftkv.state.deadlines.index import DeadlineIndex
+
 _ID_BYTES: Final = 8
 
 
@@ -43,6 +45,10 @@ class Leases(dict[int, LeaseRecord]):
         self._owner = object()
         self.emptied: list[int] = []
         """Leases for `drop_emptied`. A write may detach a key and attach it again, so they can't end at once."""
+        self.replaced: list[int] = []
+        """Likewise, the leases whose keys have got deadlines instead."""
+        self.deadlines = DeadlineIndex()
+        """etcd's clients see these as leases too. No id is in both places."""
         self.granted: list[int] | None = None
         """The ids of new leases, if the lessor has put a list here. Not part of the replicated state."""
 
@@ -51,10 +57,24 @@ class Leases(dict[int, LeaseRecord]):
         if (granted := self.granted) is not None:  # the lessor's thread may take the list away
             granted.append(id)
 
+    def is_in_use(self, id: int) -> bool:
+        """Whether a lease or a deadline has this id."""
+        return id in self or self.deadlines.key_of(id) is not None
+
+    def keys_of(self, id: int) -> tuple[bytes, ...]:
+        """The keys of a lease or a deadline. Safe from any thread."""
+        if (key := self.deadlines.key_of(id)) is not None:  # first, since a deadline may just be becoming a lease
+            return (key,)
+        lease = self.get(id)
+        return () if lease is None else tuple(lease.keys)  # this copy is atomic
+
     def attach(self, lease: int, key: bytes) -> None:
         self._own(lease).keys.add(key)
 
     def detach(self, lease: int, key: bytes) -> None:
+        if lease not in self:  # a deadline, or a lease that is being revoked
+            self.deadlines.remove(lease)
+            return
         found = self._own(lease)
         found.keys.discard(key)
         if found.ends_with_keys and not found.keys:
@@ -62,10 +82,11 @@ class Leases(dict[int, LeaseRecord]):
 
     def drop_emptied(self) -> None:
         """End the leases that end with their keys, and have lost the last one."""
-        for id in self.emptied:
+        for id in self.emptied + self.replaced:
             if (lease := self.get(id)) and lease.ends_with_keys and not lease.keys:
                 del self[id]
         self.emptied.clear()
+        self.replaced.clear()
 
     def renew(self, id: int, time_ms: int) -> None:
         """Does nothing if there is no such lease."""

@@ -22,8 +22,8 @@ from raftkv.state.history import History
 from raftkv.state.key_index import SortedKeys
 from raftkv.state.pauses import in_pieces
 from raftkv.state.record import (
-    LEASED,
     VALUE_AT,
+    VERSION_MASK,
     lease_of,
     mod_revision_of,
     unpack_head,
@@ -58,7 +58,7 @@ def key_value(key: bytes, record: bytes) -> KeyValue:
         key=key,
         create_revision=created + 1,
         mod_revision=modified + 1,
-        version=version & ~LEASED,
+        version=version & VERSION_MASK,
         value=value_of(record),
         lease=lease_of(record),
     )

@@ -7,7 +7,7 @@ succeeds increases the revision by one, even if it changes many keys. If it chan
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -18,7 +18,7 @@ from raftkv.protocol.operations import CHANGED, MAX_PROCESS_BYTES, Operation, Re
 from raftkv.protocol.requests import AUTH_CHANGES, ENDS_WITH_KEYS, LEASE_ID, MESSAGES, RequestKind, request_operation
 from raftkv.rpc.errors import RpcError
 from raftkv.state.etcd.auth_changes import change
-from raftkv.state.etcd.leases import LeaseRecord
+from raftkv.state.etcd.leases import Leases
 from raftkv.state.etcd.responses import LargeResponse, RangeReader
 from raftkv.state.etcd.transactions import transact
 from raftkv.state.etcd.writes import check_lease, check_puts, delete_keys, put_key
@@ -32,22 +32,22 @@ _MALFORMED: Final = Result(Status.FAILED, errors.MALFORMED.number)
 _DONE: Final = Status.DONE
 
 
-def checked_revocation(request: rpc.LeaseRevokeRequest, leases: Mapping[int, LeaseRecord]) -> Operation:
+def checked_revocation(request: rpc.LeaseRevokeRequest, leases: Leases) -> Operation:
     """Encode the revocation of a lease by a user who may delete the lease's present keys. The revocation fails if the
     lease has other keys by the time the entry is applied. Use this only in entries of the kind CHECKED: in others, the
     keys are not compared."""
-    digest = _digest_of_keys(leases.get(request.ID), let_others_run)
+    digest = _digest_of_keys(leases.keys_of(request.ID), let_others_run)
     return request_operation(RequestKind.LEASE_REVOKE, request, digest)
 
 
 def _check_keys(store: Store, id: int, digest: bytes) -> None:
-    if id in store.leases and _digest_of_keys(store.leases[id], store.pause) != digest:
+    if store.leases.is_in_use(id) and _digest_of_keys(store.leases.keys_of(id), store.pause) != digest:
         raise errors.OLD_AUTH_REVISION.new()
 
 
-def _digest_of_keys(lease: LeaseRecord | None, pause: Callable[[], None]) -> bytes:
+def _digest_of_keys(keys: tuple[bytes, ...], pause: Callable[[], None]) -> bytes:
     digest = hashlib.sha256()
-    for some in in_pieces(sorted_in_pieces(lease.keys if lease else (), pause), pause):
+    for some in in_pieces(sorted_in_pieces(keys, pause), pause):
         digest.update(b"".join([b"%d:%s" % (len(key), key) for key in some]))
     return digest.digest()
 
@@ -61,8 +61,12 @@ def execute_put(store: Store, op: ops.Put) -> Result:
         if len(encoded_lease) != LEASE_ID.size:
             return _MALFORMED
         lease = LEASE_ID.unpack(encoded_lease)[0]
+        store.reap_lease(lease)
         check_lease(store, lease)
-    store.require_space([(key, len(value) + len(encoded_lease))])
+    if not store.fits(key, len(value) + (store.lease_bytes(lease) if lease else len(encoded_lease))):
+        raise errors.NO_SPACE.new()
+    if lease:
+        store.make_lease(lease)
     store.put(key, value, lease, store.revision + 1)
     store.revision += 1
     return Result(_DONE, store.revision)
@@ -81,8 +85,10 @@ def execute_request(store: Store, op: ops.Request) -> Result:
         if store.alarms:
             _check_alarms(store, RequestKind(kind), op.message)
         request_type, carry_out = _KINDS[kind]
-        before = store.revision
         request = request_type.FromString(op.message)
+        if store.may_have_overdue:
+            _reap_named(store, request)
+        before = store.revision
         if store.is_checked and op.secret and isinstance(request, rpc.LeaseRevokeRequest):
             _check_keys(store, request.ID, op.secret)
         response = carry_out(store, request)
@@ -105,6 +111,21 @@ def execute_request(store: Store, op: ops.Request) -> Result:
         # Every member fails in the same way, so the result can be an error. If this function raised instead, no member
         # could ever start again with this entry in its log.
         return _MALFORMED
+
+
+def _reap_named(store: Store, request: Any) -> None:
+    """Delete the overdue keys that a request names, by themselves or by their leases."""
+    if isinstance(request, rpc.TxnRequest):
+        for compare in request.compare:
+            store.reap(compare.key)
+        for op in (*request.success, *request.failure):
+            if kind := op.WhichOneof("request"):
+                _reap_named(store, getattr(op, kind))
+    elif isinstance(request, rpc.PutRequest):
+        store.reap(request.key)
+        store.reap_lease(request.lease)
+    elif isinstance(request, (rpc.RangeRequest, rpc.DeleteRangeRequest)):
+        store.reap(request.key)
 
 
 def is_corrupt(store: Store) -> bool:
@@ -171,13 +192,14 @@ def compact(store: Store, request: rpc.CompactionRequest) -> rpc.CompactionRespo
 
 
 def lease_grant(store: Store, request: rpc.LeaseGrantRequest) -> rpc.LeaseGrantResponse:
-    if request.ID in store.leases:
+    if store.leases.is_in_use(request.ID):
         raise errors.LEASE_EXISTS.new()
     store.grant(request.ID, request.TTL, request.process[:MAX_PROCESS_BYTES])
     return rpc.LeaseGrantResponse(ID=request.ID, TTL=request.TTL)
 
 
 def lease_revoke(store: Store, request: rpc.LeaseRevokeRequest) -> rpc.LeaseRevokeResponse:
+    store.make_lease(request.ID)
     lease = store.leases.pop(request.ID, None)  # first, so that its keys need not be detached one by one
     if lease is None:
         raise errors.LEASE_NOT_FOUND.new()

@@ -9,23 +9,27 @@ from raftkv.state.etcd.ranges import key_value, keys_in
 from raftkv.state.etcd.responses import RangeReader
 from raftkv.state.pauses import in_pieces
 from raftkv.state.record import lease_of, value_of
-from raftkv.state.store import LEASE_BYTES, Store
+from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
 def check_puts(store: Store, requests: list[rpc.PutRequest]) -> None:
-    """Raises RpcError if one of them can't be carried out."""
+    """Raises RpcError if one of them can't be carried out. Otherwise a deadline that one of them names becomes a
+    lease, which outlasts the deletion of its key in the same transaction."""
     for request in requests:
         if (request.ignore_value or request.ignore_lease) and store.find(request.key) is None:
             raise errors.KEY_NOT_FOUND.new()
         check_lease(store, request.lease)
     store.require_space([(each.key, _written_size(store, each)) for each in requests])
+    for request in requests:
+        if request.lease:
+            store.make_lease(request.lease)
 
 
 def _written_size(store: Store, request: rpc.PutRequest) -> int:
     """The size of the value, and of the lease's id if there is one."""
     value, lease = _to_write(request, store.find(request.key) if request.ignore_value or request.ignore_lease else None)
-    return len(value) + (LEASE_BYTES if lease else 0)
+    return len(value) + store.lease_bytes(lease)
 
 
 def _to_write(request: rpc.PutRequest, old: bytes | None) -> tuple[bytes, int]:
@@ -36,7 +40,7 @@ def _to_write(request: rpc.PutRequest, old: bytes | None) -> tuple[bytes, int]:
 
 
 def check_lease(store: Store, lease: int) -> None:
-    if lease and lease not in store.leases:
+    if lease and not store.leases.is_in_use(lease):
         raise errors.LEASE_NOT_FOUND.new()
 
 

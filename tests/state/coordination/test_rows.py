@@ -62,7 +62,6 @@ def prepared(code, **settings):
         operation(Code.EXPIRE, name=b"n", ttl=5),
         operation(Code.INCREMENT_EXISTING, b"10", name=b"n"),
         operation(Code.COUNT_IN_WINDOW, b"1", name=b"n", ttl=5, now_ms=1000),
-        operation(Code.REAP, name=b"n"),
         operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5),
         operation(Code.UNLOCK, lease=HOLDER, revision=locked),
         operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5),
@@ -144,7 +143,11 @@ _KEYS += [NAME + b"/tick", NAME + b"/.taken/.priority/a"]
 
 def draw_operation(draw, machine):
     """Mostly one that could succeed. Sometimes it is garbage, or another program writes to the keys of the queue."""
-    lease, key, kind = draw.choice([1, 2, 3, *machine.leases]), draw.choice(_KEYS), draw.random()
+    lease, key, kind = (
+        draw.choice([1, 2, 3, *machine.leases, *[*machine.leases.deadlines][:1]]),
+        draw.choice(_KEYS),
+        draw.random(),
+    )
     if kind < 0.15:
         return draw.choice(
             [
@@ -168,6 +171,11 @@ def draw_operation(draw, machine):
     value, tail = draw.choice([b"1", b" 2", b"read 1", b"write 1"]), draw.choice([b"a", b"b", b"c", b""])
     if code is Code.INCREMENT_EXISTING and kind < 0.8:
         value, tail = b"1", b""
+    if kind > 0.8 and code in (Code.ACK_JOB, Code.RETURN_JOB, Code.UNLOCK, Code.UNLOCK_SHARED, Code.MARK):
+        holders = [(id, key) for id in sorted(machine.leases) for key in sorted(machine.leases[id].keys)]
+        if holders := [(id, key) for id, key in holders if (b"/.taken/" in key) == ("JOB" in code.name)]:
+            numbers["lease"], key = draw.choice(holders)
+            numbers["revision"], tail = record_of(machine, key).create_revision + 1, key[-1:]
     return operation(code, value, tail, name, **numbers)
 
 
@@ -198,4 +206,4 @@ def test_members_agree_whenever_they_have_built_their_indexes_and_no_operation_e
         if draw.random() < 0.05:
             other = other.restored()
             assert (digest_of(other), indexes_of(other)) == (digest_of(machine), indexes_of(machine)), f"seed {seed}"
-    assert all(done[code] for code in WITH_NUMBERS), f"seed {seed}"
+    assert not [code for code in WITH_NUMBERS if not done[code]], f"seed {seed}"

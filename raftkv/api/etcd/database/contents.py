@@ -14,14 +14,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, groupby
 from typing import Final, NamedTuple, TypeVar
 
+from raftkv.api.etcd.database.deadlines import Deadlines
 from raftkv.protocol.checksum import crc32c
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
+from raftkv.state.deadlines.clock import Clock
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.etcd.ranges import key_value, require_readable
 from raftkv.state.history import Change, History
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import mod_revision_of, version_of
+from raftkv.state.record import lease_of, mod_revision_of, ttl_of, version_of
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 _REVISION: Final = struct.Struct(">Q1sQ")
@@ -41,13 +43,26 @@ class DatabaseContents(NamedTuple):
     revision: int
     leases: Mapping[int, LeaseRecord]
     auth: Auth
+    time_ms: int
+    clock: Clock
+
+    def deadlines(self) -> Deadlines:
+        timed = (record for record in _with_pauses(self.records.values()) if ttl_of(record))
+        ttls = {id: ttl_of(record) for record in timed if (id := lease_of(record)) not in self.leases}
+        return Deadlines(ttls, self.time_ms, self.clock)
 
 
 def copy_at(machine: StateMachine, revision: int) -> DatabaseContents:
     """Copy the state at a revision that is not compacted. The caller holds the replica's lock."""
     require_readable(machine, revision)
     return DatabaseContents(
-        machine.copy_records(), machine.history.copy(), revision, machine.leases.frozen(), machine.auth
+        machine.copy_records(),
+        machine.history.copy(),
+        revision,
+        machine.leases.frozen(),
+        machine.auth,
+        machine.time_ms,
+        machine.clock,
     )
 
 

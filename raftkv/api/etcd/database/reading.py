@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -16,13 +16,24 @@ from google.protobuf.message import DecodeError
 
 from raftkv.api.etcd.database.auth_buckets import read_auth
 from raftkv.api.etcd.database.bolt_file import Database
+from raftkv.api.etcd.database.deadlines import read_deadlines
 from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED, History
 from raftkv.state.machine import FrozenState
-from raftkv.state.record import deletion_at, encode_record, lease_of, unpack_head, value_of, version_of
-from raftkv.state.store import count_state_bytes
+from raftkv.state.record import (
+    VERSION_MASK,
+    deletion_at,
+    encode_record,
+    lease_of,
+    ttl_of,
+    unpack_head,
+    value_of,
+    version_of,
+)
+from raftkv.state.store import count_index_bytes, count_state_bytes
 from raftkv.state.term_settings import TermSettings
 from raftkv.storage.disk import READ_BYTES
 from raftkv.storage.interface import SnapshotContent, StorageError
@@ -59,8 +70,10 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
             warnings.append(NOT_A_SNAPSHOT)
         if not {b"key", b"meta"} <= database.buckets.keys():
             raise ValueError("it is a bbolt database of another program")
-        records, history, revision = _read_keys(database, progress)
-        leases = _read_leases(database)
+        deadlines = read_deadlines(database)
+        ttls = deadlines.ttls if deadlines else {}
+        records, history, revision = _read_keys(database, ttls, progress)
+        leases = {id: lease for id, lease in _read_leases(database).items() if id not in ttls}
         if orphans := _attach_keys(records, leases):
             warnings.append(f"keys whose lease does not exist never expire, as in etcd: {orphans}")
         if any(database.items(b"alarm")):
@@ -77,6 +90,9 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
     )
     size = count_state_bytes(len(records), sum(map(len, records)) + sum(map(len, records.values())))
     state = FrozenState(1, 1, 0, revision, b"", settings, size, records, [], history, leases, frozenset(), auth)
+    if deadlines:
+        state = replace(state, cluster_version=DEADLINES_VERSION, has_renewals=True, clock=deadlines.clock)
+        state = replace(state, time_ms=deadlines.time_ms, state_bytes=size + count_index_bytes(records.values()))
     return Converted(state, warnings)
 
 
@@ -109,7 +125,7 @@ def _read_compacted(database: Database) -> int:
     return compacted if compacted >= 0 else NOTHING_COMPACTED
 
 
-def _read_keys(database: Database, progress: Progress) -> tuple[ShardedDict, History, int]:
+def _read_keys(database: Database, ttls: Mapping[int, int], progress: Progress) -> tuple[ShardedDict, History, int]:
     """Return the current records, the history and the revision."""
     compacted = _read_compacted(database)
     records, history, revision = ShardedDict(), History(compacted), 0
@@ -127,8 +143,9 @@ def _read_keys(database: Database, progress: Progress) -> tuple[ShardedDict, His
             is_valid = previous is not None or revision <= compacted
         else:
             created, version = change.create_revision - 1, change.version
-            is_valid = 0 <= created <= revision == change.mod_revision - 1 and version > 0
-            record = encode_record(change.value, created, revision, version, change.lease) if is_valid else b""
+            is_valid = 0 <= created <= revision == change.mod_revision - 1 and 0 < version <= VERSION_MASK
+            ttl = ttls.get(change.lease, 0)
+            record = encode_record(change.value, created, revision, version, change.lease, ttl) if is_valid else b""
             previous, part[key] = part.get(key), record
         if not (key and is_valid):
             raise ValueError(f"a change of revision {revision + 1} is damaged")
@@ -152,7 +169,7 @@ def _attach_keys(records: ShardedDict, leases: dict[int, LeaseRecord]) -> int:
     """Enter each key into its lease. Returns the number of keys whose lease does not exist; these lose its id."""
     orphans = []
     for key, record in records.items():
-        if id := lease_of(record):
+        if (id := lease_of(record)) and not ttl_of(record):
             if id in leases:
                 leases[id].keys.add(key)
             else:

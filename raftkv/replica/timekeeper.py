@@ -1,0 +1,109 @@
+"""Decides when a leader proposes a tick (state/deadlines/clock.py), and which reads have to wait for one.
+
+A key ends only by an entry that deletes it. If a read hid an overdue key instead, the next leader could show it again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+from raftkv.protocol.versions import DEADLINES_VERSION
+from raftkv.raft.core import Raft
+from raftkv.raft.member import Leader
+from raftkv.raft.tracker.quorum import quorum_size
+from raftkv.raft.types import EntryKind, LogPosition, Proposal
+from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Served
+from raftkv.state.deadlines.clock import Tick
+from raftkv.state.deadlines.expiry import needs_sweep
+from raftkv.state.machine import StateMachine
+from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of
+
+WallClocks = Callable[[], Mapping[int, tuple[float, float]]]
+"""Returns, for the members that have responded lately, the least and the most seconds by which their wall clocks are
+ahead of the replica's `now`."""
+
+_IDLE_S: Final = 1.0
+"""While there are deadlines, the log gets the time so often. Only the time since depends on wall clocks."""
+_PAUSE_S: Final = 0.05
+"""The keys that end within this time share a tick."""
+_MOST_IN_ENTRY: Final = 500
+
+
+class Timekeeper:
+    def __init__(self, raft: Raft, machine: StateMachine, wall_clocks: WallClocks) -> None:
+        self._raft = raft
+        self._machine = machine
+        self._wall_clocks = wall_clocks
+        self._last = LogPosition(0, 0)
+        self._term_before = 0
+        """That of the tick before the last one. The second tick of a term follows the first at once."""
+        self._last_at = -math.inf
+
+    def keep_time(self, now: float) -> None:
+        """Propose a tick if one is due. Call this in each round, and before each write: the first tick of a term has to
+        precede it, so that the write finds no key that has ended in the gap."""
+        machine, leader = self._machine, self._raft.role
+        has_deadlines = machine.leases.deadlines.count > 0 or machine.expects_deadline
+        if not has_deadlines and machine.clock.origin_ms is None:
+            return
+        if not isinstance(leader, Leader) or leader.transfer is not None or machine.cluster_version < DEADLINES_VERSION:
+            return
+        if self._last.term != self._raft.current_term or (has_deadlines and self._is_due(leader, now)):
+            machine.expects_deadline, self._term_before = False, self._last.term
+            self._last, self._last_at = self._propose((), now), now
+
+    def _is_due(self, leader: Leader, now: float) -> bool:
+        if self._machine.applied_index < self._last.index:
+            return False
+        if self._last.term != self._term_before:
+            return True
+        waited = now - self._last_at
+        # During the pause, only the keys count that the last tick has left.
+        until = now if waited >= _PAUSE_S else self._last_at
+        return waited >= _IDLE_S or needs_sweep(self._machine, leader.log_time(until))
+
+    def overdue(self, records: Iterable[bytes | None], now: float) -> list[int]:
+        """The ids of the deadlines in these records that may have passed. Safe from any thread."""
+        timed = [record for record in records if record and record[FLAGS_AT] >= TIMED_FLAGS]
+        machine, leader = self._machine, self._raft.role
+        if timed and isinstance(leader, Leader) and machine.clock.unmeasured is None:
+            time_ms = leader.log_time(now)
+            timed = [each for each in timed if machine.has_deadline(each) and machine.left_ms(each, time_ms) <= 0]
+        return [*map(lease_of, timed)]
+
+    def propose_deletion(self, deadlines: Sequence[int], now: float) -> LogPosition:
+        """Returns the position of the last entry. Raises NotLeaderError."""
+        begins = range(0, len(deadlines), _MOST_IN_ENTRY)
+        return [self._propose(deadlines[begin : begin + _MOST_IN_ENTRY], now) for begin in begins][-1]
+
+    def _propose(self, deadlines: Sequence[int], now: float) -> LogPosition:
+        return self._raft.propose(Proposal(EntryKind.SETTINGS, Tick(self._bounds(now), deadlines).encode()), now)
+
+    def _bounds(self, now: float) -> tuple[int, int] | None:
+        leader, voters = self._raft.role, self._raft.configuration.voters
+        clocks = [ahead for member, ahead in self._wall_clocks().items() if member in voters]
+        quorum = quorum_size(voters)
+        if len(clocks) < quorum or not isinstance(leader, Leader):
+            return None
+        earliest = sorted(least for least, _ in clocks)[-quorum]
+        latest = sorted(most for _, most in clocks)[quorum - 1]
+        serves_at = max(now, leader.serve_from)  # the log's time stands still until then, at most
+        time_ms = leader.log_time(now)
+        return math.floor((now + earliest) * 1000) - time_ms, math.ceil((serves_at + latest) * 1000) - time_ms
+
+
+class ReadAfterTick:
+    """Serves a query once the entry is applied that deletes its overdue keys (a `ReplicaCaller`)."""
+
+    def __init__(self, query: Query, machine: StateMachine) -> None:
+        self._query = query
+        self._machine = machine
+
+    def is_waiting(self) -> bool:
+        return True
+
+    def respond(self, outcome: Outcome) -> None:
+        query = self._query
+        query.caller.respond(Served(query.read(self._machine)) if isinstance(outcome, Applied) else NotLeader(0))

@@ -1,0 +1,127 @@
+"""Keeps the keys that have a deadline in the order of their deadlines.
+
+A deadline has an id, which etcd's clients see as the key's lease:
+
+    0 | 1 | the deadline in milliseconds, 44 bits | 18 bits that make the id unique
+
+So one sorted index finds both the next key to delete and the key of a lease, with 16 bytes for each key. It is derived
+from the records, and nothing that it returns depends on when it was built.
+"""
+
+from __future__ import annotations
+
+import threading
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Container, Iterator
+from typing import Final
+
+_MARK: Final = 1 << 62
+_SHIFT: Final = 18
+_SERIAL: Final = (1 << _SHIFT) - 1
+_LATEST_MS: Final = (1 << 44) - (1 << 20)
+_CHUNK: Final = 1024
+NEVER: Final = 1 << 63
+"""Above every id."""
+
+
+def deadline_of(id: int) -> int:
+    return (id - _MARK) >> _SHIFT
+
+
+def last_id_at(time_ms: int) -> int:
+    """The highest id of a deadline that has passed at this time."""
+    return _MARK + (time_ms << _SHIFT) + _SERIAL
+
+
+class DeadlineIndex:
+    """Only the thread that holds the replica's lock may use it, except for `key_of` and `count`."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._lock = threading.Lock()  # a check of rights must not miss a key while it moves
+        self._ids: list[array[int]] = [array("q")]
+        """Sorted chunks. Only a sole chunk may be empty."""
+        self._keys: list[list[bytes]] = [[]]
+        self._bounds: list[int] = []
+        """For each chunk but the first, the lowest id that belongs there."""
+
+    def __iter__(self) -> Iterator[int]:
+        for ids in self._ids:
+            yield from ids
+
+    @property
+    def first(self) -> int:
+        return self._ids[0][0] if self.count else NEVER
+
+    @property
+    def last(self) -> int:
+        return self._ids[-1][-1] if self.count else 0
+
+    def key_of(self, id: int) -> bytes | None:
+        with self._lock:
+            chunk = bisect_right(self._bounds, id)
+            ids = self._ids[chunk]
+            at = bisect_left(ids, id)
+            return self._keys[chunk][at] if at < len(ids) and ids[at] == id else None
+
+    def between(self, after: int, last: int, limit: int) -> list[tuple[int, bytes]]:
+        """The first ids above `after` and up to `last`, with their keys."""
+        found: list[tuple[int, bytes]] = []
+        for chunk in range(bisect_right(self._bounds, after), len(self._ids)):
+            ids = self._ids[chunk]
+            begin = bisect_right(ids, after)
+            end = min(bisect_right(ids, last), begin + limit - len(found))
+            found += zip(ids[begin:end], self._keys[chunk][begin:end], strict=True)
+            if end < len(ids):
+                break
+        return found
+
+    def add_new(self, key: bytes, deadline_ms: int, revision: int, taken: Container[int]) -> int:
+        """Add a key with a new id, and return that. The revision keeps it from inheriting the id of a deleted key."""
+        id = _MARK + ((deadline_ms if deadline_ms < _LATEST_MS else _LATEST_MS) << _SHIFT) + (revision & _SERIAL)
+        step = 1
+        while id in taken or not self.add(id, key):
+            id, step = id + step, step + 1  # the ids of a batch are consecutive, so single steps would take long
+        return id
+
+    def add(self, id: int, key: bytes) -> bool:
+        """Returns False if the id is in use."""
+        ids = self._ids[-1]
+        if 0 < len(ids) < _CHUNK and id > ids[-1]:  # the usual case, in which no key moves
+            self._keys[-1].append(key)
+            ids.append(id)
+            self.count += 1
+            return True
+        chunk = bisect_right(self._bounds, id)
+        ids, keys = self._ids[chunk], self._keys[chunk]
+        at = bisect_left(ids, id)
+        if at < len(ids) and ids[at] == id:
+            return False
+        with self._lock:
+            ids.insert(at, id)
+            keys.insert(at, key)
+            if len(ids) > _CHUNK:
+                half = _CHUNK // 2
+                self._ids[chunk : chunk + 1] = ids[:half], ids[half:]
+                self._keys[chunk : chunk + 1] = keys[:half], keys[half:]
+                self._bounds.insert(chunk, ids[half])
+        self.count += 1
+        return True
+
+    def remove(self, id: int) -> bytes | None:
+        """Returns the key, or None if there is no such id."""
+        chunk = bisect_right(self._bounds, id)
+        ids = self._ids[chunk]
+        at = 0 if ids and ids[0] == id else bisect_left(ids, id)
+        if at == len(ids) or ids[at] != id:
+            return None
+        with self._lock:
+            del ids[at]
+            key = self._keys[chunk].pop(at)
+            if not ids and self._bounds:
+                del self._ids[chunk], self._keys[chunk], self._bounds[max(chunk - 1, 0)]
+            elif len(ids) % 64 == 8:
+                self._ids[chunk] = ids[:]  # an array that shrinks item by item keeps its memory
+        self.count -= 1
+        return key
