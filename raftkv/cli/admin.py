@@ -273,7 +273,7 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
     address = arguments.address or survivor.address
     members = parse_members([f"{member}={address}"])
     if not arguments.is_confirmed:
-        raise Failed(f"{_what_may_be_lost(old, survivor)}; if that is so, add {CONFIRMATION}")
+        raise Failed(f"{_what_may_be_lost(old, survivor)}. To go ahead, add {CONFIRMATION}")
     cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, survivor.configuration)
     state = bumped(survivor.state, arguments.bump_revision)
     make_directory(new, state, survivor.term, member, members, cluster_id, survivor.former_peers(members))
@@ -283,21 +283,21 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
         f"{old} is as it was; do not start it, nor any other member of the old cluster, again",
         "start the new one with",
         f"  {_start(member, [f'{member}={address}'], new)}",
-        "and then give it more members (the client's command ADD)",
+        'then restart your programs, and add the other members, as "Loss of a majority" in the manual says',
     ]
 
 
 def _what_may_be_lost(directory: str, survivor: Survivor) -> str:
     """Return one line that warns of the writes that may be lost."""
     last, committed = survivor.last, survivor.commit_index
-    words = [f"{directory}: ends with entry {last.index} of term {last.term}"]
+    words = [f"{directory}: ends with entry {last.index} of term {last.term}", "No new cluster has been made yet"]
     if last.index > committed:
-        words += [f"entries {committed + 1} to {last.index} may never have been acknowledged and are kept all the same"]
+        words += [f"It would keep entries {committed + 1} to {last.index}, which may be unacknowledged"]
     words += [
-        f"every acknowledged write after entry {last.index} is lost for good, and so are all client sessions",
-        "do this only if a majority of the old members can never be started again",
+        f"If you make it, every acknowledged write after entry {last.index} is lost for good, as are client sessions",
+        "Do this only if the old cluster can never have a majority again",
     ]
-    return "; ".join(words)
+    return ". ".join(words)
 
 
 # ---- set-addresses ---------------------------------------------------------------------------------------------------

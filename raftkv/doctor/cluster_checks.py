@@ -36,7 +36,7 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
         problem = f"the cluster serves nothing: {needed} of {len(voters)} members are needed, and {', '.join(reasons)}"
         advice = "Start each of these members with its old data directory, or finish the restore on each."
         if silent:
-            advice = _advice_on(silent, "" if wiped else f" If it is gone for good, {_last_resort(view)}.")
+            advice = _advice_on(silent, "" if wiped else f" If no majority can be started, {_last_resort(view)}.")
         if wiped:
             waits = f"The cluster waits for {_names(silent)}, which may have the only copy of a write. " * bool(silent)
             advice = f"{waits}{advice} If that data is lost too: {_last_resort(view)}."

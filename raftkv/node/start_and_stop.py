@@ -40,7 +40,7 @@ def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterI
         time.sleep(0.01)
     if raft.knows_cluster and not cluster.warnings:
         others = ", ".join(str(member) for member in sorted(server.host.membership.addresses) if member != raft.id)
-        advice = "; the other members elect one without it, so start those that are down"
+        advice = "; the other members have to elect that leader, so start those that are down"
         advice += f" (of nodes {others})" if others else ""
         advice += '; if a majority has lost its data, see "Loss of a majority" in the manual'
         log.warning(

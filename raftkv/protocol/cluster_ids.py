@@ -20,8 +20,8 @@ _GENERATION: Final = slice(8, 12)
 _IS_COPY: Final = 12
 _HASH_BYTES: Final = 3
 TWO_CLUSTERS_ADVICE: Final = (
-    "both keep their data, and they can't be merged: if both have served clients, stop these and save a backup of each "
-    'cluster; then keep one of them, as "Two clusters" in the manual says'
+    "each cluster may have writes that the other lacks, and they can't be merged: stop your programs, save a backup of "
+    'each cluster, and then keep one of them, as "Two clusters" in the manual says'
 )
 
 

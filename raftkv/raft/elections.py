@@ -60,8 +60,8 @@ def _explain_failure(member: Member) -> str:
         return f"can't be elected without a majority: no response from {_named(silent, 'and')}"
     advice = f"waits for {_named(silent, 'or')}: start it" if silent else "all other members run"
     return (
-        f"no vote counts from the new data directory of {_named(member.voteless, 'and')} until a leader has brought it "
-        f"up to date; {advice}; if a majority has lost its data, see force-new-cluster in the manual"
+        f"{_named(member.voteless, 'and')} can't vote with a new data directory until a leader has brought it up to "
+        f'date; {advice}; if a majority has lost its data, see "Loss of a majority" in the manual'
     )
 
 

@@ -23,10 +23,10 @@ class SupersededDirectory(StorageError):
     def __init__(self, directory: str, reason: str) -> None:
         super().__init__(
             f"{directory}: {reason}",
-            "its data are kept, and may have writes that the other cluster lacks; to join that cluster, move the "
-            "directory aside, add this member if that cluster lacks it, and start it with --join (or "
-            "--initial-cluster-state=existing); to go on with this cluster instead, make sure that the other "
-            f"one is stopped for good, and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
+            "keep this directory, since it may have writes that the other cluster lacks. To join the other cluster, "
+            "move the directory aside, ADD this member unless MEMBERS lists it, and start it with --join (or "
+            "--initial-cluster-state=existing). To use this directory's cluster instead, stop the other one for good, "
+            f"and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
         )
 
 
@@ -44,5 +44,5 @@ def refuse_superseded(directory: str, disk: Disk = OS_DISK) -> None:
     except (StorageError, OSError):
         return  # there is no such file, or opening the directory will report the error
     raise SupersededDirectory(
-        directory, f"an earlier start has found this, which may have changed: {' '.join(reason.split())}"
+        directory, f"is blocked since an earlier start, which reported: {' '.join(reason.split())}"
     )

@@ -432,7 +432,7 @@ def test_force_new_cluster_needs_its_confirmation(admin: Admin, driver: Driver, 
     error = admin.refused("force-new-cluster", "old", "--data-dir", "new")
     last = driver.log[-1].index
     assert f"old: ends with entry {last} of term 1" in error
-    assert f"entries 6 to {last} may never have been acknowledged and are kept all the same" in error
+    assert f"would keep entries 6 to {last}, which may be unacknowledged" in error
     assert "is lost for good" in error
     assert CONFIRMATION in error
     assert not Path("new").exists()

@@ -51,7 +51,7 @@ def test_empty_founders_wait_beside_a_cluster_whose_tls_refuses_their_hosts(tmp_
         (client := alone.client(60, ca=authority.ca)).set("k", "v")
         with start(2, addresses) as second, start(3, addresses) as third:
             wait_until(
-                lambda: second.is_leader or third.is_leader or caplog.text.count("founds no cluster") == 2,
+                lambda: second.is_leader or third.is_leader or caplog.text.count("does not start a new cluster") == 2,
                 "both have decided",
             )
             assert not second.is_leader

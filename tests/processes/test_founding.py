@@ -100,7 +100,7 @@ def test_cluster_that_has_grown_reports_the_one_that_its_only_founder_begins_aft
         cluster.kill(later)
         cluster.start(later)
         wait_until(lambda: any(node.status(60).serving for node in later), "the older cluster has a leader again")
-        assert "this node's directory belongs to another cluster, with which it goes on" in later[0].log
+        assert "this node's directory belongs to another cluster, in which the node stays" in later[0].log
 
 
 @slow_test
@@ -122,7 +122,7 @@ def test_empty_founder_that_is_added_to_another_cluster_starts_itself_again(tmp_
     with cluster, RaftNode(1, cluster[1].address, tmp_path / "alone") as alone:
         (client := alone.client(60)).set("k", "v")
         cluster[2].start()
-        wait_until(lambda: "founds no cluster" in cluster[2].log, "node 2 says why it waits")
+        wait_until(lambda: "does not start a new cluster" in cluster[2].log, "node 2 says why it waits")
         client.add_member(2, cluster[2].address)
         wait_until(lambda: not any(member.is_learner for member in client.members()), "node 2 has a vote")
         assert "it starts again" in cluster[2].log

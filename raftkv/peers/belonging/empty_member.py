@@ -90,8 +90,8 @@ class EmptyMember:
         if header.cluster_id and not tokens_differ(stored.token, header.token):
             self._called_until = now + 2 * self._listen_s
             self.warning = (
-                f"has no data, and cluster {header.cluster_id.hex()[:8]} calls this address for its member "
-                f"{header.recipient}; if this lasts, start that member here with --join and the addresses of members "
+                f"has no data, and cluster {header.cluster_id.hex()[:8]} expects its member {header.recipient} at this "
+                "address; if this lasts, start this node with that id, --join and the addresses of members "
                 "(or --initial-cluster-state=existing and the present --initial-cluster)"
             )
 
@@ -144,9 +144,9 @@ class EmptyMember:
         own = membership.address_of(membership.me)
         if status.cluster_id and entry_at(own, status) is None:
             self.warning = (
-                f"founds no cluster: the node at {membership.address_of(peer)} has the data of cluster "
-                f"{status.cluster_id.hex()[:8]}, which has no member at {own}; add this member to it (ADD, or `etcdctl "
-                "member add`), or correct the list of members and give this node a new directory"
+                f"does not start a new cluster: the node at {membership.address_of(peer)} has the data of cluster "
+                f"{status.cluster_id.hex()[:8]}, which has no member at {own}. To join that cluster, add this member "
+                "(ADD, or `etcdctl member add`). Otherwise correct the list of members, and use a new directory"
             )
 
     def _drop_id_if_all_are_empty(self, stored: Identity) -> Identity:
@@ -155,9 +155,9 @@ class EmptyMember:
         if stored.later_members:
             nodes = ", ".join(map(str, sorted(stored.later_members)))
             self.warning = (
-                f"no founding member has data of cluster {stored.cluster_id.hex()}, but node {nodes} had; start that "
-                "node, and see force-new-cluster in the manual; if its data are lost too, stop the founding members, "
-                "whose directories hold no data, and start them with new directories"
+                f"all founding members have lost the data of cluster {stored.cluster_id.hex()}, but node {nodes} may "
+                'still have it: recover from there, as "Loss of a majority" in the manual says. Only if that data is '
+                "lost too, stop the founding members, and restore a backup or start them with new directories"
             )
             return stored
         self._dropped_id = stored.cluster_id

@@ -147,7 +147,7 @@ def _join(stored: Identity | None, is_empty: bool, command: CommandLine, peers: 
                 f"cannot join {problem}; to start the member that was added at {own}, move the directory aside and "
                 "start again; to go on with this directory, name only members of its cluster"
             )
-        warning = f"does not join {problem}, with which it goes on; take that address out of the command line"
+        warning = f"does not join {problem}, in which the node stays; take that address out of the command line"
         return Place(own, stored.cluster_id, others=tuple(command.addresses), warning=warning)
     entry = entry_of(member, status)
     if entry is None:

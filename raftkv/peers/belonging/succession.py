@@ -92,12 +92,12 @@ class Succession:
         }
         if self._is_new:
             address = _find_incumbent(membership.address_of(me), others)
-            why = "which has the same origin and still runs, so this forced or restored member does not begin"
+            why = "which is still running; this forced or restored member stops, so that there are not two clusters"
             is_in_doubt = any(map(self.awaits, [*voters.values(), *membership.former_peers]))
         else:
             successors = _find_successors(ours, voters, membership.incarnations, others)
             address = next((each for each in successors if others[each].leader_id), "")
-            why = "which force-new-cluster or a restore has made of the same data, and which serves in its place"
+            why = "which has replaced it by force-new-cluster or a restore, so this member stops"
             is_in_doubt = bool(successors)  # after a power cut, both clusters boot at the same time
         waited = now - self._asks_since
         if waited < self._timeout and any(map(self.awaits, voters.values())):
@@ -178,8 +178,8 @@ def check_force(stored: Identity, configuration: Configuration, peers: Peers) ->
     if not (address := _find_incumbent(own, responses)):
         return
     if responses[address].cluster_id == ours:
-        raise Stop(f"makes no new cluster: the present one has a majority without this member, as {address} reports")
-    raise Stop(f"makes no new cluster: the member at {address} belongs to one that was made of the same data")
+        raise Stop(f"does not force a new cluster: the one at {address} still has a majority without this member")
+    raise Stop(f"does not force a new cluster: another cluster with this one's data already runs at {address}")
 
 
 def is_copy(former: Configuration, members: Mapping[int, str]) -> bool:
