@@ -32,7 +32,7 @@ GROUPS = {
         protocol/checks protocol/operations protocol/protobuf protocol/requests state/copy_on_write_dict state/effects
         state/entries state/etcd/key_values state/etcd/ranges state/etcd/requests state/etcd/responses
         state/etcd/transactions state/etcd/writes state/history state/key_index state/machine state/record
-        state/operations state/sessions state/store state/term_settings
+        protocol/revisions state/operations state/sessions state/store state/term_settings
     """,
     "raftkv._server": """
         api/admission api/etcd/decoding api/etcd/methods server/backend server/kv server/limits server/methods

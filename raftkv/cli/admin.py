@@ -50,6 +50,7 @@ from raftkv.cli.restore import (
 )
 from raftkv.peers.belonging.succession import former_peers
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
+from raftkv.protocol.revisions import to_etcd
 from raftkv.raft.log import configurations_of
 from raftkv.raft.types import Configuration
 from raftkv.state.machine import FrozenState
@@ -240,7 +241,7 @@ def _describe(found: Backup, state: FrozenState) -> str:
         return f"{keys}, as entry {state.applied_index} of the log left them"
     auth = state.auth
     return (
-        f"{keys} at revision {state.revision + 1} (changes in the history: {len(state.history)}, leases: "
+        f"{keys} at revision {to_etcd(state.revision)} (changes in the history: {len(state.history)}, leases: "
         f"{len(state.leases)}, users: {len(auth.users)}, roles: {len(auth.roles)}, authentication: "
         f"{'on' if auth.enabled else 'off'})"
     )

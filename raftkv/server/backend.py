@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.protocol.operations import Operation, encode_operations
 from raftkv.protocol.protobuf import field_head
+from raftkv.protocol.revisions import to_etcd
 from raftkv.raft.types import Proposal
 from raftkv.replica.inputs import Applied, LocalQuery, NotLeader, Outcome, Query, Served, Write
 from raftkv.rpc.errors import RpcError
@@ -101,7 +102,7 @@ class Backend:
         host = self.host
         revision = host.revision if revision is None else revision
         return ResponseHeader(
-            cluster_id=host.cluster_id, member_id=host.member_id, revision=revision + 1, raft_term=host.term
+            cluster_id=host.cluster_id, member_id=host.member_id, revision=to_etcd(revision), raft_term=host.term
         )
 
     def encoded_header(self, revision: int) -> bytes:
@@ -116,7 +117,7 @@ class Backend:
             end = ResponseHeader(raft_term=current).SerializeToString()
             if is_final:
                 self._header = current, start, end
-        return start + field_head(_REVISION, revision + 1) + end
+        return start + field_head(_REVISION, to_etcd(revision)) + end
 
     # ---- at the leader -----------------------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from raftkv.protocol.checks import ENCODING_BYTES
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.protocol.revisions import to_etcd
 from raftkv.replica.inputs import LocalQuery, Served
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
@@ -149,7 +150,7 @@ class Server:
         self._write_as_member(request_operation(RequestKind.ALARM, request), done)
 
     def _compact(self, revision: int) -> None:
-        self._write_as_member(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=revision + 1)))
+        self._write_as_member(request_operation(RequestKind.COMPACT, rpc.CompactionRequest(revision=to_etcd(revision))))
 
     def _write_as_member(self, operation: Operation, done: Callable[[object], None] = lambda _: None) -> None:
         self.backend.write(operation, self.callers.this_member().revision, done)

@@ -19,6 +19,7 @@ from typing import Final
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, key_of, name_of
 from raftkv.protocol.operations import TRY_NOW
 from raftkv.protocol.queue_keys import split_names
+from raftkv.protocol.revisions import to_etcd
 from raftkv.server.backend import Backend
 from raftkv.state.coordination.locks import next_holder
 from raftkv.state.machine import StateMachine
@@ -185,7 +186,7 @@ def _ask_for_lock(machine: StateMachine, waiter: Waiter) -> int:
     if waiter.is_shared:
         holder = machine.find(key_of(waiter.name + HOLDERS, waiter.lease))
         if holder is not None and lease_of(holder) == waiter.lease:
-            return create_revision_of(holder) + 1
+            return to_etcd(create_revision_of(holder))
     record = machine.find(key)
     if record is None or lease_of(record) != waiter.lease:
         return TRY_NOW
@@ -193,4 +194,4 @@ def _ask_for_lock(machine: StateMachine, waiter: Waiter) -> int:
         return 0
     if waiter.is_shared:
         return 0 if next_holder(machine, waiter.name) is None else TRY_NOW
-    return create_revision_of(record) + 1
+    return to_etcd(create_revision_of(record))

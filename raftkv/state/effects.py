@@ -8,6 +8,7 @@ from typing import Final
 from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE, Malformed, Result, Status
+from raftkv.protocol.revisions import to_etcd
 from raftkv.state.record import lease_of, value_of, value_size_of
 from raftkv.state.store import LEASE_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
 
@@ -29,7 +30,7 @@ def set_with_ttl(store: Store, op: ops.SetWithTtl) -> Result:
 
 def put_with_ttl(store: Store, op: ops.PutWithTtl) -> Result:
     result = _write(store, op.key, op.value, op.ttl)
-    return Result(_DONE, store.revision + 1) if result is DONE else result
+    return Result(_DONE, to_etcd(store.revision)) if result is DONE else result
 
 
 def set_if_absent(store: Store, op: ops.SetIfAbsent) -> Result:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.auth.auth_format import encode_auth
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import LEASED, lease_of, unpack_head, value_of
+from raftkv.state.record import VERSION_MASK, lease_of, unpack_head, value_of
 from raftkv.state.store import Store
 
 
@@ -30,7 +30,7 @@ class Record(NamedTuple):
 
 def decode_record(record: bytes) -> Record:
     created, modified, version = unpack_head(record)
-    return Record(value_of(record), created, modified, version & ~LEASED, lease_of(record))
+    return Record(value_of(record), created, modified, version & VERSION_MASK, lease_of(record))
 
 
 def record_of(store: Store, key: bytes) -> Record | None:
@@ -62,6 +62,8 @@ def _canonical_form(machine: StateMachine) -> Iterator[tuple[object, ...]]:
         yield (*sorted(machine.alarms),)
     if machine.has_renewals:
         yield ([(id, lease.renewed_ms, lease.ends_with_keys) for id, lease in sorted(machine.leases.items())],)
+    if machine.cluster_version >= 9:
+        yield machine.clock, machine.state_bytes, [*machine.leases.deadlines]
     if machine.auth != NO_AUTH:
         yield (encode_auth(machine.auth),)
     for session_id, session in machine._sessions.items():

@@ -17,6 +17,7 @@ from raftkv.api.etcd.database.contents import DatabaseContents, changes_in, copy
 from raftkv.api.etcd.database.deadlines import BUCKET
 from raftkv.api.etcd_names import alarm_name
 from raftkv.protocol.requests import RequestKind, request_operation
+from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.replica.inputs import NotLeader, NotTransferred, Transferred, TransferRequest
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -120,8 +121,8 @@ class Maintenance:
         yield self._in_background
         return rpc.HashKVResponse(
             hash=hash_of(contents),
-            compact_revision=contents.history.compacted + 1,
-            hash_revision=contents.revision + 1,
+            compact_revision=to_etcd(contents.history.compacted),
+            hash_revision=to_etcd(contents.revision),
             header=self._backend.header(),
         )
 
@@ -130,7 +131,7 @@ class Maintenance:
         follower catches up first. Without a leader it still responds."""
 
         def copy(machine: StateMachine) -> DatabaseContents:
-            return copy_at(machine, revision - 1 if revision > 0 else machine.revision)
+            return copy_at(machine, from_etcd(revision) if revision > 0 else machine.revision)
 
         if self._host.status().leader_id:
             try:
@@ -170,7 +171,7 @@ def _blobs_of(pages: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _buckets_of(contents: DatabaseContents) -> Buckets:
-    compacted = encode_revision(max(contents.history.compacted + 1, 0))
+    compacted = encode_revision(max(to_etcd(contents.history.compacted), 0))
     deadlines, ttls = contents.deadlines(), {id: lease.ttl for id, lease in contents.leases.items()}
     for id, ttl in deadlines.ttls.items():
         ttls[id] = max(math.ceil(contents.clock.left_ms(id, ttl, contents.time_ms) / 1000), 1)

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.compiling import mypyc_attr
 from raftkv.protocol import errors
+from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.rpc.call import AnyCall, fail_call, send_all
 from raftkv.rpc.frames import EARLY_BYTES
 from raftkv.rpc.messages import HEAD_BYTES
@@ -166,7 +167,7 @@ class WatchStream:
             id,
             start,
             request.range_end,
-            next_revision=request.start_revision - 1 if request.start_revision else self._hub.revision + 1,
+            next_revision=from_etcd(request.start_revision) if request.start_revision else self._hub.revision + 1,
             with_previous=request.prev_kv,
             no_puts=WatchCreateRequest.NOPUT in request.filters,
             no_deletions=WatchCreateRequest.NODELETE in request.filters,
@@ -202,4 +203,4 @@ class WatchStream:
         oldest readable one, in the state machine's numbering: one lower than in etcd's API."""
         del self._watchers[watcher.id]
         self._ended.add(watcher.id)
-        self._respond(WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=revision + 1))
+        self._respond(WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=to_etcd(revision)))

@@ -19,6 +19,7 @@ from raftkv.api.http.certificates import expiry_times
 from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, page, untyped
 from raftkv.protocol.platforms import has_pure_python_protobuf
+from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc.counting.tally import Tally
 from raftkv.server.failures import go_name
 from raftkv.server.server import Server
@@ -122,9 +123,9 @@ class Metrics:
             "The limit on the size of all keys and values (MAX_STATE_BYTES); 0: none.",
         )
         yield gauge(
-            "etcd_debugging_mvcc_current_revision", machine.revision + 1, "The revision, as etcd's API shows it."
+            "etcd_debugging_mvcc_current_revision", to_etcd(machine.revision), "The revision, as etcd's API shows it."
         )
-        compacted = max(machine.history.compacted + 1, 0)
+        compacted = max(to_etcd(machine.history.compacted), 0)
         yield gauge("etcd_debugging_mvcc_compact_revision", compacted, "The revision of the last compaction; 0: none.")
         yield untyped("etcd_debugging_mvcc_keys_total", len(machine), "The number of keys.")
         history = self._server.retention.measure()

@@ -20,6 +20,7 @@ from raftkv.cli.program import Failed
 from raftkv.cli.restore import make_directory, new_cluster_id, read_backup, read_survivor
 from raftkv.peers.belonging.succession import check_force
 from raftkv.peers.belonging.types import Peers, Stop
+from raftkv.protocol.revisions import to_etcd
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.snapshot_file import SnapshotFile
@@ -49,7 +50,7 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
         lambda path: make_directory(path, state, state.applied_term, cluster.own_id, members, cluster_id)
     )
     return [
-        f"has imported etcdutl's restore at revision {state.revision + 1}; the files that were here are in {replaced}",
+        f"has imported etcdutl's restore at revision {to_etcd(state.revision)}; the files that were here are in {replaced}",
         *(warning for warning in backup.warnings if warning != NOT_A_SNAPSHOT),
     ]
 
@@ -114,6 +115,6 @@ def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str
     )
     return [
         f"is a new cluster of one member because of {flag}, and lacks all writes after revision "
-        f"{survivor.state.revision + 1}; its earlier files are in {replaced}; remove the flag, and add the other "
+        f"{to_etcd(survivor.state.revision)}; its earlier files are in {replaced}; remove the flag, and add the other "
         "members with empty directories"
     ]

@@ -20,6 +20,7 @@ from raftkv.protocol.operations import (
     Returns,
     Status,
 )
+from raftkv.protocol.revisions import to_etcd
 from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, OperationResult
@@ -56,7 +57,7 @@ def write_result(call: PendingCall, is_done: bool, result: OperationResult) -> A
             return None
         return result.value - (1 << 64) if result.value >> 63 else result.value
     if returns is Returns.RESPONSE:
-        return RequestOutcome(is_done, (result.value & ~CHANGED) + 1, result.value >= CHANGED, result.response)
+        return RequestOutcome(is_done, to_etcd(result.value & ~CHANGED), result.value >= CHANGED, result.response)
     if returns is Returns.CONDITION:
         return is_done
     if returns is Returns.VALUE and is_done and not result.response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_PROCESS_BYTES
+from raftkv.protocol.revisions import to_etcd
 from raftkv.state.record import create_revision_of, lease_of
 from raftkv.state.store import Store
 
@@ -26,4 +27,4 @@ def if_held(store: Store, key: bytes, lease: int, revision: int) -> bytes | None
     """Return the key's record if it has this lease, and was created at this revision, as etcd counts them. The revision
     alone proves nothing: after a restore, another client may have created the same key at the same revision."""
     record = store.find(key)
-    return record if record and lease_of(record) == lease and create_revision_of(record) + 1 == revision else None
+    return record if record and lease_of(record) == lease and to_etcd(create_revision_of(record)) == revision else None

@@ -14,6 +14,7 @@ from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, TICK, Claim, decode_claim, key_of
 from raftkv.protocol.operations import DONE, Result, Status
+from raftkv.protocol.revisions import to_etcd
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import create_revision_of, lease_of, value_of
 from raftkv.state.store import LEASE_BYTES, MALFORMED, NOT_DONE, Store, count_state_bytes
@@ -129,7 +130,7 @@ def _ticket(store: Store, key: bytes, lease: int) -> bytes | None:
 
 
 def _position(store: Store, key: bytes, is_held: bool) -> Result:
-    return Result(Status.DONE if is_held else Status.NOT_DONE, create_revision_of(store.find(key) or b"") + 1)
+    return Result(Status.DONE if is_held else Status.NOT_DONE, to_etcd(create_revision_of(store.find(key) or b"")))
 
 
 def _require_reserve(store: Store, key: bytes, value: bytes, is_counted: bool = True) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE, Result, Status
 from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, TakenJob, split_names, with_revision
+from raftkv.protocol.revisions import to_etcd
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import create_revision_of, lease_of, value_of, version_of
@@ -71,7 +72,7 @@ def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], tu
         if (found := _choose(store, names, turn)) is None:
             return NOT_DONE
         if store.jobs.handed_out >= TAKEN_BYTES_PER_ENTRY and store.cluster_version >= DEADLINES_VERSION:
-            return Result(Status.NOT_DONE, store.revision + 1)
+            return Result(Status.NOT_DONE, to_etcd(store.revision))
         name, id, job = found
         break
     store.jobs.handed_out += len(job)
@@ -79,14 +80,14 @@ def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], tu
     if 0 < op.max_attempts < version_of(job):
         _set_aside(store, name, id, job)
         failed = TakenJob(_label(op, name, id), b"", version_of(job) - 1, True)
-        return Result(Status.NOT_DONE, store.revision + 1, failed.encode())
+        return Result(Status.NOT_DONE, to_etcd(store.revision), failed.encode())
     use_lease(store, op.lease, op.ttl, op.process)
     store.put(name + TAKEN + id, b"", op.lease, store.revision)
     store.put(name + JOBS + id, value_of(job), 0, store.revision)
     if lease_of(job) and (priority := _priority_record(store, name, id, job)):  # it no longer expires either
         store.put(name + PRIORITY + id, value_of(priority), 0, store.revision)
     response = _encode_job(store, op, names, name, id) if store.needs_responses else None
-    return Result(Status.DONE, store.revision + 1, response)
+    return Result(Status.DONE, to_etcd(store.revision), response)
 
 
 def _choose(store: Store, names: list[bytes], turn: int) -> _Next | None:
@@ -154,13 +155,13 @@ def _jobs_of(store: Store, name: bytes, lease: int) -> Iterator[tuple[bytes, int
     """The ids of the jobs that a lease holds, each with the revision at which it was taken."""
     for key in sorted(store.leases[lease].keys) if lease in store.leases else ():
         if key.startswith(name + TAKEN):
-            yield key.removeprefix(name + TAKEN), create_revision_of(store.find(key) or b"") + 1
+            yield key.removeprefix(name + TAKEN), to_etcd(create_revision_of(store.find(key) or b""))
 
 
 def _set_aside(store: Store, name: bytes, id: bytes, job: bytes) -> None:
     failed = name + FAILED + id
     while store.find(failed) is not None:
-        failed = with_revision(failed, create_revision_of(job) + 1)
+        failed = with_revision(failed, to_etcd(create_revision_of(job)))
     store.put(failed, value_of(job), 0, store.revision)
     _delete_job(store, name, id, job)
 

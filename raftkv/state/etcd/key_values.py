@@ -7,6 +7,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from raftkv.protocol.protobuf import key_value_head, lease_field
+from raftkv.protocol.revisions import to_etcd
 from raftkv.state.pauses import let_others_run
 from raftkv.state.record import FLAGS_AT, LEASED, VALUE_AT, VERSION_MASK, lease_of, unpack_head, value_of, value_size_of
 
@@ -35,9 +36,13 @@ def encoded_key_value(tag: int, key: bytes, record: bytes, with_value: bool = Tr
 def _around_value(tag: int, key: bytes, record: bytes, value_bytes: int) -> tuple[bytes, bytes]:
     created, modified, version = unpack_head(record)
     if version < LEASED:
-        return key_value_head(tag, key, created + 1 if version else 0, modified + 1, version, value_bytes, b""), b""
+        return key_value_head(
+            tag, key, to_etcd(created) if version else 0, to_etcd(modified), version, value_bytes, b""
+        ), b""
     lease = lease_field(lease_of(record))
-    return key_value_head(tag, key, created + 1, modified + 1, version & VERSION_MASK, value_bytes, lease), lease
+    return key_value_head(
+        tag, key, to_etcd(created), to_etcd(modified), version & VERSION_MASK, value_bytes, lease
+    ), lease
 
 
 class KeyValues:
@@ -103,7 +108,7 @@ class KeyValues:
             if with_value and record[FLAGS_AT] < 0x80:  # a list spends most of its time here
                 created, modified, version = unpack_head(record)
                 size = len(record) - VALUE_AT
-                parts.append(key_value_head(tag, key, created + 1, modified + 1, version, size, b""))
+                parts.append(key_value_head(tag, key, to_etcd(created), to_etcd(modified), version, size, b""))
                 if size > _COPIED_BYTES:
                     parts.append(memoryview(record)[VALUE_AT:])
                 else:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from raftkv.protocol import errors
 from raftkv.protocol.protobuf import only_header
+from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.etcd.creation_order import CreationOrder
 from raftkv.state.etcd.key_values import KVS, KeyValues, encoded_key_value
@@ -56,8 +57,8 @@ def key_value(key: bytes, record: bytes) -> KeyValue:
     created, modified, version = unpack_head(record)
     return KeyValue(
         key=key,
-        create_revision=created + 1,
-        mod_revision=modified + 1,
+        create_revision=to_etcd(created),
+        mod_revision=to_etcd(modified),
         version=version & VERSION_MASK,
         value=value_of(record),
         lease=lease_of(record),
@@ -99,7 +100,7 @@ def read_range(store: Store | RangeCopy, request: RangeRequest) -> RangeResponse
 
 def select_range(store: Store | RangeCopy, request: RangeRequest) -> tuple[RangeResponse, Iterable[Item]]:
     """The response without header and keys, and its items, which may be read from the store only later."""
-    past = _past_revision(store, request.revision - 1) if request.revision > 0 else None
+    past = _past_revision(store, from_etcd(request.revision)) if request.revision > 0 else None
     start, last = bounds_of(request)
     found: Iterable[Item]
     if not request.range_end:
@@ -238,7 +239,7 @@ def _found_in(order: CreationOrder, store: Store | RangeCopy, request: RangeRequ
     the response. They are sorted by key, like those of other ranges: it sorts them by creation afterwards."""
     first, last = request.min_create_revision, request.max_create_revision
     descends = request.sort_order == RangeRequest.DESCEND
-    keys = order.select(first - 1, last if last > 0 else None, request.limit + 1, descends)
+    keys = order.select(from_etcd(first), from_etcd(last + 1) if last > 0 else None, request.limit + 1, descends)
     return sorted((key, record) for key in keys if (record := store.find(key)) is not None)
 
 
@@ -260,10 +261,10 @@ def _filtered(found: Iterable[Item], request: RangeRequest) -> Iterator[Item]:
     for key, record in found:
         created, modified, _ = unpack_head(record)
         if (
-            (not min_mod or modified + 1 >= min_mod)
-            and (not max_mod or modified + 1 <= max_mod)
-            and (not min_create or created + 1 >= min_create)
-            and (not max_create or created + 1 <= max_create)
+            (not min_mod or to_etcd(modified) >= min_mod)
+            and (not max_mod or to_etcd(modified) <= max_mod)
+            and (not min_create or to_etcd(created) >= min_create)
+            and (not max_create or to_etcd(created) <= max_create)
         ):
             yield key, record
 

@@ -16,6 +16,7 @@ from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import CHANGED, MAX_PROCESS_BYTES, Operation, Result, Status
 from raftkv.protocol.requests import AUTH_CHANGES, ENDS_WITH_KEYS, LEASE_ID, MESSAGES, RequestKind, request_operation
+from raftkv.protocol.revisions import from_etcd
 from raftkv.rpc.errors import RpcError
 from raftkv.state.etcd.auth_changes import change
 from raftkv.state.etcd.leases import Leases
@@ -181,7 +182,7 @@ def txn(store: Store, request: rpc.TxnRequest) -> rpc.TxnResponse | LargeRespons
 
 
 def compact(store: Store, request: rpc.CompactionRequest) -> rpc.CompactionResponse:
-    revision = request.revision - 1
+    revision = from_etcd(request.revision)
     if revision <= store.history.compacted:
         raise errors.COMPACTED.new()
     if revision > store.revision:

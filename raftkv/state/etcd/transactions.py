@@ -6,6 +6,7 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
+from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.state.etcd.ranges import RangeCopy, keys_in, require_readable, require_sort_target
 from raftkv.state.etcd.responses import LargeResponse, RangeReader
 from raftkv.state.etcd.writes import check_puts, delete_keys, put_key
@@ -28,7 +29,7 @@ def transact(store: Store | RangeCopy, request: rpc.TxnRequest, reads: bool = Tr
         # between. It discards its result if this number has changed.
         transaction.writable.transaction_count += 1
     for revision in transaction.old_revisions:
-        require_readable(store, revision - 1)
+        require_readable(store, from_etcd(revision))
     response = rpc.TxnResponse()
     transaction.run(branch, response)
     if transaction.has_written:
@@ -103,7 +104,7 @@ class _Transaction:
     def _header_revision(self) -> int:
         """The revision in the header of an operation's response, in etcd's numbering, which is one higher than the
         store's. After the transaction's first write, it is the new revision."""
-        return self.revision + 1 if self.has_written else self.revision
+        return to_etcd(self.revision if self.has_written else self._store.revision)
 
 
 _COMPARISONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
@@ -135,9 +136,9 @@ def _holds(record: bytes | None, compare: rpc.Compare) -> bool:
             return False
         actual, given = value_of(record), compare.value
     elif compare.target == rpc.Compare.MOD:
-        actual, given = 0 if record is None else mod_revision_of(record) + 1, compare.mod_revision
+        actual, given = 0 if record is None else to_etcd(mod_revision_of(record)), compare.mod_revision
     elif compare.target == rpc.Compare.CREATE:
-        actual, given = 0 if record is None else unpack_head(record)[0] + 1, compare.create_revision
+        actual, given = 0 if record is None else to_etcd(unpack_head(record)[0]), compare.create_revision
     elif compare.target == rpc.Compare.LEASE:
         actual, given = 0 if record is None else lease_of(record), compare.lease
     else:

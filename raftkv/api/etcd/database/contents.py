@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from raftkv.api.etcd.database.deadlines import Deadlines
 from raftkv.protocol.checksum import crc32c
+from raftkv.protocol.revisions import to_etcd
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.deadlines.clock import Clock
@@ -84,7 +85,7 @@ def changes_in(contents: DatabaseContents, has_overwritten: bool = False) -> Ite
     for changes in (old, recent):
         for revision, group in groupby(_with_pauses(changes), lambda change: mod_revision_of(change.record)):
             for place, change in enumerate(group):
-                yield _encode(revision + 1, place, change)
+                yield _encode(to_etcd(revision), place, change)
 
 
 def _with_pauses(items: Iterable[T]) -> Iterator[T]:

@@ -18,6 +18,7 @@ from raftkv.api.etcd.database.auth_buckets import read_auth
 from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.api.etcd.database.deadlines import read_deadlines
 from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
@@ -115,7 +116,7 @@ def _revision_in(name: bytes) -> int:
     revision: int = _REVISION.unpack_from(name)[0]
     if revision > _MAX_REVISION:
         raise ValueError("a revision is damaged")
-    return revision - 1
+    return from_etcd(revision)
 
 
 def _read_compacted(database: Database) -> int:
@@ -142,13 +143,13 @@ def _read_keys(database: Database, ttls: Mapping[int, int], progress: Progress) 
             record, previous = deletion_at(max(revision, 0)), part.pop(key, None)
             is_valid = previous is not None or revision <= compacted
         else:
-            created, version = change.create_revision - 1, change.version
-            is_valid = 0 <= created <= revision == change.mod_revision - 1 and 0 < version <= VERSION_MASK
+            created, version = from_etcd(change.create_revision), change.version
+            is_valid = 0 <= created <= revision == from_etcd(change.mod_revision) and 0 < version <= VERSION_MASK
             ttl = ttls.get(change.lease, 0)
             record = encode_record(change.value, created, revision, version, change.lease, ttl) if is_valid else b""
             previous, part[key] = part.get(key), record
         if not (key and is_valid):
-            raise ValueError(f"a change of revision {revision + 1} is damaged")
+            raise ValueError(f"a change of revision {to_etcd(revision)} is damaged")
         if revision >= compacted:
             history.add(key, record, previous if revision > compacted else None)
     return records, history, max(revision, compacted, 0)
