@@ -5,13 +5,13 @@
 
 The section "operations" of `Client` is that of `AsyncClient` without `async` and `await`.
 
-Locks, leases and the like need an event loop for their background tasks. So a blocking object holds its asyncio twin,
-and runs the twin's methods in the client's event loop. Such a class ends with a comment that lists these methods:
+Locks, leases and the like are written once, as coroutines (tasks.py). A blocking object holds its asyncio twin,
+and runs the twin's methods on the caller's thread. Such a class ends with a comment that lists these methods:
 
     # Generated from AsyncLock by scripts/generate_blocking.py, up to the end of the class:
-    # acquire(undo=undo), release, locked
+    # acquire(_acquiring), release, locked
 
-`undo` names a method of the twin. It gets the result if Ctrl-C has kept that from the caller (`Portal.run`).
+A name in parentheses is the method that runs the coroutine, in place of `Portal.call`.
 
 `Users` has no background tasks, so it is the other way round: `AsyncUsers` runs the methods of its twin in a thread.
 """
@@ -70,7 +70,7 @@ def return_blocking_object(method: Function, twin: str, lines: list[str]) -> Non
                 lines[node.end_lineno - 1] += ")"
 
 
-def forwarding_method(method: Function, lines: list[str], undo: str, in_thread: bool) -> str:
+def forwarding_method(method: Function, lines: list[str], runner: str, in_thread: bool) -> str:
     """Return a method with the same signature and docstring that calls `method` of the twin."""
     signature = without_async("\n".join(lines[method.lineno - 1 : method.body[0].lineno - 1]))
     docstring = lines[method.body[0].lineno - 1 : method.body[0].end_lineno] if ast.get_docstring(method) else []
@@ -84,7 +84,7 @@ def forwarding_method(method: Function, lines: list[str], undo: str, in_thread: 
     elif returns.startswith("AsyncIterator"):
         call = f"self._portal.iterate({call})"
     elif isinstance(method, ast.AsyncFunctionDef):
-        call = f"self._portal.run({call}{undo and f', undo=self._twin.{undo}'})"
+        call = f"self.{runner or '_portal.call'}({call})"
     return "\n".join([signature, *docstring, f"        {'' if returns == 'None' else 'return '}{call}\n"])
 
 
@@ -106,9 +106,9 @@ def generate() -> dict[Path, str]:
         return find(bases[0], name) if bases else sys.exit(f"{class_name} has no method {name}")
 
     def rest_of_class(marker: re.Match[str]) -> str:
-        listed = re.findall(r"(\w+)(?:\(undo=(\w+)\))?", marker[2])
+        listed = re.findall(r"(\w+)(?:\((\w+)\))?", marker[2])
         in_thread = not marker[1].startswith("Async")
-        methods = [forwarding_method(*find(marker[1], name), undo, in_thread) for name, undo in listed]
+        methods = [forwarding_method(*find(marker[1], name), runner, in_thread) for name, runner in listed]
         return "\n".join([marker.string[marker.start() : marker.end(2)], *methods, "\n"])
 
     generated = {path: MARKER.sub(rest_of_class, source) for path, source in sources.items() if MARKER.search(source)}

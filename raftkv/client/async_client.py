@@ -42,7 +42,7 @@ from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.queues import AsyncQueue, QueueStats, stats_of
 from raftkv.client.coordination.schedule import Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
-from raftkv.client.coordination.stop import Stop
+from raftkv.client.coordination.tickets import Stop
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
@@ -55,6 +55,7 @@ from raftkv.client.keys.transactions import (
     Outcome,
     put_request,
     transaction_request,
+    with_holds,
 )
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import AsyncView
@@ -279,11 +280,12 @@ class AsyncClient(BaseClient):
         which a worker finishes a job, so that a full store can drain. `reserve=2` allows a little more, for small
         messages such as a worker's signs of life.
         """
+        when, is_void = with_holds(when)
         request, timed = transaction_request(when, then, otherwise)
         if reserve not in (0, 1, 2):
             raise WrongValue(f"reserve must be 0, 1 or 2, not {reserve!r}")
         request.reserve = int(reserve)
-        return Outcome(request, await self._run(self._store.transact_with_ttls(request, timed)))
+        return Outcome(request, await self._run(self._store.transact_with_ttls(request, timed, None, is_void)))
 
     async def update(self, key: str | bytes, change: Change) -> bytes | None:
         """Call `change` with the key's value, replace the value by the result, and return it. If another client writes

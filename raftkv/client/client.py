@@ -38,7 +38,7 @@ from raftkv.client.coordination.once import Once
 from raftkv.client.coordination.queues import AsyncQueue, Queue, QueueStats, stats_of
 from raftkv.client.coordination.schedule import Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore, shared_lock
-from raftkv.client.coordination.stop import Stop
+from raftkv.client.coordination.tickets import Stop
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
@@ -52,6 +52,7 @@ from raftkv.client.keys.transactions import (
     Outcome,
     put_request,
     transaction_request,
+    with_holds,
 )
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import View
@@ -296,11 +297,12 @@ class Client(BaseClient):
         which a worker finishes a job, so that a full store can drain. `reserve=2` allows a little more, for small
         messages such as a worker's signs of life.
         """
+        when, is_void = with_holds(when)
         request, timed = transaction_request(when, then, otherwise)
         if reserve not in (0, 1, 2):
             raise WrongValue(f"reserve must be 0, 1 or 2, not {reserve!r}")
         request.reserve = int(reserve)
-        return Outcome(request, self._run(self._store.transact_with_ttls(request, timed)))
+        return Outcome(request, self._run(self._store.transact_with_ttls(request, timed, None, is_void)))
 
     def update(self, key: str | bytes, change: Change) -> bytes | None:
         """Call `change` with the key's value, replace the value by the result, and return it. If another client writes

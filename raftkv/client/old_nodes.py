@@ -1,32 +1,27 @@
-"""Serves the client's calls on a cluster that has a member of raftkv 1.0.0, which lacks their operations.
+"""Serves the operations of times to live, locks and queues in a cluster whose state machine is below version 8.
 
-Each function builds one operation (protocol/operations.py) or one wait (server/waits.py) from requests of etcd's API,
-with the same keys and the same result. They are slower, and the workers of a queue race for its jobs. The first release
-that no longer works with such members deletes this module, its uses in base.py and in both `_send`, and
-`UnattendedCall` (pipeline/calls.py).
+A cluster records a version only when all members have reported it. So nodes of 1.1.0 and later refuse these operations
+while a founding member has never run. Each function builds one of them from requests of etcd's API, with the same keys
+and the same result. They are slower, and the workers of a queue race for its jobs.
 """
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from raftkv.client.coordination.tickets import read_tickets
-from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
+from raftkv.client.coordination.elections import read_first_ticket
+from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put, PutJob, Unchanged, transaction_request
-from raftkv.client.pipeline.calls import CALL, GET_MANY, TTL, Applied, PendingCall
-from raftkv.client.store import RemoteStore, StoreCall, Wakeup
-from raftkv.client.watches.change import next_change
-from raftkv.protocol.lock_keys import HOLDERS, QUEUE, Claim, bounds, decode_claim, key_of
-from raftkv.protocol.operations import OPERATIONS, OUTDATED, TRY_NOW, Code
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, is_delayed, is_failed_job, with_revision
-from raftkv.protocol.versions import QUEUES_VERSION
-from raftkv.wire import raft_pb2 as wire
+from raftkv.client.pipeline.calls import GET_MANY, TTL, Applied, PendingCall
+from raftkv.client.store import RemoteStore, StoreCall
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, bounds, decode_claim, key_of
+from raftkv.protocol.operations import Code, arguments_of
+from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, with_revision
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
@@ -41,27 +36,9 @@ class StoreOfAnyRelease(RemoteStore):
         try:
             return await super().finish(call)
         except NotApplied as error:
-            if not (replaces(call, error) or (_is_query(call) and self._lacks_method(error))):
+            if not replaces(call, error):
                 raise
         return await carry_out(self, call)
-
-    async def wait(self, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
-        try:
-            return await super().wait(request, wakeup, is_behind)
-        except NotApplied as error:
-            if not self._lacks_method(error):
-                raise
-        return await _wait(self, request, wakeup, is_behind)
-
-    def _lacks_method(self, error: Error) -> bool:
-        """A leader of 1.0.0 tells only root so. To other users it says that they have no permission."""
-        is_old = self._driver.state_version < QUEUES_VERSION
-        return error.code == "UNIMPLEMENTED" or (is_old and error.code == "PERMISSION_DENIED")
-
-
-def _is_query(call: PendingCall) -> bool:
-    method = call.key if call.code == CALL else b""
-    return method == b"Queues" or (method == b"Wait" and not wire.WaitRequest.FromString(call.value).token)
 
 
 def replaces(call: PendingCall, error: NotApplied) -> bool:
@@ -71,46 +48,12 @@ def replaces(call: PendingCall, error: NotApplied) -> bool:
 
 async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
     old = _OldCall(store, call)
-    if call.code == CALL:
-        return (await (old.count_jobs() if call.key == b"Queues" else old.ask())).SerializeToString()
-    numbers, old.tail = OPERATIONS[call.code].decode_numbers(call.expected) if call.code > 0 else ({}, b"")
+    fields = arguments_of(call)._asdict() if call.code > 0 else {}
+    numbers = {name: field for name, field in fields.items() if isinstance(field, int)}
+    old.tail = fields.get("id") or fields.get("suffix", b"")
     if wake := store.forget(numbers.get("waits", 0)):
         wake(0)  # no operation begins a wait here
     return await _OPERATIONS[call.code](old, **numbers)
-
-
-async def _wait(store: RemoteStore, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
-    """As `RemoteStore.wait`, with a watch."""
-    name, old = request.name, _OldCall(store, store.new_call(CALL, request.name))
-    start, end = bounds(name)
-    if not request.lease:
-        jobs, revision = await old.free_jobs()
-        if jobs:
-            return TRY_NOW
-    elif request.is_shared:
-        holders, ahead, revision = await old.tickets_before(request.lease)
-        own = await old.get(key_of(name + QUEUE, request.lease))
-        if own is None or _has_capacity(decode_claim(own.value), holders + ahead):
-            return TRY_NOW
-    else:
-        if (own := await old.get(key_of(name, request.lease))) is None:
-            return TRY_NOW
-        tickets, revision = await read_tickets(store, name, 2, last=own.create_revision)
-        if len(tickets) < 2 or tickets[0].key != own.key:
-            return own.create_revision if tickets and tickets[0].key == own.key else TRY_NOW
-        start, end = tickets[1].key, b""
-    is_behind.set()
-    store.outage.end()
-    with next_change(store, start, revision, end, only_deletions=bool(request.lease)) as change:
-        either: list[asyncio.Future[Any]] = [change.outcome, wakeup.outcome]
-        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
-        if change.outcome.done():
-            change.outcome.result()
-    return 0
-
-
-def _has_capacity(claim: Claim | None, others: Sequence[KeyValue]) -> bool:
-    return claim is not None and claim.has_capacity(len(others), (each.value for each in others))
 
 
 def _none_created(prefix: bytes, revision: int) -> rpc.Compare:
@@ -126,11 +69,11 @@ def _held(key: bytes, lease: int, revision: int) -> list[rpc.Compare]:
 
 
 class _OldCall:
-    """One call. The method for an operation takes that operation's numbers (`Row.numbers`) as arguments."""
+    """One call. The method for an operation takes that operation's numbers (signatures.py) as arguments."""
 
     def __init__(self, store: RemoteStore, call: PendingCall) -> None:
         self.store, self.key, self.value, self.deadline = store, call.key, call.value, call.deadline
-        self.tail = b""
+        self.tail, self.is_void = b"", call.is_void
 
     async def get(self, key: bytes) -> KeyValue | None:
         return next(iter((await self.store.range(rpc.RangeRequest(key=key), self.deadline)).kvs), None)
@@ -146,7 +89,7 @@ class _OldCall:
         for op in request.success:
             if keeps_value and op.request_put.key == keeps_value:
                 op.request_put.ignore_value = True
-        return await self.store.transact_with_ttls(request, timed, self.deadline)
+        return await self.store.transact_with_ttls(request, timed, self.deadline, self.is_void)
 
     async def _use(self, lease: int, ttl: int) -> None:
         if ttl:
@@ -198,7 +141,7 @@ class _OldCall:
     async def lock(self, lease: int, ttl: int, waits: int) -> Applied:
         key = key_of(self.key, lease)
         while not waits:
-            tickets, revision = await read_tickets(self.store, self.key, 1)
+            tickets, revision = await read_first_ticket(self.store, self.key)
             if tickets:
                 return Applied(False, 0)
             await self._use(lease, ttl)
@@ -231,7 +174,8 @@ class _OldCall:
             holders, ahead, revision = await self.tickets_before(lease)
             for own in (each for each in holders if each.key == holding):
                 return Applied(True, own.create_revision)
-            is_free = _has_capacity(claim, holders + ahead)
+            others = holders + ahead
+            is_free = claim is not None and claim.has_capacity(len(others), (each.value for each in others))
             if not (is_free or waits):
                 return Applied(False, 0)
             await self._use(lease, ttl)
@@ -245,30 +189,13 @@ class _OldCall:
 
     # ---- queues ------------------------------------------------------------------------------------------------------
 
-    async def free_jobs(self) -> tuple[list[KeyValue], int]:
-        """Return the oldest jobs that no worker holds, without values, and a revision not later than the reads."""
+    async def free_jobs(self) -> list[KeyValue]:
+        """Return the oldest jobs that no worker holds, without values."""
         taken = await self._under(self.key + TAKEN, keys_only=True)
         held = {self.key + JOBS + each.key.removeprefix(self.key + TAKEN) for each in taken.kvs}
         order = {"sort_target": rpc.RangeRequest.CREATE, "sort_order": rpc.RangeRequest.ASCEND}
         jobs = await self._under(self.key + JOBS, keys_only=True, limit=len(held) + _CANDIDATES, **order)
-        return [job for job in jobs.kvs if job.key not in held], taken.header.revision
-
-    async def ask(self) -> wire.WaitResponse:
-        """The cluster makes a lease longer by itself, and only `take_job` can tell whether there is a job."""
-        return wire.WaitResponse(revision=TRY_NOW)
-
-    async def count_jobs(self) -> wire.QueuesResponse:
-        """These nodes don't know the ages of jobs, and can't list the queues."""
-        if not (name := wire.QueuesRequest.FromString(self.value).name):
-            raise NotApplied(f"{OUTDATED}; {NOT_READ}", "FAILED_PRECONDITION")
-        jobs, taken = [(await self._under(name + part, keys_only=True)).kvs for part in (JOBS, TAKEN)]
-        versions = {job.key.removeprefix(name + JOBS): job.version for job in jobs}
-        ids = [(each.key.removeprefix(name + TAKEN), each.version) for each in taken]
-        held = [is_delayed(versions[id], version) for id, version in ids if id in versions]
-        queue = wire.QueuesResponse.Queue(name=name, waiting=len(jobs) - len(held), delayed=sum(held))
-        failed = (await self._under(name + FAILED, keys_only=True)).kvs
-        queue.running, queue.failed = held.count(False), sum(is_failed_job(name, job.key) for job in failed)
-        return wire.QueuesResponse(queues=[queue])
+        return [job for job in jobs.kvs if job.key not in held]
 
     async def put_job(self, delay: int) -> None:
         try:
@@ -281,7 +208,7 @@ class _OldCall:
             await self._write([], Put(self.key + JOBS + self.tail, self.value), *timer)
 
     async def take_job(self, lease: int, ttl: int, max_attempts: int) -> Applied:
-        while jobs := (await self.free_jobs())[0]:
+        while jobs := await self.free_jobs():
             for job in jobs:
                 id = job.key.removeprefix(self.key + JOBS)
                 when = [Unchanged(entry_of(job)), Absent(self.key + TAKEN + id)]

@@ -7,7 +7,6 @@ another cluster has taken most of their addresses, and that cluster was made fro
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
@@ -15,6 +14,7 @@ from typing import Final, TypeVar
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.search import OTHER_CLUSTER, Backoff
+from raftkv.client.tasks import sleep
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ class Outage:
             raise error
         self.begin(error)
         self.follow_restore()
-        await asyncio.sleep(backoff.next_seconds())
+        await sleep(backoff.next_seconds())
 
     def is_transient(self, error: Error) -> bool:
         is_transient = error.code in _TRANSIENT or (error._has_timed_out and error.code in _OF_LAST_ATTEMPT)

@@ -19,26 +19,25 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakMethod
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from raftkv.client.arguments import Seconds, checked_ttl
 from raftkv.client.cluster import Cluster
-from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
-from raftkv.client.failures import FailureKind, received_error
+from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.failures import received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
 from raftkv.client.keys.transactions import puts_in
 from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.tasks import CALLERS_THREAD, RUNNER, Signal
-from raftkv.client.waiting import call_soon
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_TTL_S, Operation
-from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, put_operation, request_operation
+from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_RENEWALS, RequestKind, put_operation, request_operation
+from raftkv.protocol.versions import QUEUES_VERSION
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
-_KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 _ATTEMPT_S: Final = 1.0
 """How long to wait for the response to a lease's renewal, besides the time of the network, before another attempt."""
 
@@ -55,21 +54,12 @@ class StoreCall(PendingCall):
     def error(self, code: str, text: str) -> Error:
         if self.in_doubt and self.meaning != NOT_READ:
             error = received_error(OutcomeUnknown, code, text, "it may have been done")
+        elif code == "FAILED_PRECONDITION" and self.is_void is not None and self.is_void():
+            error = received_error(NotHeld, code, text, self.meaning)
         else:
             error = received_error(WrongValue if code == "INVALID_ARGUMENT" else NotApplied, code, text, self.meaning)
         error._has_timed_out = time.monotonic() >= self.deadline
         return error
-
-
-class Wakeup:
-    """Ends a wait for a lock or a job."""
-
-    def __init__(self) -> None:
-        self.outcome: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-
-    def set(self, revision: int = 0) -> None:
-        if not self.outcome.done():
-            self.outcome.set_result(revision)
 
 
 class RemoteStore:
@@ -104,9 +94,8 @@ class RemoteStore:
         self.turns: dict[bytes, asyncio.Future[None]] = {}
         """Calls of `update` for the same key take turns (updates.py). Key -> a future that is done when the last of
         these calls has had its turn."""
-        self._granted_ttls: set[int] = set()
-        """TTLs that the cluster has granted without making them longer."""
-        self._min_ttl = 0
+        self.min_ttl = 0
+        """The shortest time to live of a lease that the client renews, so that it outlasts an election; 0: unknown."""
         self._tasks: set[asyncio.Task[object]] = set()
         self._tokens = itertools.count(1)
 
@@ -125,8 +114,7 @@ class RemoteStore:
     def _start_over(self) -> None:
         for forget in self.at_start_over:
             forget()
-        self._granted_ttls.clear()
-        self._min_ttl = 0
+        self.min_ttl = 0
         self._driver.start_over()
 
     async def wait_for_calls(self) -> None:
@@ -144,13 +132,17 @@ class RemoteStore:
         return (await self._write(put_operation(request))).revision
 
     async def transact_with_ttls(
-        self, request: rpc.TxnRequest, puts: Sequence[tuple[rpc.PutRequest, Seconds]], deadline: float | None = None
+        self,
+        request: rpc.TxnRequest,
+        puts: Sequence[tuple[rpc.PutRequest, Seconds]],
+        deadline: float | None = None,
+        is_void: Callable[[], bool] | None = None,
     ) -> rpc.TxnResponse:
         """Like `transact`. The `puts` of the request first get leases of so many seconds."""
         deadline = deadline or time.monotonic() + self.timeout
         leases = await self._attach_leases(puts, deadline)
         try:
-            response = await self.transact(request, deadline)
+            response = await self.transact(request, deadline, is_void)
         except NotApplied:
             await self._revoke_unused(leases, deadline)
             raise
@@ -193,10 +185,12 @@ class RemoteStore:
             with suppress(Error):  # if this fails, the lease expires by itself
                 await self.revoke(lease, deadline)
 
-    async def transact(self, request: rpc.TxnRequest, deadline: float | None = None) -> rpc.TxnResponse:
+    async def transact(
+        self, request: rpc.TxnRequest, deadline: float | None = None, is_void: Callable[[], bool] | None = None
+    ) -> rpc.TxnResponse:
         """Carry out a transaction at most once, even if it is sent again. The leader checks the request, since only it
         knows its limits."""
-        outcome = await self._write(request_operation(RequestKind.TXN, request), deadline)
+        outcome = await self._write(request_operation(RequestKind.TXN, request), deadline, is_void)
         response = rpc.TxnResponse.FromString(outcome.response)
         if not outcome.response:
             response.succeeded = outcome.is_done
@@ -210,22 +204,13 @@ class RemoteStore:
         return await self.grant_as(new_lease_id(), ttl)
 
     async def grant_as(self, lease: int, ttl: int) -> rpc.LeaseGrantResponse:
-        request = rpc.LeaseGrantRequest(ID=lease, TTL=ttl, process=this_process())
-        if ttl in self._granted_ttls:
-            # The method LeaseGrant would not change this TTL. So write the lease directly: a write can share a message
-            # with others.
-            await self._write(request_operation(RequestKind.LEASE_GRANT, request))
-            return rpc.LeaseGrantResponse(ID=lease, TTL=ttl)
-        try:
-            granted = rpc.LeaseGrantResponse.FromString(await self._call("LeaseGrant", request, NOT_DONE))
-        except NotApplied as refused:
-            if refused._kind is not FailureKind.LEASE_EXISTS:
-                raise
-            # An earlier attempt has granted it, and its response was lost: no other client uses this random id.
-            granted = rpc.LeaseGrantResponse(ID=lease, TTL=await self.keep_alive(lease))
-        if ttl == granted.TTL:
-            self._granted_ttls.add(ttl)
-        return granted
+        """A write in the session, unlike the method LeaseGrant, is applied once, and before a later revocation."""
+        self.min_ttl = self.min_ttl or (await self.ask(wire.WaitRequest())).min_lease_ttl
+        request = rpc.LeaseGrantRequest(ID=lease, TTL=max(ttl, self.min_ttl), process=this_process())
+        if ttl > MAX_TTL_S:
+            await self._call("LeaseGrant", request, NOT_DONE)  # the cluster refuses it
+        await self._write(request_operation(RequestKind.LEASE_GRANT, request))
+        return rpc.LeaseGrantResponse(ID=lease, TTL=request.TTL)
 
     async def revoke(self, lease: int, deadline: float | None = None) -> None:
         """End a lease, and delete its keys. Does nothing if there is no such lease."""
@@ -237,37 +222,49 @@ class RemoteStore:
 
     async def keep_alive(self, lease: int) -> int:
         """Renew a lease. Returns its TTL in seconds, or 0 if there is no such lease."""
-        request, deadline = rpc.LeaseKeepAliveRequest(ID=lease), time.monotonic() + self.timeout
-        data: bytes | None
+        return (await self.renew_leases([lease]))[0]
+
+    @property
+    def max_renewals(self) -> int:
+        """How many leases one request may renew. A leader of 1.1.0 lacks RenewLeases."""
+        return MAX_RENEWALS if self._driver.state_version > QUEUES_VERSION else 1
+
+    async def renew_leases(self, ids: list[int]) -> Sequence[int]:
+        """Returns the `ttls` of a `RenewLeasesResponse`."""
+        deadline, is_single = time.monotonic() + self.timeout, len(ids) == 1
+        method = "LeaseKeepAlive" if is_single else "RenewLeases"
+        request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else wire.RenewLeasesRequest(ids=ids)
         while True:
             seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
             try:
-                data = await self._call("LeaseKeepAlive", request, NOT_DONE, time.monotonic() + seconds)
+                return _renewal_of(await self._call(method, request, NOT_DONE, time.monotonic() + seconds), ids).ttls
             except Error as error:
                 if error.code != "DEADLINE_EXCEEDED" or time.monotonic() >= deadline:
                     raise
-                # Large responses may block the shared connection for longer than the lease lasts.
-                data = await self._keep_alive_on_new_connection(request, deadline)
-            if data is not None:
-                return rpc.LeaseKeepAliveResponse.FromString(data).TTL
+            # Large messages may block the shared connection for longer than the lease lasts. A restored copy of the
+            # cluster may respond on a new one: it may have the lease, but not its keys.
+            data = await self._call_on_new_connection(method, request, deadline)
+            if data and self.cluster.search.is_own_cluster((renewal := _renewal_of(data, ids)).cluster_id):
+                return renewal.ttls
 
-    async def _keep_alive_on_new_connection(self, request: Message, deadline: float) -> bytes | None:
-        """Return the response, or None if the call fails, or the leader is silent. None also if a restored copy of
-        the cluster has taken the leader's address: it may have the lease, but not its keys."""
+    async def _call_on_new_connection(self, method: str, request: Message, deadline: float) -> bytes | None:
+        """Return the response, or None if the call fails, or the leader is silent."""
+
+        def receive(data: bytes) -> None:
+            with suppress(DecodeError):
+                if (reply := wire.ClientReply.FromString(data)).id:
+                    response.set(next((result.response for result in reply.results), None))
+
         if (leader := self.cluster.search.leader) is None:
             return None
-        loop, responses = asyncio.get_running_loop(), asyncio.Queue[bytes | None]()
-        respond = partial(call_soon, loop, responses.put_nowait)
-        timer = loop.call_later(min(deadline - time.monotonic(), 2 * leader.status_timeout_s), respond, None)
-        data = request.SerializeToString()
-        call = self.cluster.access.call(leader.address, _KEEP_ALIVE, data, lambda *_: respond(None), respond)
+        response = Signal()
+        data = wire.ClientRequest(id=1, call=method, message=request.SerializeToString()).SerializeToString()
+        call = self.cluster.access.call(leader.address, "ServeClientStream", data, lambda *_: response.set(), receive)
         try:
-            response = await responses.get()
+            await response.wait(min(deadline - time.monotonic(), 2 * leader.status_timeout_s))
         finally:
-            timer.cancel()
             call.cancel()
-        header = rpc.LeaseKeepAliveResponse.FromString(response or b"").header
-        return response if self.cluster.search.is_own_cluster(header.cluster_id) else None
+        return response.value or None
 
     async def time_to_live(self, lease: int, deadline: float | None = None) -> int | None:
         """Return the remaining seconds of a lease, or None if there is no such lease."""
@@ -280,12 +277,6 @@ class RemoteStore:
         data = await self._call("LeaseLeases", rpc.LeaseLeasesRequest(), NOT_READ)
         return [lease.ID for lease in rpc.LeaseLeasesResponse.FromString(data).leases]
 
-    async def min_ttl(self) -> int:
-        """The shortest time to live of a lease that the client renews. A shorter one would not outlast an election."""
-        if not self._min_ttl:
-            self._min_ttl = (await self.ask(wire.WaitRequest())).min_lease_ttl
-        return self._min_ttl
-
     async def queues(self, name: bytes = b"") -> Sequence[wire.QueuesResponse.Queue]:
         """Count the jobs of a queue, or of all that the user may read."""
         data = await self._call("Queues", wire.QueuesRequest(name=name), NOT_READ)
@@ -295,33 +286,23 @@ class RemoteStore:
         """Ask whether a job or a lock is free. With a token, this begins a wait."""
         return wire.WaitResponse.FromString(await self._call("Wait", request, NOT_DONE))
 
-    def expect(self, wakeup: Wakeup) -> int:
-        """Return the token for a wait. Its `Wakeup` sets `wakeup`, and so does the end of the stream."""
-        self._driver.waits[token := next(self._tokens)] = partial(call_soon, wakeup.outcome.get_loop(), wakeup.set)
-        return token
+    def expect(self, wake: Callable[[], None]) -> tuple[int, list[int]]:
+        """Return the token for a wait, and a list that gets the revision of its `Wakeup` before `wake` is called; 0 if
+        the stream ends."""
 
-    def forget(self, token: int) -> Callable[[int], None] | None:
+        def receive(revision: int) -> None:
+            wakeups.append(revision)
+            wake()
+
+        wakeups: list[int] = []
+        self._driver.waits[token := next(self._tokens)] = receive
+        return token, wakeups
+
+    def forget(self, token: int, tells_leader: bool = False) -> Callable[[int], None] | None:
         """Expect no `Wakeup` with this token any more. Returns the function that would have got it."""
+        if tells_leader:
+            self._driver.end_wait(token)
         return self._driver.waits.pop(token, None)
-
-    async def wait(self, request: wire.WaitRequest, wakeup: Wakeup, is_behind: asyncio.Event) -> int:
-        """Wait at the leader, and return the revision of the `Wakeup`. `is_behind` is set if that takes a wait. 0 means
-        that the caller has to ask again."""
-        request.token, is_open = self.expect(wakeup), True
-        try:
-            if not (revision := (await self.ask(request)).revision):
-                is_behind.set()
-                self.outage.end()
-                revision = await wakeup.outcome
-            is_open = not revision  # a stream may have ended before the call was sent on the next one
-            return revision
-        except NotApplied:
-            is_open = False
-            raise
-        finally:
-            self.forget(request.token)
-            if is_open:
-                self._driver.end_wait(request.token)
 
     # ---- calls in the client's session -------------------------------------------------------------------------------
 
@@ -344,10 +325,13 @@ class RemoteStore:
         data: bytes = await self.finish(call)
         return data
 
-    async def _write(self, operation: Operation, deadline: float | None = None) -> RequestOutcome:
+    async def _write(
+        self, operation: Operation, deadline: float | None = None, is_void: Callable[[], bool] | None = None
+    ) -> RequestOutcome:
         """Apply a request of etcd's API in the client's session."""
-        deadline = deadline or time.monotonic() + self.timeout
-        outcome: RequestOutcome = await self.finish(StoreCall(operation, deadline, NOT_DONE))
+        call = StoreCall(operation, deadline or time.monotonic() + self.timeout, NOT_DONE)
+        call.is_void = is_void
+        outcome: RequestOutcome = await self.finish(call)
         return outcome
 
     async def wait_for(self, call: StoreCall, seconds: float | None) -> bool:
@@ -387,6 +371,13 @@ class RemoteStore:
             return await self._driver.run_async(call)
         finally:
             self.calls.discard(future)
+
+
+def _renewal_of(data: bytes, ids: list[int]) -> wire.RenewLeasesResponse:
+    if len(ids) > 1:
+        return wire.RenewLeasesResponse.FromString(data)
+    response = rpc.LeaseKeepAliveResponse.FromString(data)
+    return wire.RenewLeasesResponse(ttls=[response.TTL], cluster_id=response.header.cluster_id)
 
 
 def this_process() -> bytes:

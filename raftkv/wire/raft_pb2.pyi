@@ -300,10 +300,12 @@ class RenewLeasesRequest(_message.Message):
     def __init__(self, ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RenewLeasesResponse(_message.Message):
-    __slots__ = ("ttls",)
+    __slots__ = ("ttls", "cluster_id")
     TTLS_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ttls: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, ttls: _Optional[_Iterable[int]] = ...) -> None: ...
+    cluster_id: int
+    def __init__(self, ttls: _Optional[_Iterable[int]] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class QueuesRequest(_message.Message):
     __slots__ = ("name",)

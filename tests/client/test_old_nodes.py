@@ -1,21 +1,21 @@
-"""The client serves its calls on nodes of 1.0.0, which lack their operations. Tests of other files run on them here."""
+"""The client serves its calls on nodes of 1.1.0 whose third founder has never run. Other files' tests run here."""
 
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
 
-from raftkv import AsyncClient, NotApplied, QueueStats
+from raftkv import NotApplied, QueueStats
 from raftkv.cli.client import main
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
-from raftkv.wire.raft_pb2 import WaitResponse
 from tests.client.coordination import test_elections, test_queues, test_semaphores
 from tests.client.keys import test_everyday
 from tests.client.real_nodes import addresses, client  # noqa: F401
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import BEFORE_QUEUES, program_of
+from tests.support.releases import LAST_RELEASE, program_of
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
 
@@ -28,7 +28,6 @@ _NEED_NEW_NODES = (
     "leaves_no_waiter",
     # These use what old nodes cannot serve.
     "without_using_an_attempt",
-    "stats_count_each_state",
     "do_not_wait_take_a_ttl",
     "sees_no_other_queue",
     # This starts a node of its own.
@@ -43,8 +42,8 @@ for _module in (test_elections, test_queues, test_semaphores, test_everyday):
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), 3, is_forked=True) as nodes:
-        nodes.program = [str(program_of(BEFORE_QUEUES, tmp_path_factory.mktemp("released")))]
-        nodes.start()
+        nodes.program = [str(program_of(LAST_RELEASE, tmp_path_factory.mktemp("released")))]
+        nodes.start(nodes.nodes[:2])
         yield nodes
 
 
@@ -62,23 +61,21 @@ def test_jobs_are_counted_and_put_once(client, name):  # noqa: F811
     queue = client.queue(name)
     assert [queue.put(value, id="once") for value in (1, 2)] == ["once", "once"]
     queue.put(3), queue.put(4, delay=600)
-    assert (queue.take(0).value, queue.stats()) == (1, QueueStats(waiting=1, running=1, delayed=1))
+    assert queue.take(0).value == 1
+    assert replace(queue.stats(), oldest_age=0) == QueueStats(waiting=1, running=1, delayed=1)
 
 
-def test_calls_that_these_nodes_cannot_serve_say_so(client, key):  # noqa: F811
-    for call in (client.queues, client.set_async(key, "", ttl=60).result):
-        with pytest.raises(NotApplied, match="upgrade it"):
-            call()
+def test_call_that_these_nodes_cannot_serve_says_so(client, key):  # noqa: F811
+    with pytest.raises(NotApplied, match="upgrade it"):
+        client.set_async(key, "", ttl=60).result()
 
 
 def test_prompt_counts_and_retries_the_jobs_of_a_named_queue(nodes, client, name):  # noqa: F811
     queue = client.queue(name, max_attempts=1)
     queue.put(1)
     queue.take().release()
-    done = run_main(main, *nodes.addresses, "-c", "QUEUES", f"RETRY {name} --all", f"QUEUES {name}")
-    refusal, *lines = done.out.decode().splitlines()
-    assert refusal.endswith("upgrade them, or use QUEUES name; nothing was read")
-    assert lines == ["1", f"{name} waiting 1 running 0 delayed 0 failed 0"]
+    done = run_main(main, *nodes.addresses, "-c", f"RETRY {name} --all", f"QUEUES {name}")
+    assert done.out.decode().startswith(f"1\n{name} waiting 1 running 0 delayed 0 failed 0")
 
 
 def test_counter_that_expires_after_the_read_is_never_without_ttl(client, key, monkeypatch):  # noqa: F811
@@ -130,13 +127,3 @@ def test_idle_client_uses_the_new_operations_once_all_members_have_them(tmp_path
             wait_until(lambda: cluster.leader().status().state_version, "the version is recorded", 60)
             idle.set_async("after", "", ttl=600).result()
             assert idle.ttl("after")
-
-
-async def test_shortest_lease_is_asked_for_again_after_an_upgrade(addresses, monkeypatch):  # noqa: F811
-    async def respond_as_new_node(*_):
-        return WaitResponse(min_lease_ttl=5).SerializeToString()
-
-    async with AsyncClient(addresses, 30) as upgraded:
-        assert await upgraded._store.min_ttl() == 0
-        monkeypatch.setattr(upgraded._store, "finish", respond_as_new_node)
-        assert await upgraded._store.min_ttl() == 5

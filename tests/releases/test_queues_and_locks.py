@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from raftkv import QueueStats
-from raftkv.protocol.operations import OPERATIONS, Code
+from raftkv.protocol.versions import STATE_VERSION
 from tests.storage.test_released_data import SAMPLES, unpack
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
-from tests.support.releases import program_of
+from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -40,8 +40,9 @@ def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
 
 
 def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(tmp_path):
-    released = program_of(RELEASE, tmp_path / "released")
-    sources = {"old-1": released.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
+    released = program_of(LAST_RELEASE, tmp_path / "released")
+    older = program_of(RELEASE, tmp_path / "older")
+    sources = {"old-1": older.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, ExitStack() as stack:
         now, cluster.program = cluster.program, [str(released)]
         cluster.start()
@@ -62,8 +63,7 @@ def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(tmp_
             assert node.stop().status == 0
             node.start()
             wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 60)
-        version = OPERATIONS[Code.TAKE_JOB].version
-        wait_until(lambda: cluster.leader().status(60).state_version >= version, "the version is raised", 60)
+        wait_until(lambda: cluster.leader().status(60).state_version >= STATE_VERSION, "the version is raised", 60)
         let_all_work()
         client.set("stop", "now")
         assert [worker.wait(60) for worker in workers.values()] == [0] * len(workers), _errors(cluster)

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-from typing import Any, Final, cast
+from typing import Final
 
 from raftkv.cli.commands.keys import scan_keys
 from raftkv.cli.responses import QueueRow
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
-from raftkv.client.coordination.queues import AsyncQueue, QueueStats
-from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
+from raftkv.client.coordination.queues import QueueStats, together
+from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.keys.entries import Entry
 from raftkv.protocol.lock_keys import bounds
-from raftkv.protocol.operations import OUTDATED
 from raftkv.protocol.queue_keys import FAILED, is_failed_job
 
 FAILED_SHOWN: Final = 100
@@ -21,13 +19,7 @@ _RETRIED_AT_ONCE: Final = 200
 
 
 def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
-    try:
-        found = client.queues() if name is None else {name: client.queue(name).stats()}
-    except NotApplied as error:
-        if OUTDATED not in str(error):
-            raise
-        reason = "queues can't be listed until all members run this release: upgrade them, or use QUEUES name"
-        raise NotApplied(f"{reason}; {NOT_READ}", error.code) from None
+    found = client.queues() if name is None else {name: client.queue(name).stats()}
     return [_row(name, stats) for name, stats in found.items()]
 
 
@@ -56,7 +48,7 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
     ids = _failed_ids(client, name) if all else [*given]
     count = 0
     for first in range(0, len(ids), _RETRIED_AT_ONCE):
-        outcomes = client._portal.run(_retry_together(queue, ids[first : first + _RETRIED_AT_ONCE]))
+        outcomes = client._portal.call(together(client._store, queue.retry, ids[first : first + _RETRIED_AT_ONCE]))
         count += outcomes.count(True)
         for error in outcomes:
             if isinstance(error, Error) and (count or any(isinstance(each, OutcomeUnknown) for each in outcomes)):
@@ -65,11 +57,6 @@ def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
             if isinstance(error, BaseException):
                 raise error
     return count
-
-
-async def _retry_together(queue: AsyncQueue[Any], ids: list[bytes]) -> list[bool | BaseException]:
-    """The ids stay bytes, since they need not be UTF-8."""
-    return await asyncio.gather(*[queue.retry(cast(str, id)) for id in ids], return_exceptions=True)
 
 
 def _failed_ids(client: Client, name: bytes) -> list[bytes]:

@@ -1,7 +1,7 @@
 """Elections among programs, not Raft's: one of several programs leads, and all can see which one.
 
 They are compatible with the elections of etcd's Go package `concurrency` and of `etcdctl elect`. The candidates wait in
-a queue (wait_queue.py): each creates a key that holds its value, and the candidate with the oldest key leads.
+a queue, as for a lock: each creates a key that holds its value, and the candidate with the oldest key leads.
 """
 
 from __future__ import annotations
@@ -10,14 +10,28 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
-from raftkv.client.coordination.holding import AsyncHolding, Holding, caller
+from raftkv.client.coordination.holding import AsyncHolding, Holding
 from raftkv.client.coordination.leases import LeaseRenewer, OnLost
-from raftkv.client.coordination.tickets import read_tickets
-from raftkv.client.coordination.wait_queue import Ticket
+from raftkv.client.coordination.locks import LockTicket
+from raftkv.client.coordination.tickets import Ticket
 from raftkv.client.errors import NotApplied, NotHeld
+from raftkv.client.store import RemoteStore
 from raftkv.client.watches.change import next_change
-from raftkv.protocol.lock_keys import bounds
+from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.etcd.kv_pb2 import KeyValue
+
+
+async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyValue], int]:
+    """Return a list with the oldest ticket of a name, if there is one, and the revision of the read."""
+    start, end = bounds(name)
+    request = rpc.RangeRequest(key=start, range_end=end, sort_target="CREATE", sort_order="ASCEND", limit=1)
+    while True:
+        found = await store.range(request)
+        tickets = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)]
+        if tickets or not found.more:
+            return tickets[:1], found.header.revision
+        request.limit *= 16  # the program has keys of its own under this name
 
 
 class AsyncElection(AsyncHolding):
@@ -30,38 +44,32 @@ class AsyncElection(AsyncHolding):
     At the end of the block, the program resigns.
     """
 
+    _ignored = (NotApplied,)  # it does not lead, or the client is closed
+
     def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None) -> None:
-        super().__init__(renewer, name, lambda value: Ticket(renewer, name, renewer.reuse(ttl), value), on_lost)
-        self._store = renewer.store
-        self._led_before = False
-        """The last `campaign` has only changed the value."""
+        super().__init__(renewer, name, on_lost)
+        self._store, self._ttl = renewer.store, ttl
+
+    def _new_ticket(self, value: bytes) -> Ticket:
+        return LockTicket(self._renewer, self._name, self._ttl, value)
 
     async def __aenter__(self) -> AsyncElection:
         return self
-
-    async def __aexit__(self, *_: object) -> None:
-        with suppress(NotApplied):  # it does not lead, or the client is closed
-            await self.resign()
 
     async def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
         """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
         if that is None or -1. Returns whether it leads. If it leads already, this only changes its value. Raises
         NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned."""
-        self._led_before = self.is_leader
-        if self._led_before and checked_wait(timeout) != -1:
+        if self.is_leader and checked_wait(timeout) != -1:
             await self.proclaim(value)
             return True
-        if self._led_before:
+        if self.is_leader:
             with suppress(NotHeld):
                 await self._store.outage.outlast(lambda: self.proclaim(value))
             if self.is_leader:
                 return True
-            self._led_before = False
-        self.check_resigned(caller())
-        return await self.take(caller(), True, timeout, as_bytes("value", value))
-
-    async def undo(self, is_held: bool) -> None:
-        await super().undo(is_held and not self._led_before)
+        self.check_resigned(self._caller())
+        return await self.take(self._caller(), True, timeout, as_bytes("value", value))
 
     async def proclaim(self, value: str | bytes) -> None:
         """Change the leader's value. Raises NotHeld if this program does not lead."""
@@ -76,7 +84,7 @@ class AsyncElection(AsyncHolding):
 
     async def leader(self) -> bytes | None:
         """Return the leader's value, or None if no program leads."""
-        tickets, _ = await read_tickets(self._store, self._name, 1)
+        tickets, _ = await read_first_ticket(self._store, self._name)
         return tickets[0].value if tickets else None
 
     async def observe(self) -> AsyncIterator[bytes | None]:
@@ -84,14 +92,13 @@ class AsyncElection(AsyncHolding):
         leader. Changes between two steps of the iteration are combined into one."""
         last_yielded: int | None = None
         while True:
-            tickets, revision = await self._store.outage.outlast(lambda: read_tickets(self._store, self._name, 1))
+            tickets, revision = await self._store.outage.outlast(lambda: read_first_ticket(self._store, self._name))
             proclaimed = tickets[0].mod_revision if tickets else 0
             if proclaimed != last_yielded:
                 last_yielded = proclaimed
                 yield tickets[0].value if tickets else None
             start, end = (tickets[0].key, b"") if tickets else bounds(self._name)
-            with next_change(self._store, start, revision, end) as change:
-                await change.outcome
+            await next_change(self._store, start, revision, end)
 
     @property
     def is_leader(self) -> bool:
@@ -112,30 +119,26 @@ class Election(Holding[AsyncElection]):
     def __enter__(self) -> Election:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        with suppress(NotApplied):  # it does not lead, or the client is closed
-            self.resign()
-
     # Generated from AsyncElection by scripts/generate_blocking.py, up to the end of the class:
-    # campaign(undo=undo), proclaim, resign, leader, observe, is_leader
+    # campaign(_acquiring), proclaim, resign, leader, observe, is_leader
 
     def campaign(self, value: str | bytes = b"", timeout: Seconds | None = -1) -> bool:
         """Stand for election with this value, and wait until this program leads: at most `timeout` seconds, or for ever
         if that is None or -1. Returns whether it leads. If it leads already, this only changes its value. Raises
         NotHeld if another thread or task used this object to lead, and has lost its lease, but has not resigned."""
-        return self._portal.run(self._twin.campaign(value, timeout), undo=self._twin.undo)
+        return self._acquiring(self._twin.campaign(value, timeout))
 
     def proclaim(self, value: str | bytes) -> None:
         """Change the leader's value. Raises NotHeld if this program does not lead."""
-        self._portal.run(self._twin.proclaim(value))
+        self._portal.call(self._twin.proclaim(value))
 
     def resign(self) -> None:
         """Let the next candidate lead. Raises NotHeld if this program no longer leads."""
-        self._portal.run(self._twin.resign())
+        self._portal.call(self._twin.resign())
 
     def leader(self) -> bytes | None:
         """Return the leader's value, or None if no program leads."""
-        return self._portal.run(self._twin.leader())
+        return self._portal.call(self._twin.leader())
 
     def observe(self) -> Iterator[bytes | None]:
         """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no

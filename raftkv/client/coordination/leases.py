@@ -5,29 +5,35 @@ for at least `ttl` seconds after the cluster has received the last renewal. The 
 when it sent the renewal, less a margin, on a clock that also runs while the machine is suspended. So the program learns
 that the lease of a lock is lost before another client can get the lock. Timers are late if the process was stopped or
 its event loop was blocked. So `is_alive` and `lost.is_set()` read the clock themselves.
+
+Any thread may be interrupted at any line, so nothing here has a lock. Instead each piece of state has one owner:
+
+* The *holder*, a thread or task of the program, begins a `KeptLease`, and retires it. No other holder gets this object.
+* The *background* (`RemoteStore.spawn`) times the renewals, and only it extends a lease.
+* Leases pass between them through dicts. Removing an item is atomic, and the thread that succeeds owns the next step.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import threading
-import time
-from collections.abc import Callable, Coroutine
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Final, Literal, cast
+from heapq import heappop, heappush
+from typing import Any, Final, Literal, NamedTuple, cast
 
 from raftkv.client.clock import now
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
 from raftkv.client.failures import REFUSALS
 from raftkv.client.outage import STALL
-from raftkv.client.pipeline.calls import Applied
 from raftkv.client.portal import Blocking, Portal
-from raftkv.client.store import RemoteStore, StoreCall, new_lease_id, this_process
-from raftkv.protocol.operations import Code, encode_numbers
+from raftkv.client.store import RemoteStore, new_lease_id
+from raftkv.client.tasks import Signal, sleep
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.portable import start_thread
-from raftkv.wire.etcd import rpc_pb2 as rpc
 
 TTL_S: Final = 10
 """The default time to live of a lease."""
@@ -38,20 +44,14 @@ _NOTICE_S: Final = 0.1
 """How long before the end of a lease the program learns that it is lost, so that it has time to react."""
 _RENEWALS: Final = 3
 """How often a lease is renewed within its TTL."""
-_TOGETHER_S: Final = 0.2
-"""Renewals that are due within this time are sent together."""
-_MAX_RENEWALS: Final = 16
-"""The most renewals in flight. If thousands were sent at once, the last ones would time out."""
-_CHECK_INTERVAL_S: Final = 0.5
-"""The longest interval between checks for expired leases. Timers stop while the machine is suspended: when it resumes,
-an expired lease is reported after at most this time."""
-_IDLE_S: Final = 5.0
-"""How long an unused lease is kept for the next lock."""
-_MAX_IDLE: Final = 256
-"""The most unused leases that are kept."""
+_MAX_SENDERS: Final = 16
+"""The most requests with renewals in flight."""
+_TICK_S: Final = 0.1
+"""How often the background looks for new leases, since waking it for each would double the cost of a lock."""
+_SPARE_S: Final = 5.0
+"""The longest time for which a lease without keys is kept for the next lock or job."""
 _AGAIN_S: Final = 0.2
 """The pause after a renewal or a revocation that has failed."""
-_LATER_S: Final = 0.05
 _CLOSE_S: Final = 1.0
 """How long a client that is closed waits for its leases to be revoked."""
 _LOG: Final = logging.getLogger(__name__)
@@ -63,18 +63,19 @@ INHERITED: Final = (
 
 OnLost = Callable[[], object]
 """A function that is called when a lease is lost. With AsyncClient, it may be a coroutine function."""
-Work = Callable[[], Coroutine[Any, Any, object]]
+Undo = Callable[[], Awaitable[object]]
+"""A write that precedes the revocation of a lease."""
 
 
 class AsyncLoss(asyncio.Event):
     """An event that is set when a lease is lost."""
 
-    def __init__(self, has_run_out: Callable[[], bool]) -> None:
+    def __init__(self, is_lost: Callable[[], bool]) -> None:
         super().__init__()
-        self._has_run_out = has_run_out
+        self._is_lost = is_lost
 
     def is_set(self) -> bool:
-        return super().is_set() or self._has_run_out()
+        return super().is_set() or self._is_lost()
 
     async def wait(self) -> Literal[True]:
         return self.is_set() or await super().wait()
@@ -83,26 +84,351 @@ class AsyncLoss(asyncio.Event):
 class Loss(threading.Event):
     """Like AsyncLoss, for threads."""
 
-    def __init__(self, has_run_out: Callable[[], bool]) -> None:
+    def __init__(self, is_lost: Callable[[], bool]) -> None:
         super().__init__()
-        self._has_run_out = has_run_out
+        self._is_lost = is_lost
 
     def is_set(self) -> bool:
-        return super().is_set() or self._has_run_out()
+        return super().is_set() or self._is_lost()
 
     def wait(self, timeout: float | None = None) -> bool:
         return self.is_set() or super().wait(timeout) or self.is_set()
 
 
-def _in_thread(on_lost: OnLost) -> None:
-    """Call `on_lost` in a thread of its own, since it may block and the client's event loop must not."""
-    try:
-        start_thread("on_lost", on_lost)
-    except RuntimeError:  # the system cannot start another thread
-        on_lost()
+class KeptLease:
+    """One holder's use of a lease."""
+
+    _id = 0
+    _sent = 0.0
+    """When the grant, or the last successful renewal, was sent."""
+    renew_at = 0.0
+    trusts_clock = True
+    """If not, the lease counts as alive until the cluster says that it has ended."""
+    _is_lost = False
+
+    def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
+        self._renewer, self._ttl, self._report_loss = renewer, ttl, report_loss
+        self._epoch = renewer.epoch
+        self._retirements: list[bool] = []
+        """Whether the lease had keys, for each call of `retire`. The first call decides."""
+
+    @property
+    def id(self) -> int:
+        """The lease's id in the cluster; 0 until it is granted."""
+        return self._id
+
+    @property
+    def ttl(self) -> int:
+        """The time to live in seconds. The cluster may grant more than the program has asked for."""
+        return self._ttl
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds the lease is certain to last, even without another renewal."""
+        return max(0.0, self._until() - now()) if self.is_alive else 0.0
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the lease is certain to exist in the cluster."""
+        return not self.has_run_out() and self in self._renewer.kept
+
+    def has_run_out(self) -> bool:
+        """Whether the lease is lost. Once any thread has seen that, no late renewal changes it."""
+        if self.trusts_clock and self._sent and not self._retirements and now() >= self._until():
+            self._is_lost = True
+        return self._is_lost
+
+    def _until(self) -> float:
+        return self._sent + self._ttl * (1 - _DRIFT) - _NOTICE_S
+
+    # ---- for the holder ----------------------------------------------------------------------------------------------
+
+    def reserve(self, id: int) -> None:
+        """A write may grant the lease with this id, so it has to be revoked if the holder gives up; 0: it has not."""
+        self._id = id
+
+    def begin(self, id: int, ttl: int, sent: float) -> None:
+        """Keep a lease alive whose time to live counts from `sent`."""
+        self._id, self._ttl, self._sent, self.renew_at = id, ttl, sent, sent + ttl / _RENEWALS
+        self._renewer.keep(self)
+
+    async def begin_granted(self, ttl: int, sent: float) -> None:
+        if now() - sent > ttl / _RENEWALS:  # the response was so late that little time may be left
+            sent = now()
+            if not await self._renewer.store.keep_alive(self._id):
+                raise NotApplied("the lease had ended before its grant was known", "UNAVAILABLE")
+        self.begin(self._id, ttl, sent)
+
+    def retire(self, has_keys: bool = True, undo: Undo | None = None) -> None:
+        """Stop the renewals. Revoke the lease in the background, or keep one without keys for the next holder. This
+        never waits, and may be repeated after an interrupt."""
+        if not self._id or self._renewer.is_inherited(self._epoch):
+            return
+        if self.has_run_out():
+            self.lose()
+        self._retirements.append(has_keys or self._is_lost)
+        was_kept = self.end()
+        if self._retirements[0]:
+            self._renewer.revoke(self._id, undo)
+        elif was_kept:
+            self._renewer.keep_spare(self._id, self._ttl, self._sent)
+
+    # ---- for the background ------------------------------------------------------------------------------------------
+
+    def extend(self, ttl: int, sent: float) -> None:
+        """Process a renewal that was sent at `sent`. The `ttl` is as in `RenewLeasesResponse`."""
+        if not ttl:
+            self.lose()
+        elif ttl > 0 and self.is_alive:
+            self._sent = max(self._sent, sent)
+
+    def next_event(self) -> float:
+        return min(self._until(), self.renew_at) if self.trusts_clock else self.renew_at
+
+    # ---- for both ----------------------------------------------------------------------------------------------------
+
+    def end(self) -> bool:
+        """Stop the renewals. Only the first call returns True."""
+        self._renewer.new.pop(self, None)
+        return self._renewer.kept.pop(self, False)
+
+    def lose(self) -> None:
+        """Report that the cluster has ended the lease, or may end it from now on, unless it has ended here before."""
+        if self in self._renewer.kept:
+            self._is_lost = True
+            if self.end():
+                self._renewer.warn_if_stalled(self._ttl)
+                self._report_loss()
 
 
-class AsyncLease:
+class _Spare(NamedTuple):
+    """A lease without keys. It is not renewed, so an interrupt that makes the client forget it does no harm."""
+
+    sent: float
+    usable_until: float
+
+
+class LeaseRenewer:
+    """Renews and revokes all leases of a client, and reports those that are lost."""
+
+    def __init__(self, store: RemoteStore, for_threads: bool = False) -> None:
+        self.store = store
+        self.for_threads = for_threads
+        """Whether the leases are those of a `Client`, and not of an `AsyncClient`."""
+        self.new_loss = Loss if for_threads else AsyncLoss
+        self.epoch = 0
+        """Grows with each `reset`. Leases of earlier epochs are those of a parent process."""
+        self.reset()
+        store.at_start_over.append(self._lose_all)
+
+    def reset(self) -> None:
+        """Begin without leases. Dicts stand in for sets, whose order would keep the simulator from repeating a run."""
+        self.epoch += 1
+        self._is_closed = False
+        # Any thread adds and removes items.
+        self.kept: dict[KeptLease, bool] = {}
+        self.new: dict[KeptLease, None] = {}
+        """The kept leases that are not in `_timers` yet."""
+        self.later: dict[Callable[[], Coroutine[Any, Any, None]], float] = {}
+        """Work that the background begins a tick after this time, unless it is removed before."""
+        self.sleepers: dict[Signal, None] = {}
+        """`close` sets these."""
+        self.lines: dict[object, Any] = {}
+        """The `Line` of each lock or queue for which the client waits (tickets.py)."""
+        self._spares: defaultdict[int, dict[int, _Spare]] = defaultdict(dict)
+        """By time to live, and by id."""
+        self._revocations: dict[int, Signal] = {}
+        self._ran_at = self._warned_of = 0.0
+        """The time of the last tick, and of that before the last stall. They only serve a warning."""
+        # Only the background changes these.
+        self._timers: list[tuple[float, int, int, KeptLease]] = []
+        """A heap of the time of each lease's next event, a number that breaks ties, and the lease's id."""
+        self._numbers = itertools.count()
+        self._due: dict[KeptLease, None] = {}
+        self._senders = 0
+        self._is_running = False
+
+    # ---- for holders -------------------------------------------------------------------------------------------------
+
+    def is_inherited(self, epoch: int) -> bool:
+        """Whether this epoch is that of a parent process. Afterwards the renewer is ready for use in this process."""
+        self.store.renew()
+        return epoch != self.epoch
+
+    def check_open(self) -> None:
+        if self._is_closed:
+            raise NotApplied(f"the client is closed; {NOT_DONE}", "CANCELLED")
+
+    def keep(self, lease: KeptLease) -> None:
+        self.kept[lease], self.new[lease] = True, None
+        self.check_open()  # only now, so that either `close` or the holder retires the lease
+        self._start()
+
+    def keep_spare(self, id: int, ttl: int, sent: float) -> None:
+        self._spares[ttl][id] = _Spare(sent, min(sent + ttl / _RENEWALS, now() + _SPARE_S))
+        with suppress(NotApplied):  # without a thread, the lease expires
+            self._start()
+
+    def reuse(self, lease: KeptLease, ttl: int) -> None:
+        """Let `lease` go on with the newest spare one, if that has enough time left."""
+        try:
+            id, spare = self._spares[ttl].popitem()
+        except KeyError:
+            return
+        if now() < spare.usable_until:
+            lease.begin(id, ttl, spare.sent)
+        else:
+            self.revoke(id)
+
+    def revoke(self, id: int, undo: Undo | None = None) -> None:
+        if self.store.cluster.worker.refusal() is None:
+            try:
+                self.store.spawn(self._revoke(id, undo, self._revocations.setdefault(id, Signal())))
+            except BaseException as error:
+                self._revocations.pop(id, None)
+                if not isinstance(error, NotApplied):  # else there is no thread, and the lease expires
+                    raise
+
+    async def await_revocations(self, seconds: float) -> None:
+        until = now() + seconds
+        for done in reversed(self._revocations.copy().values()):
+            if not await done.wait(max(until - now(), 0.0)):
+                return
+
+    async def close(self) -> None:
+        """Revoke all leases when the client is closed. They do not count as lost."""
+        self._is_closed = True
+        for lease in self.kept.copy():
+            lease.retire()
+        self._revoke_spares(float("inf"))
+        for signal in self.sleepers.copy():
+            signal.set()
+        await self.await_revocations(_CLOSE_S + self.store.cluster.search.distance_s)
+
+    def call_back(self, on_lost: OnLost | None) -> None:
+        """With a `Client`, the function gets a thread of its own, since it may block."""
+        if on_lost is None:
+            return
+        if self.for_threads:
+            with suppress(RuntimeError):  # the system cannot start another thread
+                start_thread("on_lost", on_lost)
+                return
+        try:
+            if asyncio.iscoroutine(outcome := on_lost()):
+                self.store.spawn(outcome)
+        except Exception:
+            _LOG.exception("the callback for a lost lease has failed")
+
+    def warn_if_stalled(self, ttl: int) -> None:
+        ran_at = self._ran_at
+        if (stall := now() - ran_at) > _TICK_S + ttl / 2 and ran_at != self._warned_of:
+            self._warned_of = ran_at
+            text = "raftkv: a lock, job or lease with a ttl of %d s is lost after %.1f s; %s. Choose a longer ttl"
+            _LOG.warning(text, ttl, stall, STALL)
+
+    def _start(self) -> None:
+        if not self._is_running:
+            self._ran_at = now()
+            self.store.spawn(self._run())
+
+    # ---- in the background -------------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        """It ends when there are no leases, so that a client that the program has dropped can be collected."""
+        while self._has_leases() and not self._is_running:  # a holder may add one just before `_is_running` is cleared
+            self._is_running = True
+            try:
+                while self._has_leases():
+                    await sleep(self._tick(now()))
+                self._timers.clear()
+            finally:
+                self._is_running = False
+
+    def _has_leases(self) -> bool:
+        return not self._is_closed and bool(self.kept or any(self._spares.copy().values()))
+
+    def _tick(self, at: float) -> float:
+        """Returns the seconds until the next call."""
+        timers, leases = self._timers, [lease for lease in self.new.copy() if self.new.pop(lease, True) is None]
+        # Renewals that are due soon share the request of the first one.
+        soon = at + timers[0][3].ttl / _RENEWALS / 2 if timers and timers[0][0] <= at else at
+        while timers and timers[0][0] <= soon:
+            _, _, id, lease = heappop(timers)
+            if lease.id == id:
+                leases.append(lease)
+        for lease in leases:
+            if lease.has_run_out():
+                lease.lose()
+            elif lease in self.kept:
+                if lease.renew_at <= soon:
+                    self._due[lease], lease.renew_at = None, at + lease.ttl / _RENEWALS
+                heappush(timers, (lease.next_event(), next(self._numbers), lease.id, lease))
+        for _ in range(min(len(self._due), _MAX_SENDERS - self._senders)):
+            self._senders += 1
+            self.store.spawn(self._send_renewals())
+        for work, since in self.later.copy().items():
+            if at - since > _TICK_S and self.later.pop(work, None) is not None:
+                self.store.spawn(work())
+        self._revoke_spares(at)
+        self._ran_at = at
+        return min(max(timers[0][0] - at, 0.0), _TICK_S) if timers else _TICK_S
+
+    async def _send_renewals(self) -> None:
+        try:
+            while some := [*itertools.islice(self._due, self.store.max_renewals)]:
+                for lease in some:
+                    del self._due[lease]
+                if ids := {lease: lease.id for lease in some if lease.is_alive}:
+                    await self._renew(ids)
+        finally:
+            self._senders -= 1
+
+    async def _renew(self, ids: dict[KeptLease, int]) -> None:
+        try:
+            sent, ttls = now(), await self.store.renew_leases([*ids.values()])
+        except Error:
+            await sleep(_AGAIN_S)
+            self._due.update(dict.fromkeys(ids))
+            return
+        for (lease, id), ttl in zip(ids.items(), ttls, strict=True):
+            if lease.id == id:  # else the program has revoked it, and granted it anew
+                lease.extend(ttl, sent)
+
+    def _revoke_spares(self, at: float) -> None:
+        for spares in self._spares.copy().values():
+            for id, spare in spares.copy().items():
+                if spare.usable_until <= at and spares.pop(id, None) is not None:
+                    self.revoke(id)
+
+    async def _revoke(self, id: int, undo: Undo | None, done: Signal) -> None:
+        """During an outage, try again until it is over: otherwise the lease's key could keep other clients from a lock
+        for the rest of its TTL, which does not run during the outage."""
+        try:
+            while True:
+                try:
+                    if undo is not None:
+                        await undo()
+                        undo = None
+                    return await self.store.revoke(id)
+                except Error as error:
+                    if undo is not None and not self.store.outage.is_transient(error):
+                        undo = None
+                    elif self._is_closed or StatusCode[error.code] in REFUSALS:
+                        return _LOG.info("a lease could not be revoked, so it ends when its time is over: %s", error)
+                    else:
+                        await sleep(_AGAIN_S)
+        finally:
+            self._revocations.pop(id, None)
+            done.set()
+
+    def _lose_all(self) -> None:
+        """A restored cluster may have a lease with other keys than it has now, so its renewal would prove nothing."""
+        for lease in self.kept.copy():
+            lease.lose()
+        self._revoke_spares(float("inf"))
+
+
+class AsyncLease(KeptLease):
     """A lease, for the tasks of an event loop.
 
         async with client.lease(ttl=10) as lease: ...
@@ -112,23 +438,10 @@ class AsyncLease:
     """
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, on_lost: OnLost | None = None) -> None:
-        self._id, self._ttl = 0, ttl
+        super().__init__(renewer, ttl, self._tell_program)
         self.lost = cast(asyncio.Event, renewer.new_loss(self.has_run_out))
         """Set when the lease has ended, unless the program has revoked it or closed the client."""
-        self.events: list[Any] = [self.lost]
-        """All events to set when the lease is lost."""
-        self.waits: list[Any] = []
-        """Events to set when the lease ends, whether it was lost or revoked. Tasks wait for them."""
         self.on_lost = on_lost
-        self._renewer = renewer
-        self._until = 0.0
-        self._is_kept = False
-        """The lease has been granted, and is neither revoked nor known to be lost."""
-        self.renew_at = 0.0
-        self.idle_since = float("inf")
-        self.trusts_clock = True
-        """If not, the lease counts as alive until the cluster says that it has ended."""
-        self._epoch = renewer.epoch
 
     def __repr__(self) -> str:
         state = f"{self.remaining:.1f} s left" if self.is_alive else "lost" if self.lost.is_set() else "not granted"
@@ -143,360 +456,41 @@ class AsyncLease:
 
     async def grant(self) -> AsyncLease:
         """Get the lease from the cluster, and keep it alive from now on."""
-        if self._is_inherited or not self.is_alive:
-            await self._renewer.grant(self)
+        if not self._is_inherited and self.is_alive:
+            return self
+        self._renewer.check_open()
+        self.lose()
+        self._sent, self._retirements, self._epoch = 0.0, [], self._renewer.epoch
+        id, sent = new_lease_id(), now()
+        try:
+            granted = await self._renewer.store.grant_as(id, self._ttl)
+            self._id, self._is_lost = id, False
+            self.lost.clear()
+            await self.begin_granted(granted.TTL, sent)
+        except BaseException as error:
+            if self._id == id:
+                self.retire()
+            elif not isinstance(error, NotApplied):
+                self._renewer.revoke(id)
+            raise
         return self
 
     async def revoke(self) -> None:
         """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
         if self._is_inherited:
             raise NotHeld(INHERITED)
-        await self._renewer.revoke(self)
-
-    @property
-    def id(self) -> int:
-        """The lease's id in the cluster; 0 until it is granted."""
-        return self._id
-
-    @property
-    def ttl(self) -> int:
-        """The time to live in seconds. The cluster may grant more than the program has asked for."""
-        return self._ttl
+        remaining = self.remaining
+        self.retire()
+        await self._renewer.await_revocations(min(remaining, self._renewer.store.timeout))
 
     @property
     def _is_inherited(self) -> bool:
         """Whether a parent process has granted the lease."""
-        return self._renewer.is_inherited(self._epoch) and self._is_kept
+        return self._renewer.is_inherited(self._epoch) and bool(self._sent) and not self._retirements
 
-    @property
-    def remaining(self) -> float:
-        """For how many seconds the lease is certain to last, even without another renewal."""
-        return max(0.0, self._until - now()) if self._is_kept else 0.0
-
-    @property
-    def is_alive(self) -> bool:
-        """Whether the lease is certain to exist in the cluster."""
-        return self._is_kept and (now() < self._until or not self.trusts_clock)
-
-    def has_run_out(self) -> bool:
-        """Whether the lease has expired, but `lose` has not been called yet."""
-        return self._is_kept and now() >= self._until and self.trusts_clock
-
-    # ---- for the renewer ---------------------------------------------------------------------------------------------
-
-    def reserve(self, id: int) -> None:
-        """An operation may grant the lease with this id. Until it is granted, `drop` revokes that; 0: it has not."""
-        self._id = id
-
-    def begin(self, id: int, ttl: int, sent: float) -> None:
-        self._id, self._ttl, self._until = id, ttl, _end_of(ttl, sent)
-        self.lost.clear()
-        self._is_kept, self._epoch = True, self._renewer.epoch
-
-    def extend(self, ttl: int, sent: float) -> None:
-        """Extend the lease after a successful renewal, which was sent at `sent`. But a lost lease stays lost, since the
-        program may already know of the loss."""
-        if self.is_alive:
-            self._until = max(self._until, _end_of(ttl, sent))
-
-    def next_event(self) -> float:
-        return min(self._until, self.renew_at) if self.trusts_clock else self.renew_at
-
-    def end(self) -> None:
-        """Mark the lease as ended, lost or not, and wake the tasks that wait for this."""
-        self._is_kept = False
-        for wait in self.waits:
-            wait.set()
-
-    def lose(self) -> None:
-        """Tell the program that the lease has expired, or that the cluster has ended it. A second call does nothing: by
-        then, the lock that had this lease may be held again with a new lease, and must not be reported as lost."""
-        if not self._is_kept:
-            return
-        self.end()
-        for event in self.events:
-            event.set()
-        if self.on_lost is not None:
-            try:
-                if self._renewer.for_threads:
-                    _in_thread(self.on_lost)
-                elif asyncio.iscoroutine(outcome := self.on_lost()):
-                    self._renewer.start(outcome)
-            except Exception:
-                _LOG.exception("the callback for a lost lease has failed")
-
-
-def _end_of(ttl: int, sent: float) -> float:
-    return sent + ttl * (1 - _DRIFT) - _NOTICE_S
-
-
-class LeaseRenewer:
-    """Renews all leases of a client in one task, and reports those that are lost."""
-
-    def __init__(self, store: RemoteStore, for_threads: bool = False) -> None:
-        self.store = store
-        self.for_threads = for_threads
-        """Whether the leases are those of a `Client`, and not of an `AsyncClient`."""
-        self.new_loss = Loss if for_threads else AsyncLoss
-        self.epoch = 0
-        """Grows with each `reset`. Leases of earlier epochs are those of a parent process."""
-        self.reset()
-        store.at_start_over.append(self._lose_all)
-
-    def reset(self) -> None:
-        """Begin without leases."""
-        self.epoch += 1
-        self._leases: dict[AsyncLease, None] = {}
-        """The leases to keep alive, in the order of their grants. A set would have a different order in each run, and
-        the simulator of the tests has to reproduce runs."""
-        self._task: asyncio.Task[None] | None = None
-        self._jobs: set[asyncio.Task[Any]] = set()
-        """The running tasks of `start`. They need a reference, since the event loop keeps none."""
-        self.withdrawals: set[asyncio.Task[None]] = set()
-        """The tasks that are deleting the keys of failed attempts to get a lock."""
-        self._idle: dict[AsyncLease, None] = {}
-        """Leases without keys, for the next locks."""
-        self.later: dict[Work, bool] = {}
-        """The jobs of `start_later` -> whether the next timer starts it."""
-        self._has_timer = False
-        self._ran_at = 0.0
-        """When `_run` has last looked at the leases."""
-        self._few = asyncio.Semaphore(_MAX_RENEWALS)
-        self._is_closed = False
-
-    def is_inherited(self, epoch: int) -> bool:
-        """Whether this epoch is that of a parent process. Afterwards the renewer is ready for use in this process."""
-        self.store.renew()
-        return epoch != self.epoch
-
-    async def grant(self, lease: AsyncLease) -> None:
-        self._check()
-        sent, granting = now(), self.start(self.store.grant(lease.ttl))
-        try:
-            granted = await asyncio.shield(granting)
-        except asyncio.CancelledError:
-            if granting.cancelled():
-                self._check()  # `close` has cancelled only the grant, not this task
-            granting.add_done_callback(self._return)
-            raise
-        await self._keep(lease, granted.ID, granted.TTL, sent)
-
-    async def attach(
-        self, lease: AsyncLease, code: int, name: bytes, value: bytes, number: int, sending: Callable[[StoreCall], None]
-    ) -> Applied:
-        """Apply an operation that may give the lease a key, and that grants it if it is new. `sending` gets the call
-        first. If the lease has ended, it counts as lost, and nothing is done."""
-        self._check()
-        if lease.id:
-            sending(call := self.store.new_call(code, name, value, encode_numbers(lease.id, 0, number)))
-            try:
-                return cast(Applied, await self.store.finish(call))
-            except NotApplied as refusal:
-                if refusal.code != "NOT_FOUND":
-                    raise
-                self.lose(lease)  # it was revoked, or has expired while this process was paused
-                return Applied(False, 0)
-        ttl = max(lease.ttl, await self.store.min_ttl())
-        lease.reserve(id := new_lease_id())
-        sending(call := self.store.new_call(code, name, value, encode_numbers(id, ttl, number) + this_process()))
-        try:
-            sent, applied = now(), cast(Applied, await self.store.finish(call))
-        except BaseException as error:
-            if call.is_withdrawn or isinstance(error, NotApplied):
-                lease.reserve(0)
-            raise
-        if applied.is_done or (applied.revision and code != Code.TAKE_JOB):  # else no key has got the lease
-            await self._keep(lease, id, ttl, sent)
-        else:
-            lease.reserve(0)
-        return applied
-
-    async def _keep(self, lease: AsyncLease, id: int, ttl: int, sent: float) -> None:
-        """Renew a lease from now on, whose grant was sent at `sent`."""
-        self._check()
-        if now() - sent > ttl / _RENEWALS:
-            # The response was late, and the TTL counts from the sending. So renew the lease at once.
-            sent = now()
-            if not await self.store.keep_alive(id):
-                raise NotApplied("the lease had ended before its grant was known", "UNAVAILABLE")
-            self._check()
-        lease.begin(id, ttl, sent)
-        lease.renew_at = sent + lease.ttl / _RENEWALS
-        self._leases[lease] = None
-        if self._task is None or self._task.done():
-            self._task, self._ran_at = asyncio.create_task(self._run()), now()
-
-    def _check(self) -> None:
-        """Raise NotApplied if the client is closed. Otherwise a task that waits for a lock would get a new lease after
-        `close` has revoked its old one."""
-        if self._is_closed:
-            raise NotApplied(f"the client is closed; {NOT_DONE}", "CANCELLED")
-
-    async def revoke(self, lease: AsyncLease) -> None:
-        """End the lease. Returns when the cluster has ended it, at the latest when it has expired or after the client's
-        timeout."""
-        remaining = lease.remaining
-        job = self.drop(lease)
-        if job is not None and remaining:
-            await asyncio.wait({job}, timeout=min(remaining, self.store.timeout))
-
-    def reuse(self, ttl: int) -> AsyncLease:
-        """Return a lease for the key of a lock: an unused one if possible, and otherwise a new one."""
-        for lease in reversed(self._idle):  # so that those expire that are not needed any more
-            if lease.ttl == ttl and lease.remaining > ttl / 2:
-                del self._idle[lease]
-                lease.idle_since = float("inf")
-                return lease
-        return AsyncLease(self, ttl)
-
-    async def free(self, lease: AsyncLease, leave: Callable[[float | None], Coroutine[Any, Any, object]]) -> bool:
-        """Delete a key with `leave`, which takes a deadline, and keep its lease for another lock. Like `revoke`, this
-        waits at most until the lease has expired, and then goes on in the background. Returns False if the cluster has
-        responded that the key no longer existed."""
-        if not lease.is_alive:
-            await self.revoke(lease)
-            return True
-        lease.events, lease.on_lost = [lease.lost], None
-        seconds = min(lease.remaining, self.store.timeout) if lease.trusts_clock else self.store.timeout
-        try:
-            await leave(time.monotonic() + seconds)
-        except NotHeld:
-            self.drop(lease)
-            return False
-        except BaseException as error:
-            self.drop(lease, lambda: leave(None))
-            if not isinstance(error, Error):
-                raise
-        else:
-            self.keep_idle(lease)
-        return True
-
-    def keep_idle(self, lease: AsyncLease) -> None:
-        """Keep a lease that has no key for another lock or job."""
-        lease.events, lease.on_lost, lease.trusts_clock = [lease.lost], None, True
-        if lease.is_alive and len(self._idle) < _MAX_IDLE:  # it may have expired before its key was deleted
-            lease.idle_since = now()
-            self._idle[lease] = None
-        else:
-            self.drop(lease)
-
-    def drop(self, lease: AsyncLease, undo: Work | None = None) -> asyncio.Task[None] | None:
-        """Stop renewing a lease, and revoke it in the background, after `undo`."""
-        if lease.has_run_out():
-            self.lose(lease)
-        lease.end()
-        self._forget(lease)
-        return self.start(self._revoke(lease.id, undo)) if lease.id and not self._is_closed else None
-
-    async def close(self) -> None:
-        """Revoke all leases when the client is closed. They do not count as lost."""
-        leases, self._leases = self._leases, {}
-        for lease in leases:
-            self.drop(lease)
-        self._is_closed = True
-        caller = asyncio.current_task()  # it is one of the jobs if `on_lost` closes the client
-        if jobs := self._jobs - {caller}:
-            await asyncio.wait(jobs, timeout=_CLOSE_S + self.store.cluster.search.distance_s)
-        for task in (*self._jobs, self._task):
-            if task is not None and task is not caller:
-                task.cancel()
-
-    def _return(self, granting: asyncio.Task[rpc.LeaseGrantResponse]) -> None:
-        """Revoke a lease that was granted after the caller of `grant` had been cancelled."""
-        if not granting.cancelled() and granting.exception() is None and not self._is_closed:
-            self.start(self._revoke(granting.result().ID))
-
-    def start_later(self, job: Work) -> None:
-        """Start a job after _LATER_S, or twice that, unless it is removed from `later` before. A timer for each would
-        take a tenth of the time of a lock."""
-        self.later[job] = False
-        if not self._has_timer:
-            self._has_timer = True
-            asyncio.get_running_loop().call_later(_LATER_S, self._start_due)
-
-    def _start_due(self) -> None:
-        jobs, self._has_timer = [*self.later.items()], False
-        self.later.clear()
-        for job, is_due in () if self._is_closed else jobs:  # the loop of a closed client may stop before a task begins
-            if is_due:
-                self.start(job())
-            else:
-                self.start_later(job)
-                self.later[job] = True
-
-    def start(self, job: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.create_task(job)
-        self._jobs.add(task)
-        task.add_done_callback(self._jobs.discard)
-        return task
-
-    async def _revoke(self, id: int, undo: Work | None = None) -> None:
-        """Revoke a lease. During an outage, try again until it is over: otherwise the lease's key could keep other
-        clients from a lock for the rest of its TTL, which does not run during the outage."""
-        while True:
-            try:
-                try:
-                    if undo is not None:
-                        await undo()
-                except Error as error:
-                    if self.store.outage.is_transient(error):
-                        raise
-                await self.store.revoke(id)
-                return
-            except Error as error:
-                if self._is_closed or StatusCode[error.code] in REFUSALS:
-                    _LOG.info("a lease could not be revoked, so it ends when its time is over: %s", error)
-                    return
-                await asyncio.sleep(_AGAIN_S)
-
-    async def _run(self) -> None:
-        while self._leases:
-            at = now()
-            for lease in [*self._leases]:
-                if lease.has_run_out():
-                    self.lose(lease)
-                elif lease.idle_since < at - _IDLE_S:
-                    self.drop(lease)
-                elif lease.renew_at <= at + _TOGETHER_S:
-                    lease.renew_at = at + lease.ttl / _RENEWALS
-                    self.start(self._renew(lease))
-            self._ran_at = at
-            wake_at = min((lease.next_event() for lease in self._leases), default=at)
-            await asyncio.sleep(min(max(wake_at - now(), 0.0), _CHECK_INTERVAL_S))
-
-    async def _renew(self, lease: AsyncLease) -> None:
-        try:
-            async with self._few:
-                id, sent = lease.id, now()
-                ttl = await self.store.keep_alive(id)
-        except Error:
-            lease.renew_at = now() + _AGAIN_S
-            return
-        if id != lease.id:
-            return  # it has been revoked and granted anew
-        if ttl:
-            lease.extend(ttl, sent)
-        elif lease in self._leases:
-            self.lose(lease)
-
-    def lose(self, lease: AsyncLease) -> None:
-        """Stop renewing a lease that the cluster has ended, or may end from now on, and report the loss."""
-        stall = now() - self._ran_at
-        if lease.has_run_out() and lease not in self._idle and stall > _CHECK_INTERVAL_S + lease.ttl / _RENEWALS:
-            text = "raftkv: a lock, job or lease with a ttl of %d s is lost after %.1f s; %s. Choose a longer ttl"
-            _LOG.warning(text, lease.ttl, stall, STALL)
-            self._ran_at = now()  # one warning is enough for all leases
-        self._forget(lease)
-        lease.lose()
-
-    def _lose_all(self) -> None:
-        """A restored cluster may have a lease without the keys that it has now, so its renewal would prove nothing."""
-        for lease in [*self._leases]:
-            self.lose(lease)
-
-    def _forget(self, lease: AsyncLease) -> None:
-        self._leases.pop(lease, None)
-        self._idle.pop(lease, None)
+    def _tell_program(self) -> None:
+        self.lost.set()
+        self._renewer.call_back(self.on_lost)
 
 
 class Lease(Blocking[AsyncLease]):
@@ -517,12 +511,22 @@ class Lease(Blocking[AsyncLease]):
         return self.grant()
 
     def __exit__(self, *_: object) -> None:
-        with suppress(NotApplied):  # the client is closed, and has ended its leases
+        try:
             self.revoke()
+        except BaseException as error:
+            self._twin.retire()
+            if not isinstance(error, NotApplied):  # else the client is closed, or the lease is the parent's
+                raise
 
     def grant(self) -> Lease:
         """Get the lease from the cluster, and keep it alive from now on."""
-        self._portal.run(self._twin.grant(), undo=AsyncLease.revoke)
+        was_alive = self.is_alive
+        try:
+            self._portal.call(self._twin.grant())
+        except BaseException as error:
+            if not (was_alive or isinstance(error, Error)):
+                self._twin.retire()
+            raise
         return self
 
     # Generated from AsyncLease by scripts/generate_blocking.py, up to the end of the class:
@@ -530,7 +534,7 @@ class Lease(Blocking[AsyncLease]):
 
     def revoke(self) -> None:
         """End the lease, and delete its keys. During an outage, the client repeats this in the background."""
-        self._portal.run(self._twin.revoke())
+        self._portal.call(self._twin.revoke())
 
     @property
     def id(self) -> int:

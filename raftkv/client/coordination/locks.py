@@ -1,16 +1,56 @@
 """Locks for programs on different machines.
 
-The locks of `client.lock` use the same keys (wait_queue.py) as etcd's Go package `concurrency` and `etcdctl lock`. So
-while one client holds such a lock, clients of all kinds wait for it. Read locks, write locks and the permits of
-semaphores are objects of the same classes, but use other keys (semaphores.py).
+Each client that wants a lock has a key (protocol/lock_keys.py), which is deleted when its lease ends. One operation
+writes it, and says whether the client holds the lock. If not, the client waits at the leader (server/waits.py).
+
+`client.lock` uses the same keys as etcd's Go package `concurrency` and `etcdctl lock`, so they exclude each other. Read
+locks, write locks and the permits of semaphores are *shared* locks: they have the same classes, but other keys.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
-from raftkv.client.coordination.holding import AsyncHolding, Holding, caller
+from raftkv.client.coordination.holding import AsyncHolding, Holding
 from raftkv.client.coordination.leases import LeaseRenewer, OnLost
-from raftkv.client.coordination.wait_queue import Ticket
+from raftkv.client.coordination.tickets import Ticket
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.lock_keys import HOLDERS, key_of
+from raftkv.protocol.operations import TRY_NOW
+from raftkv.wire.raft_pb2 import WaitRequest
+
+
+class LockTicket(Ticket):
+    def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, value: bytes, is_shared: bool = False) -> None:
+        """`value` is that of the key; for a shared lock, a claim."""
+        super().__init__(renewer, name, ttl, is_shared)
+        self._value, self._is_shared = value, is_shared
+
+    async def _take(self, waits: bool) -> bool:
+        revision = TRY_NOW
+        while revision == TRY_NOW:
+            revision = await self._enter(waits)
+            if not revision and self._has_key:
+                request = WaitRequest(name=self._name, lease=self.lease.id, is_shared=self._is_shared)
+                revision = await self._wait_at_leader(request)
+        self.key, self.revision = key_of(self._name + HOLDERS * self._is_shared, self.lease.id), revision
+        return revision > 0 and self.lease.is_alive
+
+    async def _enter(self, waits: bool) -> int:
+        """Write the key. If it is behind others, that also begins a wait, which the leader ends when the key is
+        deleted. Returns the revision of a `Wakeup`."""
+        token, wakeups = self._store.expect(self.wake) if waits else (0, [0])
+        try:
+            lock = ops.LockShared if self._is_shared else ops.Lock
+            applied = await self._attach(partial(lock, self._name, self._value, waits=token), may_queue=True)
+            return applied.revision if applied.is_done or not applied.revision else await self._await_wakeup(wakeups)
+        finally:
+            self._store.forget(token)
+
+    async def release(self) -> None:
+        unlock = ops.UnlockShared if self._is_shared else ops.Unlock
+        await self._leave(unlock(self._name, self.lease.id, self.revision))
 
 
 class AsyncLock(AsyncHolding):
@@ -22,6 +62,12 @@ class AsyncLock(AsyncHolding):
     If the lock was lost meanwhile, the end of the block raises NotHeld, unless another exception ends the block.
     """
 
+    def __init__(
+        self, renewer: LeaseRenewer, name: bytes, ttl: int, on_lost: OnLost | None, reentrant: bool, claim: bytes = b""
+    ) -> None:
+        super().__init__(renewer, name, on_lost)
+        self._ttl, self._is_reentrant, self._claim = ttl, reentrant, claim
+
     async def __aenter__(self) -> AsyncLock:
         await self.acquire()
         return self
@@ -31,20 +77,25 @@ class AsyncLock(AsyncHolding):
         this waits for ever, also through outages of the cluster. With a short timeout it takes up to a second while the
         cluster has not said whether the lock is free; without a response it raises an Error. Without `blocking`, or
         with the timeout 0, this asks the cluster once, and may take as long as any call of the client."""
-        return await self.take(caller(), blocking, timeout)
+        return await self.take(self._caller(), blocking, timeout)
 
     def locked(self) -> bool:
         """Whether the lock is held through this object."""
         return self.is_held()
 
+    def _new_ticket(self, value: bytes) -> Ticket:
+        return LockTicket(self._renewer, self._name, self._ttl, self._claim or value, is_shared=bool(self._claim))
+
+    async def _mark(self, suffix: bytes, value: bytes, ttl: int | None) -> None:
+        """Write the key `<name>/<suffix>` while the lock is held, even in a full store."""
+        ticket = self.holder()
+        await ticket.apply(ops.Mark(self._name, value, ticket.lease.id, ticket.revision, ttl or 0, suffix))
+
 
 def plain_lock(
     renewer: LeaseRenewer, name: str | bytes, ttl: Seconds, on_lost: OnLost | None, reentrant: bool = False
 ) -> AsyncLock:
-    prefix, seconds = checked_name(name), checked_ttl(ttl)
-    return AsyncLock(
-        renewer, prefix, lambda value: Ticket(renewer, prefix, renewer.reuse(seconds), value), on_lost, reentrant
-    )
+    return AsyncLock(renewer, checked_name(name), checked_ttl(ttl), on_lost, reentrant)
 
 
 class Lock(Holding[AsyncLock]):
@@ -61,19 +112,19 @@ class Lock(Holding[AsyncLock]):
         return self
 
     # Generated from AsyncLock by scripts/generate_blocking.py, up to the end of the class:
-    # acquire(undo=undo), release, locked
+    # acquire(_acquiring), release, locked
 
     def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for the lock like `threading.Lock.acquire`, and return whether it is held. With the timeout None or -1,
         this waits for ever, also through outages of the cluster. With a short timeout it takes up to a second while the
         cluster has not said whether the lock is free; without a response it raises an Error. Without `blocking`, or
         with the timeout 0, this asks the cluster once, and may take as long as any call of the client."""
-        return self._portal.run(self._twin.acquire(blocking, timeout), undo=self._twin.undo)
+        return self._acquiring(self._twin.acquire(blocking, timeout))
 
     def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
         another client may have held it meanwhile."""
-        self._portal.run(self._twin.release())
+        self._portal.call(self._twin.release())
 
     def locked(self) -> bool:
         """Whether the lock is held through this object."""

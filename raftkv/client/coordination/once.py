@@ -6,13 +6,13 @@ still holds the lock. The later ones find that key.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from raftkv.client.arguments import check_function
-from raftkv.client.coordination.holding import AsyncHolding
+from raftkv.client.coordination.locks import AsyncLock
 from raftkv.client.errors import Error
 from raftkv.client.store import RemoteStore
+from raftkv.client.tasks import sleep
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _AGAIN_S: Final = 0.2
@@ -20,7 +20,7 @@ _AGAIN_S: Final = 0.2
 
 
 class Once:
-    def __init__(self, store: RemoteStore, lock: AsyncHolding, name: bytes, function: object, keep: int | None) -> None:
+    def __init__(self, store: RemoteStore, lock: AsyncLock, name: bytes, function: object, keep: int | None) -> None:
         check_function("function", function)
         self._store = store
         self._lock = lock
@@ -38,13 +38,13 @@ class Once:
         """Write the key. No other process can begin while the lock is held, so wait that long for the cluster."""
         while True:
             try:
-                await self._lock.holder().mark(b"done", b"", self._keep)
+                await self._lock._mark(b"done", b"", self._keep)
                 return
             except Error as error:
-                # NOT_FOUND: on nodes of 1.0.0, the key's lease has expired during a stall.
+                # NOT_FOUND: in old_nodes.py, the key's lease has expired during a stall.
                 if not (self._store.outage.is_transient(error) or error.code == "NOT_FOUND") or self._lock.is_lost():
                     raise
-            await asyncio.sleep(_AGAIN_S)
+            await sleep(_AGAIN_S)
 
     async def _is_done(self) -> bool:
         request = RangeRequest(key=self._done, count_only=True)

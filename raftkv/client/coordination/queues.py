@@ -1,28 +1,26 @@
 """Work queues (`client.queue`): a job stays in the queue until a worker acknowledges it.
 
-The state machine picks the job (state/coordination/queues.py), and a worker holds it like a lock (holding.py). Idle
+The state machine picks the job (state/coordination/queues.py), and a worker holds it like a lock (tickets.py). Idle
 workers wait at the leader (server/waits.py). protocol/queue_keys.py describes the keys.
 """
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import logging
+import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
-from uuid import uuid4
 
 from raftkv.client.arguments import Seconds, as_bytes, as_seconds, check_type, checked_ttl
-from raftkv.client.coordination.holding import AsyncHolding, Holding, caller, unless_failed
-from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer, OnLost
-from raftkv.client.coordination.stop import Stop, unless_stopped
-from raftkv.client.coordination.wait_queue import Ticket
-from raftkv.client.errors import NOT_DONE, Error, NotHeld, OutcomeUnknown, WrongValue
+from raftkv.client.coordination.holding import AsyncHolding, Holding, closing
+from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, OnLost
+from raftkv.client.coordination.tickets import POLL_S, Stop, Ticket, checked_stop
+from raftkv.client.errors import NOT_DONE, Error, OutcomeUnknown, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec, Functions
 from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import (
@@ -36,10 +34,14 @@ from raftkv.client.keys.transactions import (
     transaction_request,
 )
 from raftkv.client.keys.views import AsyncView, View
+from raftkv.client.pipeline.calls import CALL
 from raftkv.client.portal import Blocking
 from raftkv.client.search import Backoff
+from raftkv.client.store import RemoteStore
+from raftkv.client.tasks import Signal
+from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
-from raftkv.protocol.operations import Code, encode_numbers
+from raftkv.protocol.operations import encode_arguments
 from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, decode_job, is_delayed, is_failed_job
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse, WaitRequest
@@ -85,12 +87,33 @@ def _id_bytes(id: str) -> bytes:
 
 def _checked_id(id: str | None) -> str:
     if id is None:
-        return f"{next(_NUMBERS):x}{uuid4().hex[12:]}"
+        return f"{next(_NUMBERS):x}{os.urandom(10).hex()}"
     check_type("id", id, str)
     if not 0 < len(data := as_bytes("id", id)) <= _MAX_ID_BYTES:
         raise WrongValue(f"the id of a job must have 1 to {_MAX_ID_BYTES} bytes, not {len(data)}; {NOT_DONE}")
     _check_parts("an id", data, b".jobs", b".taken", b".failed")
     return id
+
+
+async def together(
+    store: RemoteStore, change: Callable[[Any], Awaitable[bool]], ids: list[bytes]
+) -> list[bool | Exception]:
+    """Change these jobs concurrently, so that the writes share requests. Returns the result or the error of each."""
+
+    async def run(id: bytes, outcome: Signal) -> None:
+        try:
+            outcome.set(await change(id))
+        except Exception as error:
+            outcome.set(error)
+
+    outcomes = [Signal() for _ in ids]
+    for id, outcome in zip(ids, outcomes, strict=True):
+        store.spawn(run(id, outcome))
+    for outcome in outcomes:
+        while not await outcome.wait(POLL_S):
+            if store.cluster.worker.refusal():
+                raise OutcomeUnknown("the client is closed; some jobs may have been changed", "CANCELLED")
+    return [outcome.value for outcome in outcomes]
 
 
 class _Jobs(Generic[V]):
@@ -122,89 +145,66 @@ class _Jobs(Generic[V]):
 class _JobTicket(Ticket):
     """A worker's hold on a job."""
 
-    def __init__(self, jobs: _Jobs[Any]) -> None:
-        super().__init__(jobs.renewer, jobs.name, AsyncLease(jobs.renewer, jobs.ttl))
-        self.job = _NO_JOB
-        self._jobs = jobs
-        self._was_done = self.is_finished = False
-        self._is_taking = False
-        """An operation that takes a job has no response yet."""
-        self.delay: int | None = None
-        """For how many seconds after its release no worker gets the job."""
-        self.counts = True
-        """Whether its release uses up an attempt."""
+    job = _NO_JOB
 
-    async def reach_front(self, waits: bool = True) -> bool:
-        """Take the oldest free job. Returns False if the lease ends first, or, without `waits`, if there is none."""
+    def __init__(self, jobs: _Jobs[Any], through_outages: bool) -> None:
+        super().__init__(jobs.renewer, jobs.name, jobs.ttl, JOBS)
+        self._jobs, self._through_outages = jobs, through_outages
+
+    async def _take(self, waits: bool) -> bool:
         jobs = self._jobs
         while True:
             if jobs.seems_empty and waits:
-                while not await self._wait(0):
-                    pass
-            elif jobs.seems_empty and not (await self._store.ask(WaitRequest(name=jobs.name))).revision:
+                await self._wait_at_leader(WaitRequest(name=jobs.name))
+            elif jobs.seems_empty and not (await self._ask(WaitRequest(name=jobs.name))).revision:
                 return False
-            self.lease = self._renewer.reuse(jobs.ttl)
-            self._is_taking = True
-            try:
-                applied = await self._attach(Code.TAKE_JOB, b"", jobs.max_attempts)
-            finally:
-                self._is_taking = False
+            self._undo = partial(self._return_untried, self.lease)
+            applied = await self._attach(partial(ops.TakeJob, jobs.name, max_attempts=jobs.max_attempts))
             job = decode_job(applied.value) if applied.value else _NO_JOB
             if applied.is_done:
-                self.job, self.key, self.revision = job, jobs.name + TAKEN + job.id, applied.revision
-                self.has_key, jobs.seems_empty = True, not job.has_more
+                self.job, self.key, self.revision = job, self._name + TAKEN + job.id, applied.revision
+                jobs.seems_empty = not job.has_more
+                self.lease.trusts_clock = self.is_void() or not self._through_outages
                 return self.lease.is_alive
-            was_lost, unused, self.lease = self.lease.lost.is_set(), self.lease, AsyncLease(self._renewer, jobs.ttl)
-            self._renewer.keep_idle(unused)
+            is_empty = not (applied.revision or self.lease.has_run_out())  # with a revision, there may be another job
+            self._replace_lease()
             if applied.value:
                 jobs.log_set_aside(job)
-            elif not (was_lost or applied.revision):
-                jobs.seems_empty = True
-                self.is_behind.set()
+            elif is_empty:
+                jobs.seems_empty = self._is_behind = True
                 if not waits:
                     return False
 
     def is_sent(self) -> bool:
-        """As `AsyncHolding.is_sent`."""
-        return self._is_taking and self._call is not None and not self._call.withdraw()
+        """Giving up now would take a job, only to return it."""
+        return self._call is not None and self._call.code != CALL and not self._call.withdraw()
 
-    def _conditions(self) -> list[rpc.Compare]:
+    def conditions(self) -> list[rpc.Compare]:
         """After a restore, another worker may have created the same key at the same revision."""
-        return [self.compare(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
+        return [*super().conditions(), rpc.Compare(key=self.key, target=rpc.Compare.LEASE, lease=self.lease.id)]
 
-    async def finish(self) -> None:
-        """Delete the job. Raises NotHeld if another worker may have it."""
-        self.unguard()
-        self._was_done = True
-        backoff, may_be_done = None, False
-        while not self.is_finished:
+    async def _return_untried(self, lease: KeptLease) -> None:
+        """Return any job that the lease has got. The end of the lease alone would cost the job an attempt."""
+        await self._store.apply(*encode_arguments(ops.ReturnJob(self._name, lease.id)))
+
+    async def ack(self) -> None:
+        self.depth, self._undo = 0, None
+        backoff, doubt = Backoff(), None
+        while self._has_key:
             try:
-                await self.apply(Code.ACK_JOB, tail=self.job.id)
-                self.is_finished = True
-            except NotHeld:
-                if not may_be_done:
-                    raise
-                self.is_finished = True
+                await self.apply(ops.AckJob(self._name, self.lease.id, self.revision, self.job.id))
+                self.report_loss, self._has_key = None, False
             except Error as error:
-                if self.lease.trusts_clock:
-                    raise
-                may_be_done |= isinstance(error, OutcomeUnknown)
-                await self._store.outage.pause(error, backoff := backoff or Backoff())
+                doubt = error if isinstance(error, OutcomeUnknown) else doubt
+                if self.lease.trusts_clock or self.is_void() or not self._store.outage.is_transient(error):
+                    raise doubt or error from None
+                await self._store.outage.pause(error, backoff)
 
-    async def undo(self) -> None:
-        if not self._was_done:
-            await self._store.apply(Code.RETURN_JOB, self._name, b"", encode_numbers(self.lease.id, 0, 0, 0, 0))
-
-    async def leave(self) -> bool:
-        if self.is_finished:
-            self._renewer.keep_idle(self.lease)
-            return True
-        return await self._renewer.free(self.lease, self._give_up)
-
-    async def _give_up(self, deadline: float | None) -> None:
-        sets_aside = self.counts and 0 < self._jobs.max_attempts <= self.job.attempts
-        await self.apply(Code.RETURN_JOB, self.delay or 0, self.counts, sets_aside, tail=self.job.id, deadline=deadline)
-        if sets_aside:
+    async def release(self, delay: int | None = None, counts: bool = True) -> None:
+        sets_aside = counts and 0 < self._jobs.max_attempts <= self.job.attempts
+        self._jobs.seems_empty = False
+        operation = ops.ReturnJob(self._name, self.lease.id, self.revision, delay or 0, counts, sets_aside, self.job.id)
+        if await self._leave(operation) and sets_aside:
             self._jobs.log_set_aside(self.job)
 
 
@@ -212,10 +212,8 @@ class AsyncJob(AsyncHolding, Generic[V]):
     """`Job` for the tasks of an event loop."""
 
     def __init__(self, jobs: _Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
-        super().__init__(jobs.renewer, jobs.name, self._new_attempt, on_lost)
-        self._jobs, self._through_outages = jobs, through_outages
-        self._attempt: _JobTicket | None = None
-        self._job = _NO_JOB
+        super().__init__(jobs.renewer, jobs.name, on_lost)
+        self._jobs, self._ticket = jobs, _JobTicket(jobs, through_outages)
         self._value: list[V] = []
         """The value, once it has been decoded."""
         self._is_settled = False
@@ -224,10 +222,9 @@ class AsyncJob(AsyncHolding, Generic[V]):
     async def __aenter__(self) -> AsyncJob[V]:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def _end_block(self, has_failed: bool) -> None:
         if not self._is_settled:
-            with unless_failed(kind):
-                await (self.release() if kind else self.ack())
+            await (self.release() if has_failed else self.ack())
 
     @property
     def value(self) -> V:
@@ -248,14 +245,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
     async def ack(self) -> None:
         """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
         self._is_settled = True
-        ticket = cast(_JobTicket, self.holder())
-        try:
-            await ticket.finish()
-        except BaseException:
-            self.give_back()
-            raise
-        with suppress(NotHeld):  # the job is done, even if its lease has ended since
-            await self.release()
+        await closing(self.holder(), self._ticket.ack())
 
     async def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:
         """Return the job to its position in the queue. No worker gets it for `delay` seconds. If this was the last of
@@ -263,25 +253,21 @@ class AsyncJob(AsyncHolding, Generic[V]):
         because it shuts down, passes `count_attempt=False`."""
         seconds = _checked_delay(delay)
         self._is_settled = True
-        ticket = cast(_JobTicket, self.holder())
-        ticket.delay, ticket.counts = seconds, count_attempt
-        self._jobs.seems_empty &= ticket.is_finished
-        await super().release()
+        await closing(self.holder(), self._ticket.release(seconds, count_attempt))
 
     def _describe(self) -> str:
         return f"id {self._job.id.decode(errors='replace')}, attempt {self.attempts}, {super()._describe()}"
 
-    def _new_attempt(self, _: bytes) -> Ticket:
-        self._attempt = _JobTicket(self._jobs)
-        return self._attempt
+    @property
+    def _job(self) -> TakenJob:
+        return self._ticket.job
 
-    def is_sent(self) -> bool:
-        return self._attempt is not None and self._attempt.is_sent()
+    def _new_ticket(self, value: bytes) -> Ticket:
+        return self._ticket
 
-    def _hold(self, ticket: Ticket, owner: object) -> None:
-        self._job = cast(_JobTicket, ticket).job
-        ticket.lease.trusts_clock = not self._through_outages
-        super()._hold(ticket, owner)
+    def _own_tickets(self) -> list[Ticket]:
+        """Any thread may finish a job."""
+        return self._line.front()
 
 
 class Job(Holding[AsyncJob[V]]):
@@ -316,13 +302,13 @@ class Job(Holding[AsyncJob[V]]):
 
     def ack(self) -> None:
         """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
-        self._portal.run(self._twin.ack())
+        self._portal.call(self._twin.ack())
 
     def release(self, delay: Seconds = 0, *, count_attempt: bool = True) -> None:
         """Return the job to its position in the queue. No worker gets it for `delay` seconds. If this was the last of
         the queue's `max_attempts`, the job is set aside instead. A worker that has not tried the job, for example
         because it shuts down, passes `count_attempt=False`."""
-        self._portal.run(self._twin.release(delay, count_attempt=count_attempt))
+        self._portal.call(self._twin.release(delay, count_attempt=count_attempt))
 
 
 class AsyncQueue(Generic[V]):
@@ -337,7 +323,10 @@ class AsyncQueue(Generic[V]):
 
     async def put(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> str:
         """As `Queue.put`."""
-        return await self._put(self.putting(value, delay, id=id))
+        job = self.putting(value, delay, id=id)
+        await self._store.apply(*encode_arguments(ops.PutJob(job.name, job.value, job.delay or 0, job.id.encode())))
+        self._jobs.seems_empty &= job.delay is not None
+        return job.id
 
     def putting(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> PutJob:
         """As `Queue.putting`."""
@@ -352,13 +341,12 @@ class AsyncQueue(Generic[V]):
         through_outages: bool = False,
     ) -> AsyncJob[V] | None:
         """As `Queue.take`."""
-        job = AsyncJob(self._jobs, on_lost, through_outages)
-        try:
-            taking = partial(job.take, caller(), True, timeout)
-            return job if await unless_stopped(taking, stop, job.is_sent) else None
-        except asyncio.CancelledError:
-            job.give_back()  # it may have been taken in the same moment
-            raise
+        job = self._new_job(on_lost, through_outages)
+        return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
+
+    def _new_job(self, on_lost: OnLost | None, through_outages: bool) -> AsyncJob[V]:
+        self._store.renew()  # else the job's lease would count as that of a parent process
+        return AsyncJob(self._jobs, on_lost, through_outages)
 
     async def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
@@ -374,8 +362,8 @@ class AsyncQueue(Generic[V]):
         name, deadline = _id_bytes(id), time.monotonic() + self._store.timeout
         keys = self._jobs.name + JOBS + name, self._jobs.name + TAKEN + name
         while True:
-            reads = [self._store.range(rpc.RangeRequest(key=key, keys_only=True), deadline) for key in keys]
-            job, taken = [response.kvs for response in await asyncio.gather(*reads)]
+            reads = [rpc.RangeRequest(key=key, keys_only=True) for key in keys]
+            job, taken = [(await self._store.range(read, deadline)).kvs for read in reads]
             if not job or (taken and not is_delayed(job[0].version, taken[0].version)):
                 return False
             when = [Unchanged(entry_of(job[0])), Unchanged(entry_of(taken[0])) if taken else Absent(keys[1])]
@@ -385,14 +373,17 @@ class AsyncQueue(Generic[V]):
 
     async def clear(self) -> int:
         """Cancel all jobs that wait or are delayed, and return their number. This is not atomic."""
-        return await self._remove_all(JOBS, lambda id: self.cancel(cast(str, id)))
+        return await self._remove_all(JOBS, self.cancel)
 
-    async def _remove_all(self, part: bytes, remove: Callable[[bytes], Awaitable[bool]]) -> int:
+    async def _remove_all(self, part: bytes, remove: Callable[[Any], Awaitable[bool]]) -> int:
         """Call `remove` with each id under JOBS or FAILED, and count its successes."""
         start, end = bounds(self._jobs.name + part[:-1])
         request, count = rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_CLEARED_AT_ONCE), 0
         while jobs := (await self._store.range(request)).kvs:
-            count += sum(await asyncio.gather(*[remove(job.key[len(start) :]) for job in jobs]))
+            for outcome in await together(self._store, remove, [job.key[len(start) :] for job in jobs]):
+                if isinstance(outcome, Exception):
+                    raise outcome
+                count += outcome
             request.key = jobs[-1].key + b"\0"
         return count
 
@@ -415,15 +406,6 @@ class AsyncQueue(Generic[V]):
             return (await self._store.transact(request, deadline)).succeeded
         return False
 
-    async def _put(self, job: PutJob) -> str:
-        await self._store.apply(Code.PUT_JOB, job.name, job.value, encode_numbers(job.delay or 0) + job.id.encode())
-        self._jobs.seems_empty &= job.delay is not None
-        return job.id
-
-    async def _undo(self, job: AsyncJob[V] | None) -> None:
-        if job is not None:
-            job.give_back()
-
 
 class _FailedJobs(View[V]):
     def __init__(self, queue: Queue[V]) -> None:
@@ -433,7 +415,7 @@ class _FailedJobs(View[V]):
 
     def clear(self) -> None:
         """Discard all failed jobs. This is not atomic, since the prefix may cover the keys of other queues."""
-        self._portal.run(self._queue._remove_all(FAILED, self._discard))
+        self._portal.call(self._queue._remove_all(FAILED, self._discard))
 
     async def _discard(self, id: bytes) -> bool:
         key = self._prefix.prefix + id
@@ -447,8 +429,7 @@ class Queue(Blocking[AsyncQueue[V]]):
     def put(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> str:
         """Add a job at the end, and return its id. No worker gets it for `delay` seconds. If the queue has a job with
         this `id`, which waits, is delayed or runs, nothing is changed."""
-        job = self.putting(value, delay, id=id)  # here, since a codec must not block the event loop
-        return self._portal.run(self._twin._put(job))
+        return self._portal.call(self._twin.put(value, delay, id=id))
 
     def putting(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> PutJob:
         """Return `put` as an operation for a transaction. Its attribute `id` is the job's.
@@ -477,30 +458,29 @@ class Queue(Blocking[AsyncQueue[V]]):
 
         With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster. So it
         outlasts an outage of any length, but a worker that is cut off does not learn that another one has the job."""
-        taking = self._twin.take(timeout, on_lost, stop=stop, through_outages=through_outages)
-        job = self._portal.run(taking, undo=self._twin._undo)
-        return None if job is None else Job(self._portal, job)
+        job = Job(self._portal, self._twin._new_job(on_lost, through_outages))
+        return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:
     # count, stats, cancel, clear, retry
 
     def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
-        return self._portal.run(self._twin.count())
+        return self._portal.call(self._twin.count())
 
     def stats(self) -> QueueStats:
         """How many jobs wait, run, are delayed and have failed, and for how long the oldest has waited."""
-        return self._portal.run(self._twin.stats())
+        return self._portal.call(self._twin.stats())
 
     def cancel(self, id: str) -> bool:
         """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
-        return self._portal.run(self._twin.cancel(id))
+        return self._portal.call(self._twin.cancel(id))
 
     def clear(self) -> int:
         """Cancel all jobs that wait or are delayed, and return their number. This is not atomic."""
-        return self._portal.run(self._twin.clear())
+        return self._portal.call(self._twin.clear())
 
     def retry(self, id: str) -> bool:
         """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
         with this id, or if the id has been put again and that job is still in the queue."""
-        return self._portal.run(self._twin.retry(id))
+        return self._portal.call(self._twin.retry(id))

@@ -8,7 +8,6 @@ another whole interval, so the first run of a successor is at least an interval 
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import logging
 import math
@@ -19,19 +18,18 @@ from uuid import uuid4
 
 from raftkv.client.arguments import check_function
 from raftkv.client.clock import now
-from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.coordination.leases import LeaseRenewer
-from raftkv.client.coordination.stop import Stop, unless_stopped
+from raftkv.client.coordination.locks import AsyncLock
+from raftkv.client.coordination.tickets import POLL_S, Stop, checked_stop
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.search import Backoff
+from raftkv.client.tasks import Signal, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import TICK
 from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 _LOG: Final = logging.getLogger(__name__)
-_POLL_S: Final = 0.2
-"""How often a schedule that waits for its next tick looks at its lock, and at the clock after a suspend."""
 _CLAIM_S: Final = 0.5
 """The least time that a claim may take. A slower one is repeated with more time."""
 _JITTER: Final = 0.1
@@ -52,7 +50,7 @@ class Schedule:
     def __init__(
         self,
         renewer: LeaseRenewer,
-        lock: AsyncHolding,
+        lock: AsyncLock,
         name: bytes,
         interval: float,
         function: Callable[[], object],
@@ -61,10 +59,10 @@ class Schedule:
         check_function("function", function)
         if renewer.for_threads and inspect.iscoroutinefunction(function):
             raise WrongType("function is a coroutine function: use an AsyncClient")
-        self._store, self._lock, self._interval, self._stop = renewer.store, lock, interval, stop
+        self._store, self._lock, self._interval, self._stop = renewer.store, lock, interval, checked_stop(stop)
         self._name, self._key = name, name + TICK
         self._function = function
-        self._warning: asyncio.TimerHandle | None = None
+        self._run_ended = Signal()
         self._due = -math.inf
         self._claim_s = _CLAIM_S
         self._begin_by = -math.inf
@@ -76,27 +74,24 @@ class Schedule:
 
     async def claim(self) -> bool:
         """Wait for the next tick of this process, and claim it. Returns False if the schedule is stopped first."""
-        self._cancel_warning()
+        self._run_ended.set()
         backoff = Backoff()
-        while await unless_stopped(self._await_tick, self._stop):
-            if self._stop is not None and self._stop.is_set():
-                break
+        while await self._await_tick():
             ttl, sent = math.ceil(self._interval + self._claim_s), now()
             try:
-                await self._lock.holder().mark(TICK[1:], self._claim_id, ttl)
+                await self._lock._mark(TICK[1:], self._claim_id, ttl)
             except NotHeld:
                 continue
             except Error as error:
-                if error.code != "NOT_FOUND":  # else, on nodes of 1.0.0, the claim's lease has expired during a stall
+                if error.code != "NOT_FOUND":  # else, in old_nodes.py, the claim's lease has expired during a stall
                     await self._store.outage.pause(error, backoff)
                 continue
             self._store.outage.end()
             self._begin_by = sent + ttl - self._interval
             # In steps: after a stall of an hour, the next claim must not keep a successor waiting for two.
             self._claim_s = max(_CLAIM_S, min(2 * (now() - sent), 4 * self._claim_s))
-            seconds = max(_LONG_RUN * self._interval, 1)
-            text = "raftkv: a run of the schedule %r has taken %g s so far; no process runs its ticks until it ends"
-            self._warning = asyncio.get_running_loop().call_later(seconds, _LOG.warning, text, self._name, seconds)
+            self._run_ended = Signal()
+            self._store.spawn(self._warn_unless(self._run_ended))
             return True
         return False
 
@@ -122,30 +117,45 @@ class Schedule:
         _LOG.error("raftkv: the schedule %r ends in this process: %s", self._name, error)
 
     async def end(self) -> None:
-        self._cancel_warning()
+        self._run_ended.set()
         await self._lock.release()
 
-    def _cancel_warning(self) -> None:
-        if self._warning is not None:
-            self._warning.cancel()
+    async def _warn_unless(self, ended: Signal) -> None:
+        if not await ended.wait(seconds := max(_LONG_RUN * self._interval, 1)):
+            text = "raftkv: a run of the schedule %r has taken %g s so far; no process runs its ticks until it ends"
+            _LOG.warning(text, self._name, seconds)
+
+    def _is_stopped(self) -> bool:
+        return self._stop is not None and self._stop.is_set()
 
     async def _await_tick(self) -> bool:
-        while True:
+        backoff = Backoff()
+        while not self._is_stopped():
             if not self._lock.is_held():
                 self._is_successor = True
-                await self._lock.take(self, True, -1)
+                await self._lock.take(self, True, -1, stop=self._stop)
             elif self._is_successor:
-                self._is_successor = not await self._store.outage.outlast(self._await_predecessor)
+                self._store.spawn(self._await_predecessor(change := Signal(), outcome := Signal()))
+                try:
+                    while not await outcome.wait(POLL_S) and self._lock.is_held() and not self._is_stopped():
+                        pass
+                finally:
+                    change.set()
+                if isinstance(outcome.value, Error):
+                    await self._store.outage.pause(outcome.value, backoff)
+                self._is_successor = outcome.value is not True
             elif now() < self._due:
-                await asyncio.sleep(min(self._due - now(), _POLL_S))
+                await sleep(min(self._due - now(), POLL_S))
             else:
                 return True
-
-    async def _await_predecessor(self) -> bool:
-        """Return True if the interval of the last run is over. Otherwise wait until it may be."""
-        found = await self._store.range(RangeRequest(key=self._key))
-        if not found.kvs or found.kvs[0].value == self._claim_id:
-            return True
-        with next_change(self._store, self._key, found.header.revision, only_deletions=True) as change:
-            await change.outcome
         return False
+
+    async def _await_predecessor(self, change: Signal, outcome: Signal) -> None:
+        """The outcome is True if the interval of the last run is over. Otherwise wait until it may be."""
+        try:
+            found = await self._store.range(RangeRequest(key=self._key))
+            if not (is_over := not found.kvs or found.kvs[0].value == self._claim_id):
+                await next_change(self._store, self._key, found.header.revision, only_deletions=True, signal=change)
+            outcome.set(is_over)
+        except Error as error:
+            outcome.set(error)

@@ -9,10 +9,9 @@ from __future__ import annotations
 from functools import partial
 
 from raftkv.client.arguments import Seconds, checked_name, checked_ttl
-from raftkv.client.coordination.holding import AsyncReleasing, Releasing, caller
+from raftkv.client.coordination.holding import AsyncReleasing, Releasing
 from raftkv.client.coordination.leases import LeaseRenewer, OnLost
 from raftkv.client.coordination.locks import AsyncLock, Lock
-from raftkv.client.coordination.wait_queue import Ticket
 from raftkv.client.errors import NotHeld
 from raftkv.client.keys.entries import checked_number
 from raftkv.protocol.lock_keys import PERMIT, Claim
@@ -21,10 +20,7 @@ from raftkv.protocol.lock_keys import PERMIT, Claim
 def shared_lock(
     renewer: LeaseRenewer, name: str | bytes, ttl: Seconds, on_lost: OnLost | None, kind: bytes, count: int = 1
 ) -> AsyncLock:
-    prefix, seconds, claim = checked_name(name), checked_ttl(ttl), Claim(kind, count).encode()
-    return AsyncLock(
-        renewer, prefix, lambda _: Ticket(renewer, prefix, renewer.reuse(seconds), claim, is_shared=True), on_lost
-    )
+    return AsyncLock(renewer, checked_name(name), checked_ttl(ttl), on_lost, False, Claim(kind, count).encode())
 
 
 class AsyncSemaphore(AsyncReleasing):
@@ -39,39 +35,54 @@ class AsyncSemaphore(AsyncReleasing):
     ) -> None:
         count, self._name, ttl = checked_number("count", count), checked_name(name), checked_ttl(ttl)
         self._new_permit = partial(shared_lock, renewer, name, ttl, on_lost, PERMIT, count)
-        self._permits: list[tuple[object, AsyncLock]] = []
+        self._permits: dict[AsyncLock, object] = {}
+        """Permit -> the thread or task that has acquired it. Removing an item is atomic."""
+        self._renewer = renewer
 
     def __repr__(self) -> str:
         return f"<AsyncSemaphore {self._name!r}, holds {len(self._permits)}>"
 
     async def __aenter__(self) -> AsyncLock:
         """Return the permit, which has the methods of a lock."""
-        await self.acquire()
-        return self._permits[-1][1]
+        await self._acquire(permit := self._new_permit(), True, -1)
+        return permit
 
     async def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for a permit: at most `timeout` seconds, or for ever if that is None or -1. Returns whether it was
         acquired."""
-        permit = self._new_permit()
-        is_held = await permit.acquire(blocking, timeout)
-        if is_held:
-            self._permits.append((caller(), permit))
-        return is_held
+        return await self._acquire(self._new_permit(), blocking, timeout)
 
     async def release(self) -> None:
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
-        await self._pop_permit().release()
+        for permit in (*reversed(self._own_permits()), *self._permits.copy()):  # without its own, the oldest
+            try:
+                if self._permits.pop(permit, None) is not None:
+                    return await permit.release()
+            except BaseException:
+                permit.give_back()
+                raise
+        raise NotHeld("not held: no permit was acquired, or all have been released")
 
-    def _pop_permit(self) -> AsyncLock:
-        """Remove and return the caller's last permit; if it has none, the oldest permit of the others."""
-        if not self._permits:
-            raise NotHeld("not held: no permit was acquired, or all have been released")
-        own = [position for position, (owner, _) in enumerate(self._permits) if owner == caller()]
-        return self._permits.pop(own[-1] if own else 0)[1]
+    async def _acquire(self, permit: AsyncLock, blocking: bool, timeout: Seconds | None) -> bool:
+        try:
+            if is_held := await permit.acquire(blocking, timeout):
+                self._permits[permit] = self._caller()
+            return is_held
+        except BaseException:
+            permit.give_back()
+            raise
 
-    async def _undo(self, acquired: object) -> None:
-        if acquired:
-            self._pop_permit().give_back()
+    def _own_permits(self) -> list[AsyncLock]:
+        caller = self._caller()
+        return [permit for permit, owner in self._permits.copy().items() if owner == caller]
+
+    def _holds(self) -> int:
+        return len(self._own_permits())
+
+    def _unwind(self, holds: int) -> None:
+        for permit in self._own_permits()[max(holds, 0) :]:
+            self._permits.pop(permit, None)
+            permit.give_back()
 
 
 class Semaphore(Releasing[AsyncSemaphore]):
@@ -85,16 +96,18 @@ class Semaphore(Releasing[AsyncSemaphore]):
 
     def __enter__(self) -> Lock:
         """Return the permit, which has the methods of a lock."""
-        return Lock(self._portal, self._portal.run(self._twin.__aenter__(), undo=self._twin._undo))
+        permit = Lock(self._portal, self._twin._new_permit())
+        self._acquiring(self._twin._acquire(permit._twin, True, -1))
+        return permit
 
     # Generated from AsyncSemaphore by scripts/generate_blocking.py, up to the end of the class:
-    # acquire(undo=_undo), release
+    # acquire(_acquiring), release
 
     def acquire(self, blocking: bool = True, timeout: Seconds | None = -1) -> bool:
         """Wait for a permit: at most `timeout` seconds, or for ever if that is None or -1. Returns whether it was
         acquired."""
-        return self._portal.run(self._twin.acquire(blocking, timeout), undo=self._twin._undo)
+        return self._acquiring(self._twin.acquire(blocking, timeout))
 
     def release(self) -> None:
         """Release a permit. Raises NotHeld if there is none, or if it was lost."""
-        self._portal.run(self._twin.release())
+        self._portal.call(self._twin.release())

@@ -1,30 +1,387 @@
-"""Reads the tickets of a lock or an election (protocol/lock_keys.py)."""
+"""One attempt to get a lock or a job, and the hold that follows: a key with a lease of its own.
+
+A subclass says which operations take the key, and give it up (locks.py, queues.py). This module has what they share:
+waiting, timeouts, the proof that the key is still held, and the cleanup.
+
+A ticket is used once, and belongs to the thread or task that acquires it, and later to the one that releases it. Others
+only wake it, or mark its lease as lost. Every path out of a ticket ends in `close`, which never waits and may be
+repeated. So the answer to an interrupt at any line is to call `close`.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import math
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NoReturn, Protocol
 
-from raftkv.protocol.lock_keys import bounds, key_of
+from raftkv.client.clock import now
+from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, Undo
+from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld, WrongType
+from raftkv.client.pipeline.calls import CALL, Applied
+from raftkv.client.search import Backoff, gave_up
+from raftkv.client.store import StoreCall, new_lease_id, this_process
+from raftkv.client.tasks import Signal
+from raftkv.client.watches.change import next_change
+from raftkv.protocol.operations import encode_arguments
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.raft_pb2 import WaitRequest, WaitResponse
 
-if TYPE_CHECKING:
-    from raftkv.client.store import RemoteStore
+MAX_WAITERS: Final = 500
+"""The most tickets of a client that wait in the cluster for one name. Further ones wait in the client, at no cost."""
+_RESPONSE_S: Final = 1.0
+"""An attempt with a shorter timeout waits this long to learn whether the lock is free: the cluster may only be slow."""
+_SENT_S: Final = 5.0
+"""How long after its timeout an attempt waits while it `is_sent`."""
+_WITHDRAWAL_S: Final = 0.05
+"""How long an attempt that has timed out waits for the deletion of its key. That goes on in the background."""
+POLL_S: Final = 0.1
+"""How often a waiter looks at its `stop`, which may be any kind of event."""
+_AGAIN_S: Final = 1.0
+"""The pause before a failed check of the key is repeated."""
 
-_LIMIT_GROWTH: Final = 16
-"""The factor by which a read's limit grows if it has found too many keys that are no tickets."""
+
+class Stop(Protocol):
+    """An event of `threading`, `multiprocessing` or `asyncio`."""
+
+    def is_set(self) -> bool: ...
 
 
-async def read_tickets(store: RemoteStore, name: bytes, count: int, last: int = 0) -> tuple[list[KeyValue], int]:
-    """Read up to `count` tickets at the front of a queue. If `last` is given, ignore tickets created after this
-    revision, and read from the back of the queue, newest first. Returns the tickets and the revision of the read."""
-    start, end = bounds(name)
-    order = rpc.RangeRequest.DESCEND if last else rpc.RangeRequest.ASCEND
-    request = rpc.RangeRequest(key=start, range_end=end, sort_target=rpc.RangeRequest.CREATE, sort_order=order)
-    request.max_create_revision, request.limit = last, count
-    while True:
-        found = await store.range(request)
-        tickets = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)][:count]
-        if len(tickets) == count or not found.more:
-            return tickets, found.header.revision
-        request.limit *= _LIMIT_GROWTH
+def checked_stop(stop: Stop | None) -> Stop | None:
+    if stop is not None and not hasattr(stop, "is_set"):
+        raise WrongType(f"stop must be an event, not {type(stop).__name__}")
+    return stop
+
+
+class _GivenUp(Exception):
+    """The attempt's time is over, or it was stopped."""
+
+
+class Line:
+    """Tickets of one client, of which the first `width` may go on. Each use of the list is atomic."""
+
+    def __init__(self, width: int) -> None:
+        self.tickets: list[Ticket] = []
+        self.width = width
+
+    def front(self) -> list[Ticket]:
+        return self.tickets[: self.width]
+
+    def remove(self, ticket: Ticket) -> None:
+        try:  # noqa: SIM105, since `suppress` is slow
+            self.tickets.remove(ticket)
+        except ValueError:
+            pass
+        for each in self.front():
+            if each.waits_in is self:
+                each.wake()
+
+
+class Ticket:
+    key = b""
+    revision = 0
+    """The revision at which the key was created. It is higher for each new holder."""
+    owner: object = None
+    depth = 0
+    """How often the owner has acquired the ticket; 0 before that, and once it has begun to release it."""
+    report_loss: Callable[[], None] | None = None
+    waits_in: Line | None = None
+    _has_key = False
+    """Whether the lease may have a key."""
+    _undo: Undo | None = None
+    _is_behind = False
+    """The cluster has said that the lock is held by another client, or that there is no job."""
+    _call: StoreCall | None = None
+    _waiters: Line | None = None
+    _own_line: Line | None = None
+    _stop: Stop | None = None
+    _began, _timeout = 0.0, math.inf
+
+    def __init__(self, renewer: LeaseRenewer, name: bytes, ttl: int, kind: object) -> None:
+        """Tickets of the same name and `kind` wait for the same thing."""
+        self._renewer, self._store = renewer, renewer.store
+        self._name, self._ttl, self._target = name, ttl, (kind, name)
+        self._signal = Signal()
+        self.wake = self._signal.set
+        self.lease = KeptLease(renewer, ttl, self._on_loss)
+
+    # ---- acquiring ---------------------------------------------------------------------------------------------------
+
+    async def _take(self, waits: bool) -> bool:
+        """Get the key, and set `key` and `revision`. Returns False if the lease ends first, or, without `waits`, if
+        that would take a wait."""
+        raise NotImplementedError
+
+    def is_sent(self) -> bool:
+        """Whether the attempt waits for a response that is worth exceeding its timeout. Otherwise it has to end."""
+        return False
+
+    async def acquire(self, line: Line, timeout: float, stop: Stop | None) -> bool:
+        """Wait until this ticket is the first of the `line`, and has the key. The timeout 0 means to ask once."""
+        self._began, self._timeout, self._stop, self._own_line = time.monotonic(), timeout or math.inf, stop, line
+        try:
+            if await (self._wait_and_take(line) if timeout else self._take_if_free(line)):
+                self._store.outage.end()
+                return True
+        except _GivenUp:
+            if not (self._is_taken() or (stop is not None and stop.is_set())):
+                raise self._no_response() from None
+        self.close()
+        if self._has_key:  # until it is deleted, the next attempt of any client would find the lock taken
+            await self._renewer.await_revocations(_WITHDRAWAL_S)
+        return False
+
+    async def _take_if_free(self, line: Line) -> bool:
+        await self._renewer.await_revocations(_RESPONSE_S)
+        line.tickets.append(self)
+        if self not in line.front():
+            if not self._is_taken():  # another task has only asked for it: False would hide an outage
+                await self._ask(WaitRequest())
+            return False
+        while not await self._take(waits=False):
+            if not self.lease.has_run_out():  # else a spare lease had been revoked
+                return False
+            self._replace_lease()
+        return True
+
+    async def _wait_and_take(self, line: Line) -> bool:
+        await self._pass(line)
+        self._waiters = self._renewer.lines.setdefault(self._target, Line(MAX_WAITERS))
+        await self._pass(self._waiters)
+        backoff = Backoff()
+        while True:
+            try:
+                if await self._take(waits=True):
+                    self._leave_waiters()
+                    return True
+                self._replace_lease()
+            except Error as error:
+                if self._timeout < math.inf:
+                    raise
+                self._replace_lease()
+                await self._store.outage.pause(error, backoff)
+            self._is_behind = False
+
+    async def _pass(self, line: Line) -> None:
+        line.tickets.append(self)
+        if len(line.tickets) > line.width:
+            self.waits_in = line
+            await self._sleep_until(lambda: self in line.front())
+            self.waits_in = None
+
+    async def _attach(self, operation: Callable[..., tuple[Any, ...]], may_queue: bool = False) -> Applied:
+        """Apply an operation that may give the lease a key, and that grants the lease if it is new. With `may_queue`,
+        a result that is not done but has a revision has left a key too."""
+        store, lease, had_key = self._store, self.lease, self._has_key
+        store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
+        ttl, sent = max(self._ttl, store.min_ttl), now()
+        if not lease.id:
+            self._renewer.reuse(lease, ttl)
+        if is_new := not lease.id:
+            lease.reserve(new_lease_id())
+        arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
+        call = store.new_call(*encode_arguments(arguments))
+        call.is_void, self._has_key = lease.has_run_out, True
+        try:
+            applied: Applied = await self._finish(call)
+        except NotApplied as refusal:
+            self._has_key = had_key
+            if is_new or not (refusal.code == "NOT_FOUND" or lease.has_run_out()):
+                raise
+            lease.lose()
+            return Applied(False, 0)
+        self._has_key = had_key or applied.is_done or (may_queue and applied.revision > 0)
+        if is_new and self._has_key:
+            await lease.begin_granted(ttl, sent)
+        return applied
+
+    def _replace_lease(self) -> None:
+        self.lease.retire(self._has_key, self._undo)
+        self.lease, self._has_key, self._undo = KeptLease(self._renewer, self._ttl, self._on_loss), False, None
+
+    # ---- waiting -----------------------------------------------------------------------------------------------------
+
+    async def _wait_at_leader(self, request: WaitRequest) -> int:
+        """Return the revision of the `Wakeup` (raft.proto), or 0 if the lease ends first."""
+        backoff, revision = Backoff(), 0
+        while not (revision or self.lease.has_run_out()):
+            request.token, wakeups = self._store.expect(self.wake)
+            is_open = True
+            try:
+                revision = (await self._ask(request)).revision or await self._await_wakeup(wakeups)
+                is_open = not revision  # a stream may have ended before the call was sent on the next one
+            except Error as error:
+                is_open = not isinstance(error, NotApplied)
+                if not self._is_behind:
+                    raise
+                await self._store.outage.pause(error, backoff)  # the ticket keeps its position while its lease lasts
+            finally:
+                self._store.forget(request.token, is_open)
+        return revision
+
+    async def _await_wakeup(self, wakeups: list[int]) -> int:
+        if not wakeups:
+            self._is_behind = True
+            self._store.outage.end()
+            await self._sleep_until(lambda: bool(wakeups) or self.lease.has_run_out())
+        return wakeups[0] if wakeups else 0
+
+    async def _sleep_until(self, condition: Callable[[], bool]) -> None:
+        try:
+            self._renewer.sleepers[self._signal] = None
+            self._signal.clear()
+            while not condition():
+                await self._signal.wait(self._time_left())
+                self._signal.clear()
+        finally:
+            self._renewer.sleepers.pop(self._signal, None)
+
+    async def _ask(self, request: WaitRequest) -> WaitResponse:
+        call = self._store.new_call(CALL, b"Wait", request.SerializeToString())
+        return WaitResponse.FromString(await self._finish(call))
+
+    async def _finish(self, call: StoreCall) -> Any:
+        """Like `RemoteStore.finish`, within the attempt's time."""
+        seconds = self._time_left()
+        try:
+            self._call = call
+            while seconds is not None and not await self._store.wait_for(call, seconds):
+                seconds = self._time_left()
+        except BaseException:
+            self._store.abandon(call)
+            raise
+        finally:
+            self._call = None
+        return await self._store.finish(call)
+
+    def _time_left(self) -> float | None:
+        """Return how long the attempt may wait before it calls this again. Raises if it has to end."""
+        self._renewer.check_open()
+        if self._stop is None and self._timeout == math.inf:
+            return None
+        if self._stop is not None and self._stop.is_set() and not self.is_sent():
+            raise _GivenUp
+        waited = time.monotonic() - self._began
+        if waited < self._timeout:
+            return min(self._timeout - waited, math.inf if self._stop is None else POLL_S)
+        waited -= self._store.cluster.search.distance_s
+        if (waited < _RESPONSE_S and not self._is_taken()) or (waited < self._timeout + _SENT_S and self.is_sent()):
+            return _WITHDRAWAL_S
+        raise _GivenUp
+
+    def _is_taken(self) -> bool:
+        """Whether it is known that this ticket has to wait, from the cluster or from the tickets before it."""
+        if self._is_behind or self.revision:
+            return True
+        line = self.waits_in or self._own_line
+        return line is not None and any(each is not self and each._is_taken() for each in line.front())
+
+    def _no_response(self) -> Error:
+        search, waited = self._store.cluster.search, max(self._timeout, _RESPONSE_S)
+        code, text = "UNAVAILABLE", gave_up("the cluster does not respond", waited)
+        if search.leader is None:
+            code, text = search.why_no_leader(waited)
+        return NotApplied._because(text, NOT_DONE, code)
+
+    # ---- holding -----------------------------------------------------------------------------------------------------
+
+    def hold(self, owner: object, report_loss: Callable[[], None]) -> None:
+        self.owner, self.report_loss, self.depth = owner, report_loss, 1
+        self._renewer.later[self._guard] = now()
+        if self.lease.has_run_out():  # the background may have lost it just before
+            self._on_loss()
+
+    def is_void(self) -> bool:
+        """Whether nothing may be sent in this ticket's name any more. The cluster's check is not enough: it still has
+        the key of a lost lock after an outage, or has it again after a restore."""
+        return not self.lease.is_alive
+
+    def conditions(self) -> list[rpc.Compare]:
+        """The comparisons that are true while the ticket is held. No key has the revision -1."""
+        revision = -1 if self.is_void() else self.revision
+        return [rpc.Compare(key=self.key, target=rpc.Compare.CREATE, create_revision=revision)]
+
+    async def transact(self, *operations: rpc.RequestOp) -> rpc.TxnResponse:
+        """Carry out the operations if the ticket is still held. Otherwise raise NotHeld."""
+        if self.is_void():
+            self._lose()
+        request = rpc.TxnRequest(compare=self.conditions(), success=operations)
+        response = await self._store.transact(request, is_void=self.is_void)
+        return response if response.succeeded else self._lose()
+
+    async def apply(self, operation: tuple[Any, ...]) -> None:
+        """Apply an operation whose lease and revision prove that the ticket is still held. Otherwise raise NotHeld."""
+        call = self._store.new_call(*encode_arguments(operation))
+        call.is_void = self.is_void
+        if self.is_void() or not await self._store.finish(call):
+            self._lose()
+
+    async def _guard(self) -> None:
+        """Report the loss if any client deletes the key. Most tickets are released before this begins."""
+        revision, request = self.revision, rpc.RangeRequest(key=self.key, keys_only=True)
+        self._signal.clear()
+        while self.depth and self.lease.is_alive:
+            try:
+                await next_change(self._store, self.key, revision, only_deletions=True, signal=self._signal)
+                self._signal.clear()
+                if self.depth and self.lease.is_alive:
+                    found = await self._store.range(request)  # the watch also ends at a compaction
+                    revision = found.header.revision
+                    if self.depth and [each.create_revision for each in found.kvs] != [self.revision]:
+                        self.lease.lose()
+            except Error:
+                self._signal.clear()
+                await self._signal.wait(_AGAIN_S)
+
+    def _lose(self) -> NoReturn:
+        self.lease.lose()
+        raise NotHeld._because("lost: the lease has ended, or the key was deleted", NOT_DONE, "FAILED_PRECONDITION")
+
+    def _on_loss(self) -> None:
+        self.wake()
+        if report := vars(self).pop("report_loss", None):  # atomic, so that it is called once
+            report()
+
+    # ---- releasing ---------------------------------------------------------------------------------------------------
+
+    async def release(self) -> None:
+        """Give the key up, by `_leave`."""
+        raise NotImplementedError
+
+    async def _leave(self, operation: tuple[Any, ...]) -> bool:
+        """Apply the operation that gives the key up. Raises NotHeld. Returns False if the cluster has not confirmed it
+        while the lease lasted: then `close` repeats it in the background."""
+        lease, timeout = self.lease, self._store.timeout
+        self.depth, self._undo = 0, None
+        try:
+            if self.is_void():
+                self._lose()
+            leave = partial(self._store.apply, *encode_arguments(operation))
+            self.report_loss, self._undo = None, leave
+            deadline = time.monotonic() + (min(lease.remaining, timeout) if lease.trusts_clock else timeout)
+            if not await leave(deadline):
+                self._lose()
+        except NotHeld:
+            raise NotHeld("lost: the lease had ended before the release, or the key was deleted") from None
+        except Error:
+            return False
+        self._has_key, self._undo = False, None
+        return True
+
+    def close(self) -> None:
+        """Give up all that the ticket has, without waiting for the cluster."""
+        self.depth = 0
+        self.lease.retire(self._has_key, self._undo)
+        if self._renewer.later.pop(self._guard, None) is None:
+            self.wake()
+        self._leave_waiters()
+        if self._own_line is not None:
+            self._own_line.remove(self)
+
+    def _leave_waiters(self) -> None:
+        if (waiters := self._waiters) is not None:
+            waiters.remove(self)
+            if not waiters.tickets:  # a ticket that joins it just now only escapes the limit
+                self._renewer.lines.pop(self._target, None)
+            self._waiters = None

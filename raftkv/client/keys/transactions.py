@@ -9,7 +9,7 @@ client.transaction(
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Protocol
@@ -188,12 +188,25 @@ def transaction_request(
     """Return the request, and those of its puts that still need a lease, each with its time to live."""
     success, failure = _each("then", then, "operation"), _each("otherwise", otherwise, "operation")
     request = TxnRequest(
-        compare=[part.compare() for part in _each("when", when, "compare")],
+        compare=[each for part in _each("when", when, "compare") for each in _comparisons(part)],
         success=[part.operation() for part in success],
         failure=[part.operation() for part in failure],
     )
     parts = zip([*request.success, *request.failure], success + failure, strict=True)
     return request, [([*puts_in([op])][-1], ttl) for op, part in parts if (ttl := _ttl_of(part)) is not None]
+
+
+def _comparisons(part: Any) -> list[Compare]:
+    return part._as_condition().conditions() if hasattr(part, "_as_condition") else [part.compare()]
+
+
+def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], Callable[[], bool] | None]:
+    """Return the conditions, and the `PendingCall.is_void` of the locks and jobs among them. One that is lost already
+    just makes its condition false."""
+    conditions = _each("when", when, "compare")
+    tickets = [part._as_condition() for part in conditions if hasattr(part, "_as_condition")]
+    held = [ticket for ticket in tickets if not ticket.is_void()]
+    return conditions, (lambda: any(ticket.is_void() for ticket in held)) if held else None
 
 
 def _ttl_of(part: Operation) -> Seconds | None:

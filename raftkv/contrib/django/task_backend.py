@@ -26,7 +26,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
-from raftkv.client.coordination.stop import Stop
+from raftkv.client.coordination.tickets import Stop
 from raftkv.contrib.common import LOG, PAUSE_S, SharedClient, fitting, is_outage, outlast
 
 if django.VERSION >= (6,):

@@ -113,7 +113,8 @@ class LeaseService:
             yield partial(self._renewals.record, [*alive], term)
         self.renewed += len(alive)
         ttls.update(alive)
-        return wire.RenewLeasesResponse(ttls=[ttls.get(id, NOT_RENEWED) for id in request.ids])
+        cluster_id = self._backend.header().cluster_id
+        return wire.RenewLeasesResponse(ttls=[ttls.get(id, NOT_RENEWED) for id in request.ids], cluster_id=cluster_id)
 
     def leases(self, _: rpc.LeaseLeasesRequest, caller: Caller, respond: Respond) -> None:
         def read(machine: StateMachine) -> rpc.LeaseLeasesResponse:

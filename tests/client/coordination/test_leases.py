@@ -9,14 +9,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv import NotApplied
+from raftkv import AsyncClient, NotApplied
 from raftkv.cli.commands.options import lease_id
 from raftkv.client import clock as clock_module
 from raftkv.client.coordination import leases
 from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.real_nodes import call_lease
-from tests.support.processes import wait_until
+from tests.support.processes import free_addresses, wait_until
 
 
 def test_end_of_the_block_deletes_the_keys(client):
@@ -64,7 +64,7 @@ async def test_closed_client_asks_for_no_lease():
     renewer = LeaseRenewer(FakeStore(None))
     await renewer.close()
     with pytest.raises(NotApplied, match="the client is closed"):
-        await renewer.grant(AsyncLease(renewer, 5))
+        await AsyncLease(renewer, 5).grant()
 
 
 # ---- time, with a store that responds as the test wants --------------------------------------------------------------
@@ -74,7 +74,7 @@ class Clock:
     def __init__(self, monkeypatch):
         self.now = 1000.0
         monkeypatch.setattr(leases, "now", lambda: self.now)
-        monkeypatch.setattr(leases, "_CHECK_INTERVAL_S", 0.001)  # it goes faster than that of the event loop
+        monkeypatch.setattr(leases, "_TICK_S", 0.001)  # it goes faster than that of the event loop
 
 
 class FakeStore:
@@ -88,13 +88,26 @@ class FakeStore:
         self.renewed = []
         self.revoked = []
         self.at_start_over = []
-        self.cluster = SimpleNamespace(search=SimpleNamespace(distance_s=0.0))
+        self.cluster = SimpleNamespace(
+            search=SimpleNamespace(distance_s=0.0), worker=SimpleNamespace(refusal=lambda: None)
+        )
+        self.outage = SimpleNamespace(is_transient=lambda _: True)
+        self.max_renewals = 500
+        self.requests = []
+        self.tasks = []
+
+    def spawn(self, coroutine):
+        self.tasks.append(asyncio.create_task(coroutine))
+
+    async def renew_leases(self, ids):
+        self.requests.append(ids)
+        return [await self.keep_alive(id) for id in ids]
 
     def renew(self): ...
 
-    async def grant(self, ttl):
+    async def grant_as(self, id, ttl):
         self.clock.now += self.delay
-        return rpc.LeaseGrantResponse(ID=7 + len(self.renewed), TTL=ttl)
+        return rpc.LeaseGrantResponse(ID=id, TTL=ttl)
 
     async def keep_alive(self, lease):
         self.renewed.append(self.clock.now)
@@ -222,40 +235,44 @@ async def test_late_response_to_a_renewal_does_not_end_the_next_lease(clock, sto
     assert lease.is_alive
 
 
-def test_lease_that_is_granted_after_its_task_was_cancelled_is_revoked(clock, store):
-    async def main():
-        response = asyncio.get_running_loop().create_future()
-
-        async def grant(ttl):
-            return await response
-
-        store.grant = grant
-        task = asyncio.create_task(AsyncLease(LeaseRenewer(store), 600).grant())
-        await asyncio.sleep(0.001)
+async def test_lease_that_may_be_granted_after_its_task_was_cancelled_is_revoked(clock, store):
+    async def grant_as(id, ttl):
+        asked.append(id)
         task.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await task
-        response.set_result(rpc.LeaseGrantResponse(ID=5, TTL=600))
-        await asyncio.sleep(0.001)
+        await asyncio.Event().wait()
 
-    asyncio.run(main())
-    assert store.revoked == [5]
+    store.grant_as, asked = grant_as, []
+    task = asyncio.create_task(AsyncLease(LeaseRenewer(store), 600).grant())
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    await asyncio.gather(*store.tasks)
+    assert store.revoked == asked
 
 
-async def test_lease_that_was_lost_while_its_key_was_deleted_is_not_kept_for_the_next_lock(clock, store):
-    renewer, deleted = LeaseRenewer(store), asyncio.Event()
-    lease = await AsyncLease(renewer, 10).grant()
-    freeing = asyncio.create_task(renewer.free(lease, lambda _: deleted.wait()))
-    await asyncio.sleep(0)
-    store.fails = True
-    clock.now += 11
-    await asyncio.wait_for(lease.lost.wait(), 10)
-    while renewer._leases:
-        await asyncio.sleep(0.001)
-    deleted.set()
-    await freeing
-    await asyncio.gather(*renewer._jobs)
-    assert not renewer._idle
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_lease_without_keys_is_kept_for_the_next_lock_unless_it_was_lost(clock, store, is_lost):
+    renewer = LeaseRenewer(store)
+    lease, following = await AsyncLease(renewer, 10).grant(), AsyncLease(renewer, 10)
+    if is_lost:
+        lease.lose()
+    lease.retire(has_keys=False)
+    renewer.reuse(following, 10)
+    lease.retire()  # as after an interrupt
+    await renewer.await_revocations(10)
+    assert (following.id, {*store.revoked}) == ((0, {lease.id}) if is_lost else (lease.id, set()))
+
+
+async def test_leases_that_are_due_at_similar_times_share_requests(clock, store):
+    renewer = LeaseRenewer(store)
+    for _ in range(1200):
+        await AsyncLease(renewer, 10).grant()
+        clock.now += 0.001
+    while renewer.new:
+        await asyncio.sleep(0)
+    clock.now += 2.2
+    while len(store.renewed) < 1200:
+        await asyncio.sleep(0)
+    assert [*map(len, store.requests)] == [500, 500, 200]
 
 
 async def test_client_that_is_closed_during_a_slow_grant_gets_no_lease(clock, store):
@@ -282,14 +299,15 @@ def test_lease_that_ends_during_an_outage_is_revoked_after_it(clock, store, is_k
                 raise NotApplied("no leader", "UNAVAILABLE")
             await revoke(lease)
 
-        async def leave(_):
+        async def leave():
             if not is_over.is_set():
                 raise NotApplied("no leader", "UNAVAILABLE")
 
         store.revoke = fail
         renewer = LeaseRenewer(store)
         lease = await AsyncLease(renewer, 600).grant()
-        await (renewer.free(lease, leave) if is_key_deleted_first else lease.revoke())
+        lease.retire(undo=leave if is_key_deleted_first else None)
+        await renewer.await_revocations(0.01)
         is_over.set()
         while not store.revoked:
             await asyncio.sleep(0.001)
@@ -298,21 +316,13 @@ def test_lease_that_ends_during_an_outage_is_revoked_after_it(clock, store, is_k
     asyncio.run(asyncio.wait_for(main(), 10))
 
 
-def test_task_that_waits_for_a_lease_is_not_cancelled_when_the_client_is_closed(clock, store, monkeypatch):
-    async def main():
-        async def grant(ttl):
-            await asyncio.Event().wait()
-
-        store.grant = grant
-        renewer = LeaseRenewer(store)
-        waiting = asyncio.create_task(AsyncLease(renewer, 10).grant())
-        await asyncio.sleep(0)
-        await renewer.close()
-        with pytest.raises(NotApplied, match="the client is closed"):
-            await waiting
-
-    monkeypatch.setattr(leases, "_CLOSE_S", 0.01)
-    asyncio.run(main())
+async def test_task_that_waits_for_a_lease_is_not_cancelled_when_the_client_is_closed():
+    client = AsyncClient(free_addresses(1), 600)
+    waiting = asyncio.create_task(client.lease().grant())
+    await asyncio.sleep(0)
+    await client.close()
+    with pytest.raises(NotApplied, match="the client is closed"):
+        await waiting
 
 
 def test_callback_for_a_lost_lease_may_close_the_client(clock, store, monkeypatch):
@@ -325,7 +335,7 @@ def test_callback_for_a_lost_lease_may_close_the_client(clock, store, monkeypatc
             closed.set()
 
         lease = await AsyncLease(renewer, 10, on_lost).grant()
-        renewer.lose(lease)
+        lease.lose()
         await asyncio.wait_for(closed.wait(), 10)
 
     monkeypatch.setattr(leases, "_CLOSE_S", 0.01)

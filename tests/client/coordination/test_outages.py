@@ -19,8 +19,6 @@ from raftkv.client.outage import Outage
 from raftkv.client.pipeline import driver
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.search import OTHER_CLUSTER
-from raftkv.client.store import RemoteStore
-from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.timeouts import timeout_of
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
@@ -298,18 +296,18 @@ def test_closing_the_client_ends_the_wait_for_a_cluster(caplog):
 
 
 def test_acquire_outlasts_a_stall_right_after_its_grant(client, monkeypatch):
-    grant, now, stalls = RemoteStore.grant, leases.now, []
+    begin, now, stalls = leases.KeptLease.begin_granted, leases.now, []
 
-    async def grant_and_stall(self, ttl):
-        granted = await grant(self, ttl)
+    async def stall_and_begin(self, ttl, sent):
         if not stalls:
             stalls.append(100)
-            await self.revoke(granted.ID)
-        return granted
+            await client._store.revoke(self.id)
+        await begin(self, ttl, sent)
 
-    monkeypatch.setattr(RemoteStore, "grant", grant_and_stall)
+    monkeypatch.setattr(leases.KeptLease, "begin_granted", stall_and_begin)
     monkeypatch.setattr(leases, "now", lambda: now() + sum(stalls))
     assert client.lock("stalled").acquire()
+    assert stalls
 
 
 @slow_test
@@ -323,22 +321,29 @@ async def test_lease_that_is_lost_in_a_stall_is_logged_with_the_cause(addresses,
         await asyncio.to_thread(wait_until, lambda: "interpreter's lock" in caplog.text, "the warning", 30)
 
 
-def test_renewal_on_a_new_connection_counts_only_in_the_own_cluster(lone, tmp_path):
-    def renew_at(address):
-        leader = SimpleNamespace(address=address, status_timeout_s=30)
-        search = SimpleNamespace(leader=leader, is_own_cluster=client._cluster.search.is_own_cluster)
-        store = SimpleNamespace(cluster=SimpleNamespace(search=search, access=client._cluster.access))
-        request = rpc.LeaseKeepAliveRequest(ID=1)
-        return asyncio.run(RemoteStore._keep_alive_on_new_connection(store, request, time.monotonic() + 60))
+@pytest.mark.parametrize("ids", [[1], [1, 2]])
+async def test_renewal_on_a_new_connection_counts_only_in_the_own_cluster(lone, tmp_path, monkeypatch, ids):
+    async def time_out(*_):
+        raise NotApplied("no response in time", "DEADLINE_EXCEEDED")
 
-    with Cluster(tmp_path / "other", 1, is_forked=True) as other, lone.client() as client:
+    with Cluster(tmp_path / "other", 1, is_forked=True) as other:
         other.start()
         for each in (lone, other):
             with each.client(timeout=30) as writer:
                 writer.put("k", "v", ttl=600)
-        client.get("k")
-        assert renew_at(lone.nodes[0].address) is not None
-        assert renew_at(other.nodes[0].address) is None
+        async with AsyncClient(lone.addresses, 30) as client:
+            await client._store.grant_as(1, 600)
+            access, addresses = client._cluster.access, [*lone.addresses, *other.addresses]
+            call = access.call
+
+            def call_other_first(address, method, *arguments, **options):
+                return call(
+                    addresses.pop() if method == "ServeClientStream" else address, method, *arguments, **options
+                )
+
+            monkeypatch.setattr(client._store, "_call", time_out)
+            monkeypatch.setattr(access, "call", call_other_first)
+            assert (await client._store.renew_leases(ids), addresses) == ([600, 0][: len(ids)], [])
 
 
 @slow_test

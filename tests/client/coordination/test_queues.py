@@ -26,12 +26,9 @@ from raftkv import (
     WrongType,
     WrongValue,
 )
-from raftkv.client.coordination import holding
+from raftkv.client.coordination import tickets
 from raftkv.client.coordination.once import Once
-from raftkv.client.coordination.stop import _POLL_S
-from raftkv.client.store import Wakeup
 from raftkv.protocol.operations import Code
-from raftkv.wire.raft_pb2 import WaitRequest
 from tests.client.real_nodes import call_lease, leases
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster
@@ -166,7 +163,7 @@ def test_completion_is_recorded_once_the_cluster_is_back(client, name, monkeypat
         monkeypatch.undo()
         raise kind("no member responds", code)
 
-    assert client.run_once(name, lambda: monkeypatch.setattr(client._store, "apply", fail_once), ttl=600)
+    assert client.run_once(name, lambda: monkeypatch.setattr(client._store, "finish", fail_once), ttl=600)
     assert not client.run_once(name, print)
 
 
@@ -175,8 +172,8 @@ def test_function_does_not_begin_without_the_lock(client, name, monkeypatch):
         response = await is_done(once)
         if once._lock.is_held():
             monkeypatch.undo()
-            client._renewer.lose(once._lock.holder().lease)
             await once._lock.set(name + "/done", "")  # as the next holder would
+            once._lock.holder().lease.lose()
         return response
 
     is_done = Once._is_done
@@ -197,7 +194,7 @@ def test_nested_names_do_not_share_jobs(client, name):
 
 
 def test_short_timeout_waits_for_the_first_response(addresses, name, monkeypatch):
-    monkeypatch.setattr(holding, "_RESPONSE_S", 3600.0)
+    monkeypatch.setattr(tickets, "_RESPONSE_S", 3600.0)
     with Client(addresses, timeout=30) as client:
         assert client.lock(name).acquire(timeout=1e-6)
         assert not client.lock(name).acquire(timeout=1e-6)
@@ -206,18 +203,23 @@ def test_short_timeout_waits_for_the_first_response(addresses, name, monkeypatch
         assert client.queue(name).take(1e-6).attempts == 1
 
 
-def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch):
-    async def respond_late(call):
-        result = await finish(call)
-        if call.code == Code.TAKE_JOB:
-            monkeypatch.setattr(holding, "_RESPONSE_S", 0.0)
-            await asyncio.sleep(_POLL_S)  # a slow response
-        return result
+def delay_response_to_take(client, monkeypatch, meanwhile):
+    async def time_out_once(call, seconds):
+        if call.code != Code.TAKE_JOB:
+            return await wait_for(call, seconds)
+        monkeypatch.setattr(client._store, "wait_for", wait_for)
+        await wait_for(call, 30)
+        meanwhile()
+        return False
 
+    wait_for = client._store.wait_for
+    monkeypatch.setattr(client._store, "wait_for", time_out_once)
+
+
+def test_timeout_does_not_cancel_a_take_that_was_sent(client, name, monkeypatch):
     client.queue(name).put("job")
-    finish = client._store.finish
-    monkeypatch.setattr(client._store, "finish", respond_late)
-    monkeypatch.setattr(holding, "_RESPONSE_S", 3600.0)
+    delay_response_to_take(client, monkeypatch, lambda: monkeypatch.setattr(tickets, "_RESPONSE_S", -1.0))
+    monkeypatch.setattr(tickets, "_RESPONSE_S", 3600.0)
     assert client.queue(name).take(1e-6).attempts == 1
 
 
@@ -298,18 +300,9 @@ def test_job_is_lost_if_another_worker_holds_it_since_the_same_revision(client, 
 
 async def test_stop_does_not_use_up_an_attempt(addresses, name, monkeypatch):
     async with AsyncClient(addresses) as client:
-        queue, finish = client.queue(name, max_attempts=1), client._store.finish
-        stop = asyncio.Event()
-
-        async def stop_before_the_response(call):
-            response = await finish(call)
-            if call.code == Code.TAKE_JOB:
-                stop.set()
-                await asyncio.sleep(3 * _POLL_S)  # a slow response
-            return response
-
+        queue, stop = client.queue(name, max_attempts=1), asyncio.Event()
         await queue.put("job")
-        monkeypatch.setattr(client._store, "finish", stop_before_the_response)
+        delay_response_to_take(client, monkeypatch, stop.set)
         job = await queue.take(stop=stop)
         assert (job.value, job.attempts) == ("job", 1)
 
@@ -469,14 +462,17 @@ def test_free_lock_is_taken_without_waiting_after_the_unused_lease_of_a_job_was_
 async def test_wait_that_is_sent_again_on_a_new_stream_leaves_no_waiter_at_the_leader(addresses, name, monkeypatch):
     """Such a waiter would get the next job offered, while the workers behind it are idle."""
     async with AsyncClient(addresses, 30) as client:
-        await client.get(name)
-        driver, queue, woken = client._driver, client.queue(name), []
-        wait = Wakeup()
-        waiting = asyncio.create_task(client._store.wait(WaitRequest(name=name.encode()), wait, asyncio.Event()))
-        with driver.worker.lock:  # so the call is not sent before the stream ends
-            await asyncio.sleep(0)
-            driver._disconnect()
-        assert await waiting == 0
+        driver, queue, woken, expect = client._driver, client.queue(name), [], client._store.expect
+
+        def end_stream_before_the_call(wake):
+            monkeypatch.undo()
+            token, wakeups = expect(wake)
+            driver.waits.pop(token)(0)
+            return token, wakeups
+
+        assert await queue.take(0) is None
+        monkeypatch.setattr(client._store, "expect", end_stream_before_the_call)
+        assert await queue.take(0.2) is None
         monkeypatch.setattr(driver, "_wake", lambda *arguments: woken.append(arguments))
         await queue.stats()
         await queue.put(1)

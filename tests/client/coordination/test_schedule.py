@@ -13,7 +13,7 @@ import pytest
 
 from raftkv import AsyncClient, Client, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.coordination import schedule
-from raftkv.client.coordination.wait_queue import Ticket
+from raftkv.client.coordination.locks import AsyncLock
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, run, wait_until
 
@@ -59,13 +59,13 @@ def test_successor_waits_for_the_interval_and_nothing_stays(addresses, client, n
 
 
 def test_stall_during_a_claim_does_not_keep_a_successor_waiting(client, name, monkeypatch):
-    transact, now, stalls = Ticket.mark, schedule.now, []
+    transact, now, stalls = AsyncLock._mark, schedule.now, []
 
     async def stall_once(self, *operations, **options):
         stalls[:] = [3600]
         return await transact(self, *operations, **options)
 
-    monkeypatch.setattr(Ticket, "mark", stall_once)
+    monkeypatch.setattr(AsyncLock, "_mark", stall_once)
     monkeypatch.setattr(schedule, "now", lambda: now() + sum(stalls))
     run_until(client, name, 60, 1, [])
     assert client.ttl(f"{name}/tick") < 120
@@ -140,15 +140,15 @@ def test_long_run_gets_a_warning_before_it_ends(client, name, caplog):
 
 
 def test_claim_with_an_unknown_outcome_costs_no_tick(client, name, monkeypatch):
-    transact = Ticket.mark
+    transact = AsyncLock._mark
 
     async def lose_response_and_lock(self, *arguments):
-        monkeypatch.setattr(Ticket, "mark", transact)
+        monkeypatch.setattr(AsyncLock, "_mark", transact)
         await transact(self, *arguments)
-        self._renewer.lose(self.lease)
+        self.holder().lease.lose()
         raise OutcomeUnknown("no response", "DEADLINE_EXCEEDED")
 
-    monkeypatch.setattr(Ticket, "mark", lose_response_and_lock)
+    monkeypatch.setattr(AsyncLock, "_mark", lose_response_and_lock)
     runs = []
     run_until(client, name, timedelta(days=1), 1, runs)
     assert len(runs) == 1

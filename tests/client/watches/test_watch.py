@@ -113,8 +113,7 @@ def test_watch_refuses_arguments_that_name_no_keys(client, arguments, options):
 
 
 async def await_deletion(client, key, revision):
-    with next_change(client._store, key, revision, only_deletions=True) as change:
-        await change.outcome
+    await next_change(client._store, key, revision, only_deletions=True)
 
 
 async def test_many_tasks_can_wait_for_deletions_on_one_connection(addresses):
