@@ -50,7 +50,8 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
         lambda path: make_directory(path, state, state.applied_term, cluster.own_id, members, cluster_id)
     )
     return [
-        f"has imported etcdutl's restore at revision {to_etcd(state.revision)}; the files that were here are in {replaced}",
+        f"has imported etcdutl's restore at revision {to_etcd(state.revision)}; "
+        f"the files that were here are in {replaced}",
         *(warning for warning in backup.warnings if warning != NOT_A_SNAPSHOT),
     ]
 

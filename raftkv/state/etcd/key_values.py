@@ -35,14 +35,8 @@ def encoded_key_value(tag: int, key: bytes, record: bytes, with_value: bool = Tr
 
 def _around_value(tag: int, key: bytes, record: bytes, value_bytes: int) -> tuple[bytes, bytes]:
     created, modified, version = unpack_head(record)
-    if version < LEASED:
-        return key_value_head(
-            tag, key, to_etcd(created) if version else 0, to_etcd(modified), version, value_bytes, b""
-        ), b""
-    lease = lease_field(lease_of(record))
-    return key_value_head(
-        tag, key, to_etcd(created), to_etcd(modified), version & VERSION_MASK, value_bytes, lease
-    ), lease
+    created, lease = to_etcd(created) if version else 0, lease_field(lease_of(record)) if version >= LEASED else b""
+    return key_value_head(tag, key, created, to_etcd(modified), version & VERSION_MASK, value_bytes, lease), lease
 
 
 class KeyValues:
