@@ -52,9 +52,10 @@ class StoreCall(PendingCall):
         self.meaning = meaning
 
     def error(self, code: str, text: str) -> Error:
-        if self.in_doubt and self.meaning != NOT_READ:
-            error = received_error(OutcomeUnknown, code, text, "it may have been done")
-        elif code == "FAILED_PRECONDITION" and self.is_void is not None and self.is_void():
+        is_void = code == "FAILED_PRECONDITION" and self.is_void is not None and self.is_void()
+        if self.in_doubt and self.meaning != NOT_READ:  # ABORTED lets a waiting call go on with a new lease
+            error = received_error(OutcomeUnknown, "ABORTED" if is_void else code, text, "it may have been done")
+        elif is_void:
             error = received_error(NotHeld, code, text, self.meaning)
         else:
             error = received_error(WrongValue if code == "INVALID_ARGUMENT" else NotApplied, code, text, self.meaning)

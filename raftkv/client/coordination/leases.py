@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import math
 import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
@@ -107,8 +108,8 @@ class KeptLease:
     _is_lost = False
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
-        self._renewer, self._ttl, self._report_loss = renewer, ttl, report_loss
-        self._epoch = renewer.epoch
+        self._renewer, self._ttl, self._epoch = renewer, ttl, renewer.epoch
+        self.report_loss: Callable[[], None] | None = report_loss
         self._retirements: list[bool] = []
         """Whether the lease had keys, for each call of `retire`. The first call decides."""
 
@@ -195,10 +196,10 @@ class KeptLease:
     def lose(self) -> None:
         """Report that the cluster has ended the lease, or may end it from now on, unless it has ended here before."""
         if self in self._renewer.kept:
-            self._is_lost = True
-            if self.end():
+            self._is_lost, report = True, self.report_loss
+            if self.end() and report is not None:
                 self._renewer.warn_if_stalled(self._ttl)
-                self._report_loss()
+                report()
 
 
 class _Spare(NamedTuple):
@@ -350,6 +351,8 @@ class LeaseRenewer:
     def _tick(self, at: float) -> float:
         """Returns the seconds until the next call."""
         timers, leases = self._timers, [lease for lease in self.new.copy() if self.new.pop(lease, True) is None]
+        if len(timers) > 2 * len(self.kept):
+            timers[:] = sorted(timer for timer in timers if timer[3] in self.kept)
         # Renewals that are due soon share the request of the first one.
         soon = at + timers[0][3].ttl / _RENEWALS / 2 if timers and timers[0][0] <= at else at
         while timers and timers[0][0] <= soon:
@@ -363,7 +366,7 @@ class LeaseRenewer:
                 if lease.renew_at <= soon:
                     self._due[lease], lease.renew_at = None, at + lease.ttl / _RENEWALS
                 heappush(timers, (lease.next_event(), next(self._numbers), lease.id, lease))
-        for _ in range(min(len(self._due), _MAX_SENDERS - self._senders)):
+        for _ in range(min(math.ceil(len(self._due) / self.store.max_renewals), _MAX_SENDERS - self._senders)):
             self._senders += 1
             self.store.spawn(self._send_renewals())
         for work, since in self.later.copy().items():

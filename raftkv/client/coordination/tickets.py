@@ -161,7 +161,7 @@ class Ticket:
                     raise
                 self._replace_lease()
                 await self._store.outage.pause(error, backoff)
-            self._is_behind = False
+            self._is_behind, self.revision = False, 0
 
     async def _pass(self, line: Line) -> None:
         line.tickets.append(self)
@@ -187,7 +187,7 @@ class Ticket:
             applied: Applied = await self._finish(call)
         except NotApplied as refusal:
             self._has_key = had_key
-            if is_new or not (refusal.code == "NOT_FOUND" or lease.has_run_out()):
+            if is_new or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
                 raise
             lease.lose()
             return Applied(False, 0)
@@ -275,7 +275,8 @@ class Ticket:
         if self._is_behind or self.revision:
             return True
         line = self.waits_in or self._own_line
-        return line is not None and any(each is not self and each._is_taken() for each in line.front())
+        front = line.front() if line else []
+        return self not in front and any(each._is_taken() for each in front)
 
     def _no_response(self) -> Error:
         search, waited = self._store.cluster.search, max(self._timeout, _RESPONSE_S)
@@ -373,6 +374,7 @@ class Ticket:
         """Give up all that the ticket has, without waiting for the cluster."""
         self.depth = 0
         self.lease.retire(self._has_key, self._undo)
+        self.lease.report_loss = None  # else the renewer's timer would keep a job's value in memory
         if self._renewer.later.pop(self._guard, None) is None:
             self.wake()
         self._leave_waiters()

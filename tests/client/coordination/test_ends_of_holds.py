@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 
-from raftkv import AsyncClient, NotHeld, OutcomeUnknown, Put
+from raftkv import AsyncClient, NotApplied, NotHeld, OutcomeUnknown, Put
 from raftkv.client.coordination import leases
 from raftkv.protocol.operations import Code
 from tests.client.coordination.test_outages import lone  # noqa: F401
@@ -160,3 +160,19 @@ def test_holders_do_nothing_in_a_restored_cluster_that_has_their_keys(lone, tmp_
                 assert client.exists(each.compare().key)
                 assert_powerless(client, each, "result")
             assert [client.queue(name).count() for name in ("job", "patient")] == [1, 1]
+
+
+@slow_test
+async def test_acquire_goes_on_with_a_new_lease_if_its_first_one_is_lost_before_a_retry(lone, monkeypatch):  # noqa: F811
+    async with AsyncClient(lone.addresses, 60) as client:
+        async with client.lock("lock", 600) as lock:  # the client keeps this lease for the next lock
+            pass
+        lone.nodes[0].pause()
+        acquiring = asyncio.create_task(lock.acquire())
+        await asyncio.sleep(0)
+        with timeout_of(client, 0.2), pytest.raises(NotApplied):
+            await client.get("key")
+        let_leases_run_out(monkeypatch)
+        lone.nodes[0].kill()
+        await asyncio.to_thread(lone.nodes[0].start)
+        assert (await acquiring, lock.locked()) == (True, True)

@@ -356,7 +356,8 @@ def test_closed_client_releases_its_locks(addresses, other):
 
 
 @pytest.mark.parametrize("kind", ["lock", "write_lock"])
-async def test_release_is_one_write_and_wakes_one_of_many_waiters(addresses, kind):
+async def test_release_is_one_write_and_wakes_one_of_many_waiters(addresses, kind, monkeypatch):
+    monkeypatch.setattr(leases, "_TICK_S", 600)  # so that the background makes no calls, as for the holder's watch
     async with AsyncClient(addresses) as client:
         held, *locks = [getattr(client, kind)(f"herd-{kind}", ttl=600) for _ in range(301)]
         await held.acquire()

@@ -52,10 +52,11 @@ async def test_closing_the_client_ends_the_waits_within_it(addresses, client, mo
 
 
 def test_lease_that_the_user_may_not_renew_does_not_cost_it_the_others():
-    with RaftCluster(1, users={"ann": "secret"}, tls=True) as cluster, cluster.client() as root:
-        root.users.add("bob", "secret"), root.users.add_role("own"), root.users.grant("bob", "own")
+    with RaftCluster(1, users={"bob": "secret"}, tls=True) as cluster, cluster.client() as root:
+        root.users.remove("bob"), root.users.add("bob", "secret")
+        root.users.add_role("own"), root.users.grant("bob", "own")
         root.users.allow("own", "readwrite", prefix="own/")
-        with cluster.client(user="bob", password="secret") as bob, bob.lease(60) as own, root.lease(60) as foreign:
+        with cluster.client(user="bob") as bob, bob.lease(60) as own, root.lease(60) as foreign:
             bob.put("own/key", "", own), root.put("foreign", "", foreign)
             assert bob._run(bob._store.renew_leases([foreign.id, own.id, 1])) == [NOT_RENEWED, 60, 0]
 
