@@ -1,7 +1,8 @@
 """Measures what Python programs call all day, and prints tables in Markdown.
 
-calls: each kind of call, beside one Redis that syncs each write. queue: a long queue, and one with many workers, beside
-a short one. memory: of a key and of a job. Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
+calls: each kind of call, beside one Redis that syncs each write. processes: blocking calls of several processes, also
+beside a replicated Redis. queue: a long queue, and one with many workers, beside a short one. memory: of a key and of a
+job. Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from pathlib import Path
 
 from benchmarks import machine
 from benchmarks.command import run_command
-from benchmarks.everyday import calls, memory, queues
+from benchmarks.everyday import calls, memory, processes, queues
 
-_PARTS = ("calls", "queue", "memory")
+_PARTS = ("calls", "processes", "queue", "memory")
 
 
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -26,6 +27,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=2.0, help="of each turn; default: %(default)s")
     for name, default, what in (
         ("callers", 64, "of the second column of calls"),
+        ("blocking", 16, "processes with one blocking call at a time"),
         ("waiting", 1_000_000, "jobs in the long queue"),
         ("delayed", 100_000, "jobs beside the short queue"),
         ("workers", 200, "in the row with many"),
@@ -48,6 +50,8 @@ def _measure(options: argparse.Namespace) -> int:
     failed = 0
     if "calls" in options.only:
         failed += calls.compare(is_chosen, options.callers, options.seconds)
+    if "processes" in options.only:
+        failed += processes.compare(is_chosen, options.blocking, options.seconds)
     if "queue" in options.only:
         situations = queues.situations(options.waiting, options.delayed, options.workers, options.processes)
         chosen = {name: situation for name, situation in situations.items() if is_chosen(name)}

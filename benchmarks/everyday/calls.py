@@ -70,13 +70,15 @@ def _rows(client: AsyncClient, rivals: Sequence[AsyncClient], redis: Any) -> dic
 
 
 @contextmanager
-def _redis_server(directory: Path) -> Iterator[int]:
+def redis_server(parent: Path, *options: object) -> Iterator[int]:
     """Yields its port."""
     if not (program := find_redis()):
         raise RuntimeError(f"redis-server is missing: {INSTALL}")
-    port, log = free_port(), directory / "redis.log"
+    directory = parent / f"redis-{(port := free_port())}"
+    directory.mkdir()
+    log = directory / "redis.log"
     durable = ["--dir", directory, "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
-    server = spawn([program, "--bind", "127.0.0.1", "--port", port, *durable], log)
+    server = spawn([program, "--bind", "127.0.0.1", "--port", port, *durable, *options], log)
     try:
         wait_until(lambda: "Ready to accept" in log.read_text(), "Redis is ready", _WAIT_S)
         yield port
@@ -109,5 +111,5 @@ def compare(is_chosen: Callable[[str], bool], callers: int, seconds: float) -> i
                     print(f"| {name} | {' | '.join(map(cell, columns))} |", flush=True)
             return failed
 
-    with three_nodes() as cluster, _redis_server(cluster.directory) as port:
+    with three_nodes() as cluster, redis_server(cluster.directory) as port:
         return asyncio.run(measure(cluster.addresses, port))

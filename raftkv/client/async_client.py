@@ -4,8 +4,8 @@ After a change, run scripts/generate_blocking.py: it removes `async` and `await`
 client.py. So they may await only the primitives, which each client has in its own form. They pass all other coroutines
 to `_run`.
 
-The client's threads send the calls and receive the responses (pipeline/driver.py), and the event loop never waits for
-them. If a task is cancelled, the client gives up its call.
+The event loop sends the calls and reads the responses (pipeline/awaiting.py). If a task is cancelled, the client gives
+up its call.
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ from raftkv.client.keys.transactions import (
 )
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import AsyncView
+from raftkv.client.pipeline.awaiting import LoopDriver
 from raftkv.client.pipeline.calls import EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall
+from raftkv.client.store import StoreCall
 from raftkv.client.threads import in_thread
 from raftkv.client.users import AsyncUsers
 from raftkv.client.watches.feed import feed_opener
@@ -89,6 +91,7 @@ class AsyncClient(BaseClient):
     task is cancelled, its call may have been applied all the same.
     """
 
+    _driver_type = LoopDriver
     _loop: asyncio.AbstractEventLoop | None = None
 
     # ---- operations --------------------------------------------------------------------------------------------------
@@ -302,8 +305,7 @@ class AsyncClient(BaseClient):
                 if await self._run(update.write(value)):
                     return value.encode() if isinstance(value, str) else value
         except BaseException:
-            with suppress(Error):  # the client is closed
-                await self._run(update.give_up())
+            update.end()
             raise
 
     def watch(
@@ -550,12 +552,12 @@ class AsyncClient(BaseClient):
 
     async def _wait_for_calls(self) -> None:
         self._renew()
-        if self._loop is asyncio.get_running_loop():
-            calls = await in_thread(self._driver.unfinished_calls)
-            if futures := [call.future for call in calls if call.future and call.future.get_loop() is self._loop]:
-                await asyncio.wait(futures, timeout=self._timeout)
-        if self._used_store:
-            await self._used_store.wait_for_calls()
+        until, calls = time.monotonic() + self._timeout, self._driver.unfinished_calls()
+        while (calls or self._store.turns) and time.monotonic() < until:
+            for call in calls:
+                await call.ended(until - time.monotonic())
+            await asyncio.sleep(0.001)  # lets a task with several steps, such as `update`, make its next call
+            calls = [call for call in self._driver.unfinished_calls() if isinstance(call, StoreCall)]
 
     # ---- primitives --------------------------------------------------------------------------------------------------
 
@@ -570,7 +572,7 @@ class AsyncClient(BaseClient):
         if self._loop is not loop:
             raise call.error(*self._cluster.worker.refusal() or _OTHER_LOOP)
         try:
-            return await self._driver.run_async(call)
+            return await self._driver.finish(call)
         except NotApplied as error:
             if not old_nodes.replaces(call, error):
                 raise
@@ -580,7 +582,7 @@ class AsyncClient(BaseClient):
         return await self._store.range(request)
 
     async def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the client's event loop."""
+        """Run a coroutine that awaits only what tasks.py allows."""
         return await coroutine
 
     async def _in_thread(self, function: Callable[..., T], *arguments: Any) -> T:

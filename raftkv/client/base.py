@@ -20,6 +20,7 @@ from raftkv.client.store import RemoteStore
 
 class BaseClient:
     _is_blocking: ClassVar[bool] = False
+    _driver_type: ClassVar[type[Driver]]
     _has_default_addresses = _fails_fast = False
     _used_store: RemoteStore | None = None
     _used_renewer: LeaseRenewer | None = None
@@ -68,7 +69,7 @@ class BaseClient:
     def _open(self, access: Access, before: Cluster | None) -> None:
         """Create the client's parts. `_cluster` must be the last: other threads then use the client."""
         cluster = Cluster(self._addresses, self._timeout, access, before)
-        self._driver = Driver(cluster)
+        self._driver = self._driver_type(cluster, self._fails_fast)
         if renewer := self._used_renewer:
             keep(renewer)
             renewer.reset()
@@ -136,4 +137,4 @@ class BaseClient:
     @property
     def _administration(self) -> Administration:
         self._renew()
-        return Administration(self._cluster)
+        return Administration(self._driver.for_caller().cluster)

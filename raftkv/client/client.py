@@ -56,9 +56,8 @@ from raftkv.client.keys.transactions import (
 )
 from raftkv.client.keys.updates import Change, Update
 from raftkv.client.keys.views import View
+from raftkv.client.pipeline.blocking import BlockingDriver
 from raftkv.client.pipeline.calls import CALL, EXISTS, GET, KEYS, TTL, ManyKeysCall, PendingCall, UnattendedCall
-from raftkv.client.pipeline.driver import GRACE_S
-from raftkv.client.pipeline.futures import CallFuture
 from raftkv.client.portal import Portal
 from raftkv.client.threads import start
 from raftkv.client.users import Users
@@ -97,7 +96,7 @@ class Client(BaseClient):
     than 2.6 KiB may take up 256 MiB together. A call beyond these limits fails at once (`NotApplied`,
     RESOURCE_EXHAUSTED).
 
-    The thread that receives the responses runs the done-callbacks of futures. A callback may call further
+    A thread of the client runs the done-callbacks of futures. A callback may call further
     `_async` methods, but must not block.
 
     A forked process may go on using the client, and a client can be pickled for a spawned one. Each process has a
@@ -105,6 +104,8 @@ class Client(BaseClient):
     """
 
     _is_blocking = True
+    _driver_type = BlockingDriver
+    _driver: BlockingDriver
     _used_portal: Portal | None = None
 
     # ---- operations --------------------------------------------------------------------------------------------------
@@ -319,8 +320,7 @@ class Client(BaseClient):
                 if self._run(update.write(value)):
                     return value.encode() if isinstance(value, str) else value
         except BaseException:
-            with suppress(Error):  # the client is closed
-                self._run(update.give_up())
+            update.end()
             raise
 
     def watch(
@@ -587,19 +587,19 @@ class Client(BaseClient):
             self._renew()  # which refuses a client of another cluster
         call, driver = UnattendedCall(code, key, value, expected, time.monotonic() + self._timeout), self._driver
         try:
-            driver.submit(call)
+            return driver.begin(call)
         except NotApplied as error:
             self._renew()  # an inherited driver refuses all calls, so the others need not pay for this check
             if self._driver is not driver:
                 return self._begin(code, key, value, expected)
-            call.outcome = error
-        return CallFuture(call, driver.worker)
+            failed: Future[Any] = Future()
+            failed.set_exception(error)
+            return failed
 
     # ---- opening and closing -----------------------------------------------------------------------------------------
 
     def _open(self, access: Access, before: Cluster | None) -> None:
-        if portal := self._used_portal:
-            portal.reset()
+        portal = self._used_portal
         super()._open(access, before)
         for resume in [*portal.resumers.values()] if portal else []:
             start(resume)
@@ -619,10 +619,7 @@ class Client(BaseClient):
         makes them fail, and the program might never look at their errors."""
         try:
             if kind is None:
-                until = time.monotonic() + self._timeout + sum(GRACE_S)
-                for call in self._driver.unfinished_calls():
-                    if call.future is None:  # not a background task, such as the renewal of a lease
-                        call.wait(until - time.monotonic())
+                self._driver.wait_for_calls()
         finally:
             self.close()
 
@@ -632,39 +629,37 @@ class Client(BaseClient):
             with suppress(Error):
                 self._portal.run(self._used_renewer.close())
         self._driver.close()
-        if self._used_portal:
-            self._used_portal.end()
-
-    def __del__(self) -> None:
-        super().__del__()
-        if self._used_portal:
-            self._used_portal.end(waits=False)
+        if self._used_store and self._used_store.background and not self._driver.is_nested():
+            self._used_store.background.join()
 
     # ---- primitives, which async_client.py explains ------------------------------------------------------------------
 
     @property
     def _portal(self) -> Portal:
-        store = self._store
-        return self._used_portal or vars(self).setdefault("_used_portal", Portal(store))
+        return self._used_portal or vars(self).setdefault("_used_portal", Portal(self._store))
 
     def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
         return self._send(PendingCall(code, key, value, expected, time.monotonic() + self._timeout))
 
     def _send(self, call: PendingCall) -> Any:
-        self._renew()
+        if TEST_ADDRESSES:
+            self._renew()
+        driver = self._driver
         try:
-            return self._driver.run(call)
+            return driver.run(call)
         except NotApplied as error:
+            self._renew()  # as in `_begin`
+            if self._driver is not driver and not call.is_submitted:
+                return self._send(call)
             if not old_nodes.replaces(call, error):
                 raise
         return self._run(old_nodes.carry_out(self._store, call))
 
     def _read(self, request: RangeRequest) -> RangeResponse:
-        # This is twice as fast as `_store.range`, because it does not pass through the event loop's thread.
         return RangeResponse.FromString(self._call(CALL, b"Range", request.SerializeToString()))
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return self._portal.run(coroutine)
+        return self._portal.call(coroutine)
 
     def _in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)

@@ -1,6 +1,6 @@
 """Calls gRPC methods of the cluster's members, and finds the leader, for a caller that waits for the response.
 
-The client's background thread (worker.py) does all the work. The caller waits for a mailbox and holds no lock, so it
+The worker's thread (worker.py) does all the work. The caller waits for a mailbox and holds no lock, so it
 does no harm if an exception (Ctrl-C) interrupts it at any line.
 """
 
@@ -128,6 +128,8 @@ class Cluster:
         def keep() -> None:
             calls.append(self.access.call(member.address, method, data, *callbacks))
             self._calls.update(calls)
+            if self.worker.is_over:
+                end()
 
         def end() -> None:
             for call in calls:
@@ -186,7 +188,6 @@ class Cluster:
     def close(self) -> None:
         """End the client's thread. If a `Driver` uses this `Cluster`, call `Driver.close` instead."""
         self.worker.end()
-        self.worker.wake()
 
     def _post(self, job: Callable[[], object], meaning: str) -> None:
         try:
@@ -213,7 +214,7 @@ class Cluster:
             return NEVER
 
     def _end_calls(self) -> None:
-        for call in self._calls:
+        for call in self._calls.copy():
             call.cancel()
 
 

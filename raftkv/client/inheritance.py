@@ -20,6 +20,7 @@ from raftkv.rpc.sockets.portable import start_thread
 _UNUSED_S: Final = 1.0
 """If a forked process has not used a client for this long, a client with callbacks goes on by itself."""
 
+_process = os.getpid(), 0
 _kept: Final[list[object]] = []
 _locks: Final[dict[object, AbstractContextManager[object]]] = {}
 WITH_CALLBACKS: Final = WeakSet["Inheritable"]()
@@ -34,6 +35,16 @@ class Inheritable(Protocol):
     _is_blocking: ClassVar[bool]
 
     def _renew(self) -> None: ...
+
+
+def forks() -> int:
+    """The number of forks that have led to this process. uWSGI forks without telling Python, so this goes by the
+    process id."""
+    global _process
+    id, count = _process
+    if id != (own := os.getpid()):
+        _process = own, (count := count + 1)
+    return count
 
 
 def keep(inherited: object) -> None:
@@ -64,6 +75,7 @@ def _renew_unused(process: int, make_lock: object) -> None:
 
 
 def _after_fork() -> None:
+    forks()  # a grandchild may get the id of the first process
     if WITH_CALLBACKS:
         with suppress(RuntimeError):  # the system cannot start a thread
             start_thread("renew", _renew_unused, os.getpid(), threading.Lock)

@@ -9,13 +9,13 @@ round.
 
 The client trusts a leader for a second after its last response, and opens a stream only to a trusted leader. While no
 stream is open, new writes are not sent, so one that times out has definitely not been applied. On an open stream, calls
-are sent without a check, however long it has been idle. If the leader's process ends, the stream ends at once, even for
-an idle client. Other failures are noticed only after a call was sent: the stream ends after about three seconds if the
+are sent without a check, however long it has been idle. If the leader's process ends, the client notices that before
+it sends more. Other failures are noticed only after a call was sent: the stream ends after about three seconds if the
 leader's machine does not acknowledge the data, and after about twelve if it does, but sends nothing. If there is a new
 leader, the client need not wait that long: a former leader that still runs refuses the call, and if a response is late,
 the client asks all members again.
 
-Only the client's own threads change a search, while they hold the client's lock (worker.py). Any thread may call
+A search changes only under the client's lock, and only the worker's thread runs its rounds. Any thread may call
 `why_no_leader` and `error_of`, without the lock.
 """
 
@@ -25,6 +25,7 @@ import random
 import socket
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -269,8 +270,8 @@ class Search:
 
     def _close(self) -> None:
         for member in self.members:
-            if member.call is not None:
-                member.call.cancel()
+            if (call := member.call) is not None:
+                call.cancel()
 
     # ---- rounds ------------------------------------------------------------------------------------------------------
 
@@ -352,7 +353,8 @@ class Search:
             if self._identity is not None and status.code is StatusCode.PERMISSION_DENIED:
                 refusals = 0  # usually a TLS error, but TLS has worked before: perhaps certificates are being replaced
             failure = member_failure(member.address, status.code, status.details)
-            self._worker.post(lambda: on_response(reply, failure, refusals, identifies_cluster))
+            with suppress(RuntimeError):  # the system cannot start a thread
+                self._worker.post(lambda: on_response(reply, failure, refusals, identifies_cluster))
 
         def on_response(
             reply: StatusReply | None, failure: MemberFailure, refusals: int, identifies_cluster: bool

@@ -1,4 +1,4 @@
-"""Calls etcd's API for the client's locks, watches and transactions, from the tasks of an event loop.
+"""Calls etcd's API for the client's locks, watches and transactions, in coroutines (tasks.py).
 
 Every call goes to the leader. If the leader changes or the connection fails, the call is repeated until its deadline.
 A call that fails raises `NotApplied`, or `OutcomeUnknown` if it may have changed the state. A `deadline` is in seconds
@@ -7,7 +7,6 @@ of time.monotonic; without one, a call may take the client's timeout.
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import os
 import random
@@ -22,15 +21,17 @@ from weakref import WeakMethod
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.client.arguments import Seconds, checked_ttl
+from raftkv.client.background import Background
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.failures import received_error
 from raftkv.client.inheritance import Inheritable
 from raftkv.client.keys.lost_response import read_again
 from raftkv.client.keys.transactions import puts_in
-from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall, RequestOutcome
+from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
-from raftkv.client.tasks import CALLERS_THREAD, RUNNER, Signal
+from raftkv.client.tasks import Home, Signal, Task, home
+from raftkv.client.waiting import NEVER
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_TTL_S, Operation
 from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_RENEWALS, RequestKind, put_operation, request_operation
@@ -87,17 +88,16 @@ class RemoteStore:
         self.outage = driver.outage
         start_over = WeakMethod(self.start_over)  # else the driver's thread would keep a dropped client alive
         self.outage.start_over = lambda: (start_over() or driver.start_over)()
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self.background = Background(cluster.worker) if self.is_blocking else None
+        self._home: Home | None = self.background
         self.hubs: dict[bool, Any] = {}
         """The connections for watches (`hub_of`)."""
-        self.calls: set[asyncio.Future[None]] = set()
-        """A future for each call in progress. It is done when the call ends."""
-        self.turns: dict[bytes, asyncio.Future[None]] = {}
-        """Calls of `update` for the same key take turns (updates.py). Key -> a future that is done when the last of
-        these calls has had its turn."""
+        self.turns: dict[bytes, list[Any]] = {}
+        """Key -> the calls of `update` that take turns (updates.py)."""
         self.min_ttl = 0
         """The shortest time to live of a lease that the client renews, so that it outlasts an election; 0: unknown."""
-        self._tasks: set[asyncio.Task[object]] = set()
+        self._tasks: set[Task] = set()
+        """An event loop keeps no reference to its tasks."""
         self._tokens = itertools.count(1)
 
     def renew(self) -> None:
@@ -107,22 +107,16 @@ class RemoteStore:
 
     def start_over(self) -> None:
         """As `Driver.start_over`, from any thread. The leases count as lost before a call reaches the new cluster."""
-        if self._loop is None or self._loop.is_closed():
+        if self._home is None or self._home.is_closed():
             self._start_over()
         else:
-            self._loop.call_soon_threadsafe(self._start_over)
+            self._home.call_soon(self._start_over)
 
     def _start_over(self) -> None:
         for forget in self.at_start_over:
             forget()
         self.min_ttl = 0
         self._driver.start_over()
-
-    async def wait_for_calls(self) -> None:
-        """Wait until all calls have ended, but at most for `timeout`."""
-        until = time.monotonic() + self.timeout
-        while self.calls and time.monotonic() < until:
-            await asyncio.wait(self.calls, timeout=until - time.monotonic())
 
     async def range(self, request: rpc.RangeRequest, deadline: float | None = None) -> rpc.RangeResponse:
         """Read keys. The read is linearizable unless the request is serializable."""
@@ -163,7 +157,7 @@ class RemoteStore:
         ttls = [*{checked_ttl(ttl) for _, ttl in puts}]
         try:
             grant = partial(self._grant_for_keys, deadline=deadline)
-            granted = [await grant(*ttls)] if len(ttls) == 1 else await asyncio.gather(*map(grant, ttls))
+            granted = [await grant(*ttls)] if len(ttls) == 1 else await self.gather(map(grant, ttls))
         except OutcomeUnknown as error:
             failure = NotApplied._because(error._reason, "the write was not applied", error.code)
             failure._has_timed_out = error._has_timed_out
@@ -338,40 +332,34 @@ class RemoteStore:
     async def wait_for(self, call: StoreCall, seconds: float | None) -> bool:
         """Begin the call unless it has begun, and return whether it ends within this time. If not, it goes on."""
         self.renew()
-        call.callbacks.append((ended := Signal()).set)
-        self._driver.submit(call)
-        return call.outcome is not PENDING or await ended.wait(seconds)
+        return await self._driver.wait_for(call, NEVER if seconds is None else seconds)
 
     def abandon(self, call: StoreCall) -> bool:
         """Give the call up. Returns True if it has not been sent, and never will be."""
-        return self._driver.abandon(call)
-
-    def spawn(self, coroutine: Coroutine[Any, Any, object]) -> None:
-        """Run the coroutine in the background. All those of a client run on one thread."""
-
-        def start() -> None:
-            self._tasks.add(task := asyncio.create_task(coroutine))
-            task.add_done_callback(self._tasks.discard)
-
-        if self.is_blocking:
-            self.client._portal._loop.post(start)  # type: ignore[attr-defined]
-        else:
-            start()
+        return self._driver.for_caller().abandon(call)
 
     async def finish(self, call: StoreCall) -> Any:
         self.renew()
-        if RUNNER.get() is CALLERS_THREAD:
-            return self._driver.run(call)
-        if call.is_submitted:
-            await self.wait_for(call, None)
-            return call.result()
-        self._loop = asyncio.get_running_loop()
-        future = call.future = self._loop.create_future()
-        self.calls.add(future)
+        return await self._driver.finish(call)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, object], task: Task | None = None) -> Task:
+        """Run the coroutine in the background. All those of a client run on one thread. Raises NotApplied."""
+        task = task or Task()
+        if self.background is None:
+            self._tasks.add(task)
+            task.ended.wakers[partial(self._tasks.discard, task)] = None
+        self._home = self.background or home()
+        self._home.spawn(coroutine, task)
+        return task
+
+    async def gather(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> list[Any]:
+        """Run the coroutines at once, so that their calls share requests, and return their results."""
+        tasks = [self.spawn(coroutine, Task(is_awaited=True)) for coroutine in coroutines]
         try:
-            return await self._driver.run_async(call)
+            return [await task.result() for task in tasks]
         finally:
-            self.calls.discard(future)
+            for task in tasks:
+                task.cancel()
 
 
 def _renewal_of(data: bytes, ids: list[int]) -> wire.RenewLeasesResponse:

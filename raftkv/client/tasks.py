@@ -9,21 +9,37 @@ share one thread of the system with the program's loop, which asyncio does not a
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar, cast
 
+from raftkv.client.errors import NotApplied
 from raftkv.client.waiting import NEVER, Mailbox, call_soon
 from raftkv.rpc.sockets.portable import has_green_threads
 
 T = TypeVar("T")
 
+_LOG: Final = logging.getLogger(__name__)
+
 
 class Runner(Protocol):
     async def wait(self, signal: Signal, seconds: float) -> None:
         """Return when the signal is set, or after this time."""
+
+
+class Home(Protocol):
+    """An event loop, or the background thread. Its coroutines and functions run one at a time."""
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None: ...
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Safe from any thread."""
+
+    def is_closed(self) -> bool: ...
 
 
 class Signal:
@@ -59,12 +75,69 @@ async def sleep(seconds: float) -> None:
     await Signal().wait(seconds)
 
 
+class Task:
+    """A coroutine that runs in the background."""
+
+    def __init__(self, is_awaited: bool = False) -> None:
+        self.ended = Signal()
+        self.error: BaseException | None = None
+        self.cancel: Callable[[], object] = lambda: None
+        """Raises asyncio.CancelledError in the coroutine."""
+        self._is_awaited = is_awaited
+
+    def end(self, result: object, error: BaseException | None) -> None:
+        self.error, self.cancel = error, lambda: None
+        self.ended.set(result)
+        if not (error is None or self._is_awaited or isinstance(error, asyncio.CancelledError)):
+            _LOG.error("a background task of raftkv has failed", exc_info=error)
+
+    async def result(self) -> Any:
+        await self.ended.wait()
+        if isinstance(self.error, asyncio.CancelledError):
+            raise NotApplied("the client is closed", "CANCELLED")
+        if self.error is not None:
+            raise self.error
+        return self.ended.value
+
+
+def home() -> Home:
+    """Where the current coroutine runs, which must not be a caller's thread."""
+    runner = RUNNER.get()
+    return _LoopHome(asyncio.get_running_loop()) if runner is EVENT_LOOP else cast(Home, runner)
+
+
+def spawn(coroutine: Coroutine[Any, Any, Any]) -> Task:
+    """Start a task beside the current one. A caller's thread uses `RemoteStore.spawn`."""
+    home().spawn(coroutine, task := Task())
+    return task
+
+
+class _LoopHome:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None:
+        def end(done: asyncio.Task[Any]) -> None:
+            error = asyncio.CancelledError() if done.cancelled() else done.exception()
+            task.end(done.result() if error is None else None, error)
+
+        started = self._loop.create_task(coroutine)
+        started.add_done_callback(end)
+        task.cancel = started.cancel
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        call_soon(self._loop, function)
+
+    def is_closed(self) -> bool:
+        return self._loop.is_closed()
+
+
 class _EventLoop:
     async def wait(self, signal: Signal, seconds: float) -> None:
         loop = asyncio.get_running_loop()
         future = loop.create_future()
-        timer = None if seconds == NEVER else loop.call_later(seconds, _resolve, future)
-        signal.wakers[wake := partial(wake_task, future)] = None
+        timer = None if seconds == NEVER else loop.call_later(seconds, _resolve, [future])
+        signal.wakers[wake := partial(wake_tasks, [future])] = None
         try:
             if not signal.is_set():
                 await future
@@ -74,24 +147,30 @@ class _EventLoop:
                 timer.cancel()
 
 
-def running_loop() -> asyncio.AbstractEventLoop | None:
+def wake_tasks(futures: list[asyncio.Future[None]]) -> None:
+    """Complete the futures, from any thread. An event loop is woken only once."""
+    running = None
+    if not has_green_threads():  # under gevent, a loop that sleeps counts as running in all greenlets
+        with suppress(RuntimeError):
+            running = asyncio.get_running_loop()
+    others: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
+    for future in futures:
+        if future.get_loop() is not running:
+            others.setdefault(future.get_loop(), []).append(future)
+        elif not future.done():
+            future.set_result(None)
+    for loop, its_futures in others.items():
+        call_soon(loop, _resolve, its_futures)
+
+
+def _resolve(futures: list[asyncio.Future[None]]) -> None:
     try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
-
-
-def wake_task(future: asyncio.Future[None]) -> None:
-    # Under gevent, a loop that sleeps counts as running in all greenlets.
-    if future.get_loop() is running_loop() and not has_green_threads():
-        _resolve(future)
-    else:
-        call_soon(future.get_loop(), _resolve, future)
-
-
-def _resolve(future: asyncio.Future[None]) -> None:
-    if not future.done():  # else its task was cancelled
-        future.set_result(None)
+        for future in futures:
+            if not future.done():  # else its task was cancelled
+                future.set_result(None)
+    except BaseException:  # Ctrl-C: if the loop runs again, it has to wake the other tasks
+        futures[0].get_loop().call_soon(_resolve, futures)
+        raise
 
 
 class _CallersThread:

@@ -1,4 +1,4 @@
-"""The one way in which a thread waits for the client: it takes an item from a `Mailbox` of its own.
+"""How a thread waits for another one: for a `Wakeup` or a `Mailbox` of its own.
 
 Ctrl-C, a signal handler or a finalizer may interrupt a thread at any line, and a lock that it holds then might never be
 released. So nothing here guards state with a lock, and only the waiter ever blocks. Under gevent and eventlet, a wait
@@ -13,6 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 if TYPE_CHECKING:
@@ -33,6 +34,9 @@ class Wakeup:
         self._lock = threading.Lock()
         """Unlocked while the wakeup is set."""
         self._lock.acquire()
+
+    def is_set(self) -> bool:
+        return not self._lock.locked()
 
     def set(self) -> None:
         if self._lock.locked():
@@ -68,4 +72,4 @@ class Mailbox(Generic[T]):
 def call_soon(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *arguments: Any) -> None:
     """Let the event loop call the function, from any thread. Does nothing if the loop is closed: then no task waits."""
     with suppress(RuntimeError):
-        loop.call_soon_threadsafe(function, *arguments)
+        loop.call_soon_threadsafe(function, *arguments, context=Context())  # not with this thread's `RUNNER`

@@ -80,7 +80,9 @@ class Channel(ABC):
                     size = self.socket.send(data, _DONT_WAIT)
                 except BlockingIOError:
                     size = 0
-                except OSError:
+                except OSError as error:
+                    if portable.is_from_handler(error):
+                        raise
                     size = 0
                     self.break_off()
         except BaseException:  # Ctrl-C: it is unknown how much has been sent

@@ -2,7 +2,7 @@
 
 `send` never blocks. Messages sent before the connection is established wait until then. The stream's thread passes
 incoming messages to a function at once. A slow function keeps the thread from reading, so TCP's flow control slows down
-the server.
+the server. After `hand_over` the stream has no thread, and its user reads.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raftkv.rpc.frames import frame
 from raftkv.rpc.hpack import Decoder
 from raftkv.rpc.http2 import ERROR, Http2
 from raftkv.rpc.sockets import connecting
-from raftkv.rpc.sockets.portable import PolledSocket, is_green, needs_polling, start_thread, wait_for
+from raftkv.rpc.sockets.portable import PolledSocket, is_from_handler, is_green, needs_polling, start_thread, wait_for
 from raftkv.rpc.tls.secure_socket import Incomplete
 from raftkv.version import __version__
 
@@ -40,6 +40,8 @@ _NOT_CONNECTED: Final = socket.socket()
 and can't fail if there is none left."""
 _NOT_CONNECTED.close()
 _READ_BYTES: Final = 1 << 16
+_MAX_READS: Final = 16
+"""A `read` returns after this many pieces, so that a large response does not block an event loop."""
 _CUT_S: Final = 3.0
 _CUT_ROUND_TRIPS: Final = 8
 """The connection is closed if the other machine's TCP does not acknowledge data for these seconds and round trips."""
@@ -117,8 +119,8 @@ class Stream(Channel):
         self._address = address
         self._connect_s = connect_s
         self._tls = tls
-        self._received = received
-        self._ended = ended
+        self.received = received
+        self.ended = ended
         self._responds_late = responds_late
         self._max_message_bytes = max_message_bytes
         self._assembly: messages.Assembly | None = None
@@ -135,6 +137,12 @@ class Stream(Channel):
         """When this side last began to wait for a response, or the server last read data (time.monotonic)."""
         self._pings_from = 0.0
         """When the next ping may be sent."""
+        self._plain = _NOT_CONNECTED
+        """The socket beneath TLS."""
+        self._successor: Callable[[], object] | None = None
+        self._has_heard = self._has_response = self._is_finished = self._probes = False
+        self._silences = 0
+        self._silent_since = 0.0
         self.out.is_blocked = True  # all data waits until there is a connection
         self._http2 = Http2[http2.Http2Stream](self.out, Decoder().decode, None, _WINDOW, _WINDOW)
         self._http2.greet(frames.PREFACE)
@@ -146,7 +154,7 @@ class Stream(Channel):
             start_thread("stream", self._run)
         except RuntimeError as error:  # the system cannot start another thread
             self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
-            self._finished()
+            self.finish()
 
     def send(self, data: bytes) -> None:
         """Send a message, after those that wait. If the call has ended, the message is dropped."""
@@ -166,12 +174,59 @@ class Stream(Channel):
         self._is_cancelled = True
         self.break_off()
 
+    # ---- without the stream's thread ---------------------------------------------------------------------------------
+
+    def hand_over(self, successor: Callable[[], object]) -> None:
+        """Let the thread call `successor` and end, unless the call ends first. Only `received` may call this. From then
+        on one thread at a time has to `read`, and to `finish` after `cancel`."""
+        self._successor = successor
+
+    def wait(self, seconds: float) -> bool:
+        """Wait until there is something to `read`, or the call has ended. Any thread may call this."""
+        descriptor = self._plain.fileno()
+        try:
+            return descriptor < 0 or bool(wait_for((descriptor,), seconds))
+        except (OSError, ValueError):
+            if not self.is_broken:  # else another thread has closed the socket
+                raise
+            return True
+
+    def duplicate_socket(self) -> socket.socket | None:
+        """A socket for an event loop to watch. If there is none, the call ends."""
+        try:
+            duplicate = socket.socket(fileno=socket.dup(self._plain.fileno()))
+        except OSError:
+            self.break_off()
+            return None
+        connecting.close_after_fork(duplicate)
+        return duplicate
+
+    def read(self) -> None:
+        """Process what has arrived, without blocking. Call this regularly while a response is due."""
+        try:
+            size = self._receive()
+            if size:
+                self._silent_since = 0.0
+            elif not self._silent_since:
+                self._silent_since = time.monotonic()
+            elif time.monotonic() - self._silent_since >= self._listen_s:
+                self._silent_since = time.monotonic()
+                self._silences = self._count_silence(self._silences)
+            # The end of the connection may follow a ping or other data that was not asked for.
+            for _ in range(_MAX_READS):
+                if self._is_finished or not size or (self._has_response and size < _READ_BYTES // 2):
+                    break
+                size = self._receive()
+        except ConnectionLost as error:
+            self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
+            self.finish()
+
     # ---- waiting for space in the socket's buffer --------------------------------------------------------------------
 
     def _await_writable(self) -> None:
         writer = threading.Thread(target=self._write_rest, name="write", daemon=True)
         with self.lock:
-            if self._writer is None and not self.is_broken:  # once it is broken, `_finished` may close the socket
+            if self._writer is None and not self.is_broken:  # once it is broken, `finish` may close the socket
                 try:
                     writer.start()
                     self._writer = writer
@@ -191,15 +246,23 @@ class Stream(Channel):
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
     def _run(self) -> None:
+        successor: Callable[[], object] = self.finish
         try:
             self._connect()
-            self._listen()
+            while self._successor is None:
+                if not self._receive():
+                    self._silences = self._count_silence(self._silences)
+            self._plain.setblocking(False)
+            successor = self._successor
         except ConnectionLost as error:
             self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
         finally:
-            self._finished()
+            successor()
 
-    def _finished(self) -> None:
+    def finish(self) -> None:
+        """Close the connection, and call `ended`."""
+        if self._is_finished:
+            return
         self.break_off()
         with self.lock:  # `_await_writable` may be starting the thread
             writer = self._writer
@@ -208,8 +271,9 @@ class Stream(Channel):
         self.close()
         with self.lock:
             self._http2.close(self._call)  # later messages are dropped
+        self._is_finished = True
         status = self._status or RpcError(StatusCode.UNKNOWN, "")
-        self._ended(RpcError(StatusCode.CANCELLED, "cancelled") if self._is_cancelled else status)
+        self.ended(RpcError(StatusCode.CANCELLED, "cancelled") if self._is_cancelled else status)
 
     def _end(self, status: RpcError) -> None:
         self._status = self._status or status
@@ -284,38 +348,48 @@ class Stream(Channel):
                     connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
         except OSError as error:  # on some systems, if the server has closed the connection already
             raise ConnectionLost(error.strerror or str(error)) from None
+        self._plain = connected
         return connected
 
-    def _listen(self) -> None:
-        is_first, silences = True, 0
-        while True:
-            try:
-                data = self.socket.recv(_READ_BYTES)
-            except Incomplete:
-                continue
-            except BlockingIOError:
-                silences = self._count_silence(silences)
-                continue
-            except OSError as error:
-                raise self._lost(error) from None
-            if not data:
-                raise ConnectionLost("the connection was closed")
-            silences = 0
-            if is_first and data.startswith(b"HTTP/"):
-                line = data.partition(b"\r\n")[0].decode("latin-1")
-                raise ConnectionLost(f"not a gRPC server: it responds with {line!r}")
-            is_first = False
-            with self.lock:
-                events = self._http2.receive(data)
-            if self.out.parts:
-                self.push()
-            for kind, _, value, is_end in events:
-                if kind == frames.DATA:
-                    self._take_data(value)
-                    if is_end:
-                        self._finish(_NO_STATUS)
-                else:
-                    self._take(kind, value, is_end)
+    def _receive(self) -> int:
+        """Read from the socket once, and process the data. Returns 0 if nothing has arrived, else about its size."""
+        self._has_response, responses = False, self._response_count
+        try:
+            data = self.socket.recv(_READ_BYTES)
+        except Incomplete:
+            return 1
+        except BlockingIOError:
+            return 0
+        except OSError as error:
+            if is_from_handler(error):
+                raise
+            raise self._lost(error) from None
+        if not data:
+            raise ConnectionLost("the connection was closed")
+        if not self._has_heard and data.startswith(b"HTTP/"):
+            line = data.partition(b"\r\n")[0].decode("latin-1")
+            raise ConnectionLost(f"not a gRPC server: it responds with {line!r}")
+        self._has_heard, self._silences = True, 0
+        if self._probes and self._successor is not None:  # nobody would switch them off while the stream is idle
+            self._set_probes(False)
+        with self.lock:
+            events = self._http2.receive(data)
+        if self.out.parts:
+            self.push()
+        for kind, _, value, is_end in events:
+            if kind == frames.DATA:
+                self._take_data(value)
+                if is_end:
+                    self._abort(_NO_STATUS)
+            else:
+                self._take(kind, value, is_end)
+        self._has_response = self._response_count > responses
+        return len(data)
+
+    def _set_probes(self, is_on: bool) -> None:
+        self._probes = is_on
+        with suppress(OSError):  # on some systems, if the connection has ended
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, is_on)
 
     def _count_silence(self, silences: int) -> int:
         """Nothing has arrived for `_listen_s` seconds. If a response is late, return the number of such periods in a
@@ -323,8 +397,7 @@ class Stream(Channel):
         and only TCP keep-alive checks the server."""
         now = time.monotonic()
         is_late = self._response_count < self._sent and now - self._asked_at >= 0.9 * self._listen_s
-        with suppress(OSError):  # on some systems, if the connection has ended
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, is_late or self._responds_late)
+        self._set_probes(is_late or self._responds_late)
         if not is_late:
             return 0
         if not silences and self.silence_s is None:
@@ -347,16 +420,14 @@ class Stream(Channel):
             if status is None and is_end:
                 status = _NO_STATUS
             if status is not None:
-                self._finish(status)
+                self._abort(status)
         elif kind == frames.RST_STREAM:
-            self._finish(
-                _REASONS.get(value, RpcError(StatusCode.INTERNAL, f"the server ended the call: error {value}"))
-            )
+            self._abort(_REASONS.get(value, RpcError(StatusCode.INTERNAL, f"the server ended the call: error {value}")))
         elif kind == frames.GOAWAY and value[0] < self._call.id:
             reason = value[2] or "the server takes no more calls"
-            self._finish(no_effect(StatusCode.UNAVAILABLE, reason))
+            self._abort(no_effect(StatusCode.UNAVAILABLE, reason))
         elif kind == ERROR:
-            self._finish(RpcError(StatusCode.INTERNAL, str(value)))
+            self._abort(RpcError(StatusCode.INTERNAL, str(value)))
 
     def _take_data(self, data: bytes) -> None:
         self._pings_from = 0.0
@@ -369,21 +440,21 @@ class Stream(Channel):
         if self._assembly is None and messages.is_one_message(data, self._max_message_bytes):
             if self._response_count < self._sent:  # the server may also send messages without a request
                 self._response_count += 1
-            self._received(data[messages.HEAD_BYTES :])
+            self.received(data[messages.HEAD_BYTES :])
             return
         self._assembly = self._assembly or messages.Assembly(self._max_message_bytes)
         try:
             for message in self._assembly.add(data):
                 self._response_count = min(self._response_count + 1, self._sent)
-                self._received(message)
+                self.received(message)
         except messages.TooLarge as error:
-            self._finish(RpcError(StatusCode.RESOURCE_EXHAUSTED, f"Received {error}"))
+            self._abort(RpcError(StatusCode.RESOURCE_EXHAUSTED, f"Received {error}"))
         except messages.Damaged as damage:
-            self._finish(RpcError(StatusCode.INTERNAL, str(damage)))
+            self._abort(RpcError(StatusCode.INTERNAL, str(damage)))
         if not self._assembly.size:
             self._assembly = None
 
-    def _finish(self, status: RpcError) -> Any:
+    def _abort(self, status: RpcError) -> Any:
         """End the call with this status, and the connection too, by raising ConnectionLost."""
         self._end(status)
         raise ConnectionLost(status.details)

@@ -33,6 +33,14 @@ def test_each_call_is_compared_with_redis():
 
 
 @slow_test
+@pytest.mark.skipif(not find_redis(), reason="needs scripts/install_clients.sh benchmarks")
+def test_blocking_processes_are_compared_with_one_redis_and_a_replicated_one():
+    rows, rate = rows_of("--only", "processes", "--blocking", "2"), r"[\d,]+ \(\d+\)"
+    assert len(rows) == 8
+    assert all(re.fullmatch(rf"[12] \| {rate}( \| \*\*[\d.]+x\*\* {rate}){{2}}", cells) for _, cells in rows), rows
+
+
+@slow_test
 def test_a_queue_with_delayed_jobs_is_compared_with_a_short_one():
     [(name, cells)] = rows_of("--only", "queue", "--rows", "delayed", "--delayed", "100", "--processes", "2")
     assert name == "100 delayed jobs"

@@ -23,7 +23,7 @@ from tests.support.long_tests import LONG, slow_test
 
 INTERRUPTS = int(os.environ.get("RAFTKV_INTERRUPTS", 5000 if LONG else 300))
 """How many exceptions strike calls at random lines."""
-LONGEST_CALL = 180
+LONGEST_CALL = 350
 """Lines of the library that the caller's thread executes in most calls, at most."""
 
 

@@ -1,14 +1,12 @@
-"""The thread on which a `Client` runs its locks, watches and transactions: it neither hangs nor outlives the program,
-however that is interrupted or ends."""
+"""The coroutines of a `Client`, on the caller's thread and in the background: they neither hang nor outlive the
+program, however that is interrupted or ends."""
 
 import _thread
-import asyncio
-import errno
 import os
 import random
 import signal
 import threading
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,6 +17,7 @@ import pytest
 
 from raftkv import Absent, Client, Error, Get, NotApplied, OutcomeUnknown, Put
 from raftkv.client.pipeline import driver
+from raftkv.client.tasks import Signal, sleep
 from tests.client.pipeline.together import in_one_message
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
 from tests.support.fake_cluster import FakeCluster, hang
@@ -47,10 +46,7 @@ def portal(client):
 
 
 def tasks_of(portal):
-    async def count():
-        return len(asyncio.all_tasks()) - 1
-
-    return portal.run(count())
+    return len(portal.store.background._tasks)
 
 
 # ---- the end of the process, forks, and clients that are forgotten ---------------------------------------------------
@@ -150,7 +146,7 @@ def test_transactions_work_after_exceptions_at_random_lines(client, portal):
     client.put("key", "")
     while interrupted < (5000 if LONG else 200):
         try:
-            with at_line(rng.randint(1, 120), interrupt):
+            with at_line(rng.randint(1, 500), interrupt):
                 rng.choice(calls)()
         except Interrupted:
             interrupted += 1
@@ -165,7 +161,7 @@ def test_ctrl_c_ends_a_call_that_waits(portal):
     signal.setitimer(signal.ITIMER_REAL, 0.2)
     try:
         with pytest.raises(Interrupted):
-            portal.run(asyncio.sleep(3600))
+            portal.run(sleep(3600))
     finally:
         signal.signal(signal.SIGALRM, former)
     wait_until(lambda: tasks_of(portal) == 0, "its coroutine has been cancelled")
@@ -177,7 +173,7 @@ def test_ctrl_c_that_comes_just_before_the_wait_ends_it(portal):
 
     async def wait():
         _thread.interrupt_main(signal.SIGALRM)
-        await asyncio.sleep(10)
+        await sleep(10)
         finished.append(True)
 
     former = signal.signal(signal.SIGALRM, lambda *_: interrupt())
@@ -187,31 +183,6 @@ def test_ctrl_c_that_comes_just_before_the_wait_ends_it(portal):
     finally:
         signal.signal(signal.SIGALRM, former)
     assert not finished
-
-
-@NEVER_BEGUN
-def test_result_that_an_interrupted_thread_does_not_get_is_undone(client, portal):
-    undone = SimpleQueue()
-
-    async def succeed():
-        return "lock"
-
-    async def undo(result):
-        undone.put(result)
-
-    client.put("key", "")
-    results = 0
-    for line in range(1, 100):
-        try:
-            with at_line(line, interrupt):
-                portal.run(succeed(), undo)
-            results += 1
-        except Interrupted:
-            pass
-    assert results, "the last lines were never reached"
-    tasks_of(portal)
-    assert undone.qsize() > 0
-    assert undone.get() == "lock"
 
 
 # ---- calls in callbacks, and without threads -------------------------------------------------------------------------
@@ -235,24 +206,17 @@ def test_call_in_the_loops_own_thread_is_refused_at_once(client, portal):
     async def call():
         client.transaction(then=Get("key"))
 
-    with pytest.raises(NotApplied, match="a callback must not wait for a call"):
+    with pytest.raises(NotApplied, match="callback must not wait for a call"):
         portal.run(call())
 
 
-def test_transactions_work_again_after_the_system_gave_no_threads(client):
-    client.set("key", "1")
-    failure = mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread"))
-    with failure, pytest.raises(NotApplied, match="can't start new thread; nothing was done"):
-        client.transaction(then=Get("key"))
-    assert client.transaction(then=Get("key"))
-
-
-def test_transactions_work_again_after_the_system_had_no_file_descriptor(client):
-    client.set("key", "1")
-    failure = mock.patch("asyncio.SelectorEventLoop", side_effect=OSError(errno.EMFILE, "Too many open files"))
-    with failure, pytest.raises(NotApplied, match="Too many open files; nothing was done"):
-        client.transaction(then=Get("key"))
-    assert client.transaction(then=Get("key"))
+def test_only_the_background_needs_a_thread(client, portal):
+    client.put("key", "1")
+    with mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread")):
+        assert client.transaction(then=Get("key"))
+        with pytest.raises(NotApplied, match="can't start new thread; nothing was done"):
+            portal.run(sleep(0))
+    portal.run(sleep(0))
 
 
 def test_exit_in_a_coroutine_leaves_the_loop_to_the_others(client, portal):
@@ -269,7 +233,7 @@ def test_close_ends_the_calls_of_other_threads(cluster):
 
     async def wait():
         outcomes.put("waits")
-        await asyncio.Event().wait()
+        await Signal().wait()
 
     def call():
         try:
@@ -290,8 +254,8 @@ def test_close_ends_the_calls_of_other_threads(cluster):
 @pytest.mark.parametrize("closer", ["a callback", "another thread"])
 def test_outcome_of_a_write_in_flight_is_unknown_if_the_client_is_closed(cluster, monkeypatch, closer):
     """Even if a callback still occupies the client's thread, which has to end the write."""
-    monkeypatch.setattr(driver, "_CLOSE_S", 0.01)
-    monkeypatch.setattr("raftkv.client.portal._END_S", 0.05)
+    monkeypatch.setattr(driver, "CLOSE_S", 0.01)
+    monkeypatch.setattr("raftkv.client.background._END_S", 0.05)
     client, outcomes, begun, closed = Client(cluster.addresses), SimpleQueue(), threading.Event(), threading.Event()
     client.put("key", "1")
     cluster.next_calls(hang)
@@ -329,29 +293,28 @@ def test_response_that_arrives_just_before_the_end_is_returned(portal):
         go_on.wait(10)
 
     async def wait_for_response():
-        response = Future()
-        waiting = asyncio.wrap_future(response)
-        callbacks.put(response.set_result)
-        return await waiting
+        callbacks.put((response := Signal()).set)
+        await response.wait()
+        return response.value
 
     with ThreadPoolExecutor() as pool:
         call = pool.submit(portal.run, wait_for_response())
         callback = callbacks.get(timeout=10)
-        portal._loop.post(lambda: asyncio.get_running_loop().call_soon(be_busy))
+        portal.store.background.call_soon(be_busy)
         assert is_busy.wait(10)
         callback("answer")
-        portal._loop.end()
+        portal.store.cluster.worker.end()
         go_on.set()
         assert call.result(10) == "answer"
 
 
-def test_close_ends_a_thread_that_has_only_just_been_started(cluster):
+def test_close_ends_a_thread_that_has_only_just_been_started(cluster, monkeypatch):
+    monkeypatch.setattr("raftkv.client.background._END_S", 0.05)
     client, starting, outcomes = Client(cluster.addresses), SimpleQueue(), SimpleQueue()
-    client.set("key", "1")
 
     def call():
         try:
-            client.transaction(then=Get("key"))
+            client._portal.run(sleep(3600))
         except NotApplied as error:
             outcomes.put(error.code)
 

@@ -225,7 +225,7 @@ def test_calls_fail_after_an_unexpected_exception_while_their_response_is_proces
             raise MemoryError
 
         monkeypatch.setattr(f"raftkv.client.pipeline.responses.{failing}", fail)
-        call = client.set_async("key", "2") if kind == "writes" else client.get_async("key")
+        call = client.set_async("key", "2") if kind == "writes" else client.keys_async("key")
         assert isinstance(call.exception(timeout=10), error)
         client.set("key", "3")
         assert client.get("key") == b"3"

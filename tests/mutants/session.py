@@ -25,12 +25,15 @@ SESSION = [
     ),
     _mutant(
         "a client sends new writes before those that it repeats",
-        *("ClientSession._retry", "queue.extendleft(sorted(calls, key=lambda call: call.order, reverse=True))"),
-        "queue.extend(calls)",
+        *(
+            "ClientSession._retry",
+            "queue.extendleft(sorted(calls + self._moving, key=lambda call: call.order, reverse=True))",
+        ),
+        "queue.extend(self._moving + calls)",
     ),
     _mutant(
         "a client repeats the writes of two requests in the wrong order",
-        *("ClientSession._retry", "while queue and queue[0].order < last:", "while False:"),
+        *("ClientSession._retry", "call.order < last", "False"),
     ),
     _mutant(
         "a later write overtakes one that was abandoned",

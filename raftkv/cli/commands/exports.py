@@ -34,7 +34,7 @@ _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl"}
 
 def export_keys(client: Client, prefix: bytes = b"") -> Iterator[JsonLines]:
     portal = client._portal
-    seconds_left = cache(lambda lease: portal.run(portal.store.time_to_live(lease)))
+    seconds_left = cache(lambda lease: portal.call(portal.store.time_to_live(lease)))
     for page in _pages(client, prefix):
         lines = []
         for entry in page:

@@ -41,7 +41,7 @@ def scan_keys(client: Client, prefix: bytes) -> Iterator[KeyValue]:
     start, end = range_of_prefix(prefix)
     request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE_KEYS)
     while True:
-        found = client._portal.run(client._store.range(request))
+        found = client._portal.call(client._store.range(request))
         yield from found.kvs
         if not found.more:
             return

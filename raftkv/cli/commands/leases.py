@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -14,6 +13,7 @@ from raftkv.client.client import Client
 from raftkv.client.clock import now
 from raftkv.client.errors import Error, NotApplied
 from raftkv.client.store import RemoteStore
+from raftkv.client.tasks import sleep
 
 ACTIONS: Final = """\
 LEASE GRANT seconds   create a lease, and print its id
@@ -48,16 +48,16 @@ def lease(
             case "GRANT", [seconds] if program:
                 return _hold(client, number(seconds), program)
             case "GRANT", [seconds]:
-                return f"{portal.run(portal.store.grant(number(seconds))).ID:x}"
+                return f"{portal.call(portal.store.grant(number(seconds))).ID:x}"
             case "KEEPALIVE", [id] if not program:
                 return _keep_alive(client, lease_id(id))
             case "REVOKE", [id] if not program:
-                portal.run(portal.store.revoke(lease_id(id)))
+                portal.call(portal.store.revoke(lease_id(id)))
                 return "OK"
             case "TTL", [id] if not program:
-                return portal.run(portal.store.time_to_live(lease_id(id)))
+                return portal.call(portal.store.time_to_live(lease_id(id)))
             case "LIST", [] if not program:
-                return [b"%x" % id for id in portal.run(portal.store.leases())]
+                return [b"%x" % id for id in portal.call(portal.store.leases())]
     except Error:
         raise
     except ValueError as error:
@@ -72,10 +72,10 @@ def _hold(client: Client, seconds: int, program: Sequence[bytes]) -> Held:
 
 def _keep_alive(client: Client, id: int) -> Iterator[Value]:
     portal = client._portal
-    seconds = portal.run(portal.store.keep_alive(id))
+    seconds = portal.call(portal.store.keep_alive(id))
     if seconds:
         yield seconds
-        portal.run(_renew_until_it_ends(portal.store, id, seconds))
+        portal.call(_renew_until_it_ends(portal.store, id, seconds))
     raise NotApplied("there is no such lease", "NOT_FOUND")
 
 
@@ -84,7 +84,7 @@ async def _renew_until_it_ends(store: RemoteStore, id: int, seconds: int) -> Non
     long as the lease may last."""
     ends_at, pause = now() + seconds, seconds / 3
     while seconds:
-        await asyncio.sleep(pause)
+        await sleep(pause)
         try:
             seconds = await store.keep_alive(id)
             ends_at, pause = now() + seconds, seconds / 3

@@ -179,29 +179,29 @@ class _StreamAfterLogin:
         self._lock = threading.Lock()
         self._waiting: list[bytes] = []
         self._is_cancelled = False
-        self._stream: OpenedStream | None = None
+        self.opened: OpenedStream | None = None
         self._call = login.authenticate(address, method, self._authenticated)
 
     def send(self, data: bytes) -> None:
         with self._lock:
-            if self._stream is None:
+            if self.opened is None:
                 self._waiting.append(data)
                 return
-        self._stream.send(data)
+        self.opened.send(data)
 
     def cancel(self) -> None:
         with self._lock:
             self._is_cancelled = True
-        if (opened := self._stream or self._call) is not None:
+        if (opened := self.opened or self._call) is not None:
             opened.cancel()
 
     def _authenticated(self, token: str | None, status: RpcError) -> None:
         if token is not None:
             with self._lock:
                 if not self._is_cancelled:
-                    self._stream = self._open(token)
+                    self.opened = self._open(token)
                     for data in self._waiting:
-                        self._stream.send(data)
+                        self.opened.send(data)
                     return
             status = RpcError(StatusCode.CANCELLED, "cancelled")
         self._ended(status)

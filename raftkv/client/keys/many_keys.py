@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Sequence
 
@@ -16,7 +15,7 @@ async def read_at_one_revision(store: RemoteStore, keys: Sequence[bytes], deadli
 
     async def read(some: Sequence[bytes], revision: int) -> dict[bytes, rpc.RangeResponse]:
         reads = [store.range(rpc.RangeRequest(key=key, revision=revision), deadline) for key in some]
-        return dict(zip(some, await asyncio.gather(*reads), strict=True))
+        return dict(zip(some, await store.gather(reads), strict=True))
 
     while True:
         found = await read(keys, 0)

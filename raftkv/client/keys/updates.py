@@ -10,11 +10,11 @@ Or the caller's function may update the same key, and so wait for its own turn t
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import random
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from raftkv.client.arguments import checked_key
@@ -22,6 +22,7 @@ from raftkv.client.errors import NotApplied, WrongType
 from raftkv.client.keys.entries import Entry, entries_of
 from raftkv.client.keys.transactions import Absent, Delete, Put, Text, Unchanged
 from raftkv.client.store import RemoteStore
+from raftkv.client.tasks import Signal, sleep
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, TxnRequest
 
 Change = Callable[[bytes | None], Text | None]
@@ -37,7 +38,7 @@ tell whether the write was applied."""
 
 
 class Update:
-    """One call of `update`. The coroutines of all updates of a client run in one event loop, so turns need no lock."""
+    """One call of `update`. Turns have no lock: a race between threads costs at most a conflict."""
 
     def __init__(self, store: RemoteStore, key: Text, change: object, may_skip_turn: bool = False) -> None:
         """`may_skip_turn`: whether the first attempt does without a turn if no other caller has one. A thread's
@@ -54,15 +55,15 @@ class Update:
         self._last_start = self._deadline - store.timeout * _RESERVE
         self._conflicts = 0
         self._may_skip_turn = may_skip_turn
-        self._turn: asyncio.Future[None] | None = None
-        """Done when the turn ends. The next caller waits for that."""
-        self._turn_before: asyncio.Future[None] | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._line: list[Update] = []
+        """The updates of the key that this one has joined. The first has the turn."""
+        self._turn_ends_at = self._deadline
+        self._has_turn = Signal()
 
     async def read(self) -> bytes | None:
         """Begin an attempt: wait for the turn, and return the key's value."""
-        self._cancel_timer()
-        if self._turn is None and (self._conflicts or self._key in self._store.turns or not self._may_skip_turn):
+        self._turn_ends_at = self._deadline
+        if self not in self._line and (self._conflicts or self._key in self._store.turns or not self._may_skip_turn):
             await self._wait_for_turn()
         found = entries_of(await self._store.range(RangeRequest(key=self._key), self._deadline))
         self._entry = found[0] if found else None
@@ -72,56 +73,42 @@ class Update:
     async def write(self, value: Text | None) -> bool:
         """Set the key to the value, or delete it (None), and end the turn. If another caller has written the key since
         `read`, pause instead, and return False."""
-        self._cancel_timer()
+        self._turn_ends_at = self._deadline
         if (await self._store.transact(_replacement(self._key, self._entry, value), self._deadline)).succeeded:
-            self._end()
+            self.end()
             return True
         self._conflicts += 1
         longest_s = min(_FIRST_PAUSE_S * 2**self._conflicts, _LONGEST_PAUSE_S)
-        await asyncio.sleep(random.SystemRandom().uniform(0, longest_s))
+        await sleep(random.SystemRandom().uniform(0, longest_s))
         if time.monotonic() > self._last_start:
             raise _late("another write changed the key before each attempt to update it")
         self._limit_turn()  # the caller's thread may be interrupted before its next `read`
         return False
 
-    async def give_up(self) -> None:
-        self._end()
-
     def _limit_turn(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(_LONGEST_TURN_S, self._end)
+        self._turn_ends_at = time.monotonic() + _LONGEST_TURN_S
 
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def _end(self) -> None:
-        """End the turn, so that the next caller has its own. May be called more than once."""
-        self._cancel_timer()
-        turn, self._turn = self._turn, None
-        if turn is None:
-            return
-        if self._turn_before is None or self._turn_before.done():
-            self._finish(turn)
-        else:  # this turn has not begun yet
-            self._turn_before.add_done_callback(lambda _: self._finish(turn))
-
-    def _finish(self, turn: asyncio.Future[None]) -> None:
-        store = self._store
-        store.calls.discard(turn)
-        if store.turns.get(self._key) is turn:
-            del store.turns[self._key]
-        turn.set_result(None)
+    def end(self) -> None:
+        """End the turn, so that the next caller has its own. May be called more than once, and by any caller."""
+        line = self._line
+        with suppress(ValueError):
+            line.remove(self)
+        if first := line[:1]:
+            first[0]._has_turn.set()
+        elif self._store.turns.get(self._key) is line:
+            self._store.turns.pop(self._key, None)
 
     async def _wait_for_turn(self) -> None:
-        store = self._store
-        self._turn = turn = asyncio.get_running_loop().create_future()
-        self._turn_before = before = store.turns.get(self._key)
-        store.turns[self._key] = turn
-        store.calls.add(turn)
-        if before is not None:
-            await asyncio.wait([before], timeout=self._last_start - time.monotonic())
-            if not before.done():
+        self._has_turn.clear()
+        line = self._line = self._store.turns.setdefault(self._key, [])
+        line.append(self)
+        while not self._has_turn.is_set() and (first := next(iter(line), self)) is not self:
+            if (now := time.monotonic()) >= self._last_start:
                 raise _late("earlier updates of the key took all the time")
+            if now >= first._turn_ends_at:
+                first.end()
+            else:
+                await self._has_turn.wait(min(first._turn_ends_at - now, self._last_start - now, _LONGEST_TURN_S))
 
 
 def _replacement(key: bytes, before: Entry | None, value: Text | None) -> TxnRequest:

@@ -9,21 +9,16 @@ Ctrl-C, a signal handler or a finalizer may interrupt a caller at any line, so a
 
 from __future__ import annotations
 
-import logging
-import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import received_error
-from raftkv.client.waiting import NEVER, Mailbox, call_soon
+from raftkv.client.tasks import Signal, run_blocking
 from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
     import asyncio
-
-_LOG: Final = logging.getLogger("concurrent.futures")
 
 GET: Final = -1
 KEYS: Final = -2
@@ -73,7 +68,7 @@ class PendingCall:
     __slots__ = (
         *("code", "key", "value", "expected", "deadline", "kind", "size"),
         *("outcome", "callbacks", "future", "order", "sequence", "was_sent", "in_doubt"),
-        *("_claim", "is_withdrawn", "is_submitted", "is_void"),
+        *("_claims", "is_submitted", "is_void"),
     )
 
     def __init__(self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float) -> None:
@@ -87,7 +82,8 @@ class PendingCall:
         self.size = len(key) + len(value) + len(expected)
         self.outcome: Any = PENDING
         """Once the call has ended: its result, an Error, or CANCELLED."""
-        self.callbacks: list[Callable[[PendingCall], object]] = []
+        self.callbacks: list[Callable[[], object]] = []
+        """They wake waiters, under the client's lock. After an interrupt they may be called twice."""
         self.future: asyncio.Future[None] | None = None
         """Wakes the task that waits for the call."""
         self.order = 0
@@ -98,24 +94,25 @@ class PendingCall:
         self.in_doubt = 0
         """The number of attempts that may have had an effect. An attempt counts from when it is sent, until a response
         proves that it had none."""
-        self._claim = [None]
-        """The thread that removes the item has claimed the call. That is atomic, and callers must take no lock."""
-        self.is_withdrawn = self.is_submitted = False
+        self._claims: list[bool] = []
+        """The first item decides; True is the session's. Appending is atomic, and can be repeated after Ctrl-C."""
+        self.is_submitted = False
         self.is_void: Callable[[], bool] | None = None
         """Whether the lock or job in whose name the call is made is lost. It is checked before each attempt."""
 
     def claim(self) -> bool:
-        """Return whether this is the first claim."""
-        try:
-            self._claim.pop()
-        except IndexError:
-            return False
-        return True
+        """Claim the call for the session. Returns False if the caller has withdrawn it."""
+        self._claims.append(True)
+        return self._claims[0]
 
     def withdraw(self) -> bool:
         """Claim the call for its caller. Returns whether it has not been sent, and never will be."""
-        self.is_withdrawn = self.is_withdrawn or self.claim()
-        return self.is_withdrawn
+        self._claims.append(False)
+        return not self._claims[0]
+
+    @property
+    def is_withdrawn(self) -> bool:
+        return self._claims[:1] == [False]
 
     def error(self, code: str, text: str) -> Error:
         """Create the call's error. Its class and text say whether a write may have been applied."""
@@ -124,15 +121,13 @@ class PendingCall:
         consequence = "the write was not applied" if self.kind == WRITE else NOT_READ
         return received_error(WrongValue if code == "INVALID_ARGUMENT" else NotApplied, code, text, consequence)
 
-    def wait(self, timeout: float | None) -> bool:
-        """Block until the call has ended, or for `timeout` seconds. Returns whether it has ended."""
-        if self.outcome is PENDING:
-            done: Mailbox[PendingCall] = Mailbox()
-            self.callbacks.insert(0, done.put)  # before the program's callbacks, which may take long
-            if self.outcome is PENDING and done.take(NEVER if timeout is None else time.monotonic() + timeout) is None:
-                with suppress(ValueError):
-                    self.callbacks.remove(done.put)
-        return self.outcome is not PENDING
+    async def ended(self, seconds: float) -> bool:
+        """Wait until the call has ended, but at most for this time. Returns whether it has."""
+        self.callbacks.append((signal := Signal()).set)
+        return self.outcome is not PENDING or await signal.wait(seconds) or self.outcome is not PENDING
+
+    def wait(self, seconds: float) -> bool:
+        return run_blocking(self.ended(seconds))
 
     def result(self) -> Any:
         """Return the result of a call that has ended, or raise its Error."""
@@ -143,17 +138,10 @@ class PendingCall:
         finally:
             del self  # the traceback refers to this frame
 
-    def run_callbacks(self, logged: type[BaseException] = Exception) -> None:
-        """Call each callback once. Exceptions of the type `logged` are only logged."""
-        while self.callbacks:
-            try:
-                callback = self.callbacks.pop(0)
-            except IndexError:
-                return  # another thread was quicker
-            try:
-                callback(self)
-            except logged:
-                _LOG.exception("exception calling callback for a future of raftkv")
+    def run_callbacks(self) -> None:
+        for callback in self.callbacks.copy():
+            callback()
+        self.callbacks.clear()
 
 
 class UnattendedCall(PendingCall):
@@ -178,25 +166,3 @@ def keys_of(calls: Sequence[PendingCall]) -> list[bytes]:
     if calls[0].code == GET_MANY:
         return [key for call in cast("Sequence[ManyKeysCall]", calls) for key in call.keys]
     return [call.key for call in calls]
-
-
-def notify(calls: Iterable[PendingCall]) -> None:
-    """Wake the threads and tasks that wait for these calls, which have ended. An event loop is woken only once."""
-    loops: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
-    for call in calls:
-        if call.future is not None:
-            loops.setdefault(call.future.get_loop(), []).append(call.future)
-        elif call.callbacks:
-            call.run_callbacks(BaseException)  # SystemExit must not end a thread of the client
-    for loop, futures in loops.items():
-        call_soon(loop, _wake_tasks, futures)
-
-
-def _wake_tasks(futures: list[asyncio.Future[None]]) -> None:
-    try:
-        for future in futures:
-            if not future.done():  # else its task was cancelled
-                future.set_result(None)
-    except BaseException:  # Ctrl-C: if the loop runs again, it has to wake the other tasks
-        futures[0].get_loop().call_soon(_wake_tasks, futures)
-        raise

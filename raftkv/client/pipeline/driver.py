@@ -1,17 +1,26 @@
-"""Runs a client's session (session.py) with threads, a clock and a stream to the leader.
+"""Connects a client's session (session.py) to a clock and to a stream to the leader.
 
-Callers take no lock (worker.py says why): they append their calls to an inbox. Two threads share the session, under the
-worker's lock. The worker's thread sends new calls, connects, and watches the time. The stream's thread passes the
-responses to the session, notifies the waiters, and sends the calls that were submitted meanwhile.
+All I/O happens in *turns*: read what has arrived, fail late calls, send what may be sent, wake the waiters. A turn
+holds the client's lock, and neither blocks nor runs code of the program. Callers take the turns, on their threads
+(blocking.py) or in their event loop (awaiting.py). While a response is due they only append their calls to an inbox,
+and the turn that reads the response sends them together.
+
+A caller that is interrupted in a turn repairs nothing. The next turn treats the connection as lost.
+
+The worker's thread runs only to find the leader and connect, while responses are late, and for calls that no caller
+waits for. A new stream has a thread until its first response; one of grpcio keeps it.
 """
 
 from __future__ import annotations
 
-import asyncio
+import _thread
+import math
+import threading
 import time
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Container
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -23,24 +32,20 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.outage import Outage
-from raftkv.client.pipeline.calls import CALL, CANCELLED, METHOD, PENDING, PendingCall, notify
-from raftkv.client.pipeline.futures import publish
+from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
 from raftkv.client.search import SHORTEST_ATTEMPT_S, KnownMember, gave_up
-from raftkv.client.threads import why_own_thread
-from raftkv.client.waiting import NEVER, Mailbox
-from raftkv.client.worker import CLOSED
+from raftkv.client.waiting import NEVER
+from raftkv.client.worker import CLOSED, LINGER_S
 from raftkv.protocol.member_call import CONNECT_S, OpenedStream
 from raftkv.protocol.operations import Code
 from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.stream import Stream
 from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
 
 PATH: Final = "/RaftNode/ServeClientStream"
-GRACE_S: Final = (0.1,) * 4
-"""How long after its deadline a caller still waits for the worker to end the call. The worker is late if a future's
-callback blocks it. A pause of the whole process uses up only one of these waits."""
 _SLOW_S: Final = 0.3
 """If a response takes this much longer than the last one, the client asks whether another member leads."""
 _MEMBERS_INTERVAL_S: Final = 30.0
@@ -50,12 +55,17 @@ _UPGRADE_INTERVAL_S: Final = 0.5
 """The same while the cluster lacks operations: a new one has them after a moment."""
 _PROBE_INTERVAL_S: Final = 2.0
 """How often a client that only waits checks that its stream still leads to the leader."""
-_TICK_S: Final = 0.02
-"""How often the worker checks the connection while there are calls."""
-_LONG_TICK_S: Final = _SLOW_S / 2
-"""The same while it only waits for slow responses. Short ticks of many clients would make these slower still."""
-_CLOSE_S: Final = 0.5
+TICK_S: Final = 0.02
+"""The time between turns while there are calls and nothing arrives."""
+LONG_TICK_S: Final = _SLOW_S / 2
+"""The same while responses are slow. Short ticks of many clients would make them slower still."""
+IDLE_TICK_S: Final = 1.0
+"""The same while there are only waits for locks and jobs."""
+_FRESH_S: Final = 0.001
+"""After a longer pause a turn reads before it sends. A write to a closed connection would be in doubt for no reason."""
+CLOSE_S: Final = 0.5
 """How long closing the session may take, besides the time of the network."""
+_CLOSE_TICK_S: Final = 0.002
 _OUTAGE_S: Final = 10.0
 """A client without a timeout assumes an outage after this time without a response."""
 
@@ -72,13 +82,11 @@ class _Connection:
     leader: KnownMember
     stream: OpenedStream = field(init=False)
     has_ended: bool = False
-    is_receiving: bool = False
-    """The stream's thread is processing a response and running callbacks. Nothing is sent meanwhile: the calls of the
-    callbacks share the next request, and if a callback blocks, nobody would read the response."""
 
 
-class Driver:
-    def __init__(self, cluster: Cluster) -> None:
+class Driver(ABC):
+    def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
+        self.cluster = cluster
         self.worker, self._search, self._access = cluster.worker, cluster.search, cluster.access
         self._timeout = self._stall_s = cluster.timeout
         """A connection is replaced after `_stall_s` without a response. The next one gets twice as long."""
@@ -87,29 +95,61 @@ class Driver:
         self._standby: _Connection | None = None
         """A stream to the presumed leader. Its handshakes overlap with those of the search, which saves a distant
         client two round trips. Nothing is sent on it before the search has confirmed the leader."""
+        self._readable: Stream | None = None
+        """The stream of `_connection`, once its thread has handed it over."""
+        self._reads_itself = True
         self.outage = Outage(cluster, self.start_over)
-        self._waiting_since = NEVER
-        """Since when calls have waited without a response; NEVER if none has."""
+        self._fails_fast = fails_fast
+        self._why_down = ""
+        """The error text while calls fail at once."""
+        self._waiting_since = 0.0
+        """Since when calls have waited without a successful response."""
         self._inbox: deque[PendingCall] = deque()
         self._abandoned: deque[PendingCall] = deque()
         """Calls that may have been sent, and for which nobody waits any longer."""
-        self._responses_due: set[int] = set()
-        """The kinds of calls that need not wake the worker: the stream's thread sends them after the next response."""
-        self._only_waits = False
-        """The worker makes long ticks, so each call has to wake it."""
+        self._responses_due: Container[int] = ()
+        """The kinds of calls that need no turn of their own: they are sent after the next response."""
         self.waits: dict[int, Callable[[int], None]] = {}
         """Token -> the function that gets the revision of the `Wakeup` (raft.proto), or 0 if the stream ends. It must
         not block. Any thread may add and remove items."""
-        self._ended_together = 0
-        """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
-        self._waking_loop: asyncio.AbstractEventLoop | None = None
-        """An event loop that will wake the worker in its next iteration."""
-        self._responded_at = 0.0
+        self.borrowers: set[int] = set()
+        """The threads that are in a turn, or wait for one."""
+        self._is_in_turn = False
+        """If it is set when a turn begins, the last one was interrupted."""
+        self._is_busy = False
+        """After the last turn, the session had calls or awaited a response."""
+        self._is_supervised = False
+        """The worker makes ticks."""
+        self._responded_at = self._members_due_at = 0.0
         self._closes_when_idle = False
-        self._closing: PendingCall | None = None
-        """The last call. The client closes when it has ended."""
         self.worker.steps.append(self._step)
         self.worker.failed = self._recover
+
+    # ---- what differs between threads and tasks ----------------------------------------------------------------------
+
+    @abstractmethod
+    async def finish(self, call: PendingCall) -> Any:
+        """Begin the call unless it has begun, and return its result. An interrupt or a cancellation abandons it."""
+
+    @abstractmethod
+    async def wait_for(self, call: PendingCall, seconds: float) -> bool:
+        """Begin the call unless it has begun, and return whether it ends within this time. If not, it goes on."""
+
+    @abstractmethod
+    def _notify(self, calls: list[PendingCall]) -> None:
+        """Wake the waiters of calls that have ended. After an interrupt, this is repeated."""
+
+    @abstractmethod
+    def _find_reader(self) -> None:
+        """Make sure that a thread or an event loop waits for `_readable`, if anything is expected."""
+
+    @abstractmethod
+    def _is_attended(self) -> bool:
+        """Whether callers take turns regularly."""
+
+    def for_caller(self) -> Driver:
+        """The driver for which the calling thread can wait."""
+        return self
 
     # ---- for callers: from any thread, at any moment -----------------------------------------------------------------
 
@@ -118,71 +158,41 @@ class Driver:
         """The version of the cluster's state machine, by the leader's last status; 0: not known yet."""
         return self._session.state_version
 
-    def submit(self, call: PendingCall, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        """Begin the call. Raises NotApplied. With the running `loop`, it shares a request with the calls that other
-        tasks make in this iteration."""
+    def _enqueue(self, call: PendingCall) -> bool:
+        """Add the call to the inbox, unless it has begun. Returns whether it needs a turn. Raises NotApplied."""
+        if call.is_submitted:
+            return False
         if refusal := self.worker.refusal():
             raise call.error(*refusal)
-        if call.is_submitted:
-            return
         call.is_submitted = True
         self._inbox.append(call)
-        if call.kind not in self._responses_due or len(self._inbox) == MIN_CALLS:
-            try:
-                if loop is None or not self.worker.is_running:
-                    self.worker.wake()
-                elif self._waking_loop is not loop:
-                    self._waking_loop = loop
-                    loop.call_soon(self._wake_worker)
-            except RuntimeError as error:  # the system cannot start a thread
-                if call.claim():
-                    raise call.error("RESOURCE_EXHAUSTED", str(error)) from None
-        if self.worker.is_closed and call.claim():  # closed meanwhile: no thread reads the inbox any more
+        if self.worker.is_closed and call.withdraw():  # closed meanwhile: no turn reads the inbox any more
             raise call.error(*CLOSED)
+        return call.kind not in self._responses_due or len(self._inbox) == MIN_CALLS
 
-    def _wake_worker(self) -> None:
-        self._waking_loop = None
-        self.worker.wake()
-
-    def run(self, call: PendingCall) -> Any:
-        """Submit the call, block until it has ended, and return its result."""
-        if self.worker.is_own_thread():
-            reason = why_own_thread("a future's callback must not wait for a call: use the _async form")
-            raise call.error("FAILED_PRECONDITION", reason)
-        try:
-            self.submit(call)
-            has_ended = call.wait(call.deadline - time.monotonic()) or any(map(call.wait, GRACE_S))
-        except BaseException:  # Ctrl-C
-            self.abandon(call)
-            raise
-        if has_ended:
-            return call.result()
-        # The worker may change `call` at any moment, so the error is that of a copy.
-        copy = PendingCall(call.code, b"", b"", b"", 0.0)
-        copy.in_doubt = not self.abandon(call)
-        raise copy.error("DEADLINE_EXCEEDED", "no response in time: a future's callback holds up the client")
-
-    async def run_async(self, call: PendingCall) -> Any:
-        """`run` for a task."""
-        call.future = call.future or asyncio.get_running_loop().create_future()
-        try:
-            self.submit(call, call.future.get_loop() if self._ended_together > 1 else None)
-            await call.future
-        except BaseException:  # the task was cancelled
-            self.abandon(call)
-            raise
-        if call.outcome is CANCELLED:  # it was withdrawn, and the task is about to be cancelled
-            raise asyncio.CancelledError
-        return call.result()
+    def submit(self, call: PendingCall) -> None:
+        """Begin a call for which the caller takes no turns. Raises NotApplied."""
+        if self._enqueue(call) or not self._is_supervised:
+            try:
+                self.worker.linger_s = LINGER_S
+                self.worker.wake()
+            except RuntimeError as error:  # the system cannot start a thread
+                if call.withdraw():
+                    raise call.error("RESOURCE_EXHAUSTED", str(error)) from None
 
     def abandon(self, call: PendingCall) -> bool:
         """Let the session give the call up. Returns True if it has not been sent, and never will be."""
+        if not call.is_submitted:
+            return True
         is_unsent = call.withdraw()
-        if self.worker.refusal() is None:
+        if call.outcome is PENDING and self.worker.refusal() is None:
             self._abandoned.append(call)
-            with suppress(RuntimeError):  # the system cannot start a thread
-                self.worker.wake()
+            self._wake_worker()
         return is_unsent
+
+    def _wake_worker(self) -> None:
+        with suppress(RuntimeError):  # the system cannot start a thread
+            self.worker.wake()
 
     def end_wait(self, token: int) -> None:
         """Tell the leader that a wait is given up, so that it is offered no job."""
@@ -190,79 +200,214 @@ class Driver:
             self.submit(_Notice(WaitRequest(ended=[token]), time.monotonic() + self._timeout))
 
     def unfinished_calls(self) -> list[PendingCall]:
-        """Empty if no thread is left to end them, or in a thread of the client: it would wait for itself."""
-        worker, found = self.worker, Mailbox[list[PendingCall] | None]()
-
-        def list_calls() -> None:
-            with worker.lock:
-                found.put([call for call in (*self._session.calls(), *self._inbox.copy()) if type(call) is not _Notice])
-
-        if worker.refusal() is None and worker.is_used and not worker.is_own_thread():
-            with suppress(RuntimeError):  # the system cannot start a thread
-                worker.post(list_calls)
-                return worker.wait(found, time.monotonic() + _CLOSE_S) or []
-        return []
+        calls: list[PendingCall] = []
+        if self.worker.loss() is None:
+            self.take_turn(True, lambda: calls.extend([*self._session.calls(), *self._inbox.copy()]))
+        return [call for call in calls if type(call) is not _Notice]
 
     def start_over(self) -> None:
         """Follow a cluster that was restored from a backup of the client's. The outcome of writes that the former
         cluster may have applied is unknown. Does not block."""
 
         def forget_cluster() -> None:
-            with self.worker.lock:
-                self._disconnect()
-                self._session.id, self._session.etcd_api_enabled = 0, False
-                self._search.forget_cluster()
+            self._disconnect()
+            self._session.id, self._session.etcd_api_enabled = 0, False
+            self._search.forget_cluster()
 
-        self.worker.post(forget_cluster)
+        self.worker.post(partial(self._own_turn, forget_cluster))
+
+    # ---- closing -----------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
         """Close the session if there are no calls and the cluster responds quickly. Fail all calls, and disconnect."""
-        if self.worker.refusal() is None and self.worker.is_used:
-            with suppress(RuntimeError):  # the system cannot start a thread, so there is nothing to close
-                self.worker.post(self._begin_closing)
-            if not self.worker.is_own_thread():
-                self.worker.wait(Mailbox[None](), time.monotonic() + 2 * _CLOSE_S + self._search.distance_s)
         self.worker.is_closed = True
+        if self.worker.is_over or self.worker.loss():
+            return
+        try:
+            if not self.is_nested():
+                self._close()
+        finally:
+            if not self.worker.is_over:
+                with suppress(RuntimeError):  # the system cannot start a thread
+                    _thread.start_new_thread(self._close, ())
 
     def close_when_idle(self) -> bool:
         """Close the client after its last call, because the program has dropped it. Returns whether it was open."""
         is_open = self.worker.refusal() is None and self.worker.is_used
         if is_open:
             self._closes_when_idle = True
-            self.worker.wake()
+            self._wake_worker()
         return is_open
+
+    def is_nested(self) -> bool:
+        """Whether the calling thread would wait for itself."""
+        return self.worker.is_own_thread() or threading.get_ident() in self.borrowers
+
+    def _close(self) -> None:
+        if not self.unfinished_calls() and self._session.id and self._connection:  # else the session expires later
+            seconds = min(CLOSE_S + self._search.distance_s, self._timeout)
+            self._inbox.append(last := PendingCall(Code.CLOSE_SESSION, b"", b"", b"", time.monotonic() + seconds))
+            for _ in range(math.ceil(seconds / _CLOSE_TICK_S)):
+                self.take_turn(True)
+                if last.wait(_CLOSE_TICK_S) or self.worker.is_over:
+                    break
+        self._own_turn(partial(self._fail_all, *CLOSED))
+        self.worker.end()
+
+    # ---- turns -------------------------------------------------------------------------------------------------------
+
+    def take_turn(self, reads: bool, work: Callable[[], object] | None = None, seconds: float = LONG_TICK_S) -> None:
+        """`reads`: something may have arrived. If the lock is not free within `seconds`, the worker takes the turn."""
+        thread, lock = threading.get_ident(), self.worker.lock
+        if thread in self.borrowers:
+            return self._wake_worker()
+        try:
+            self.borrowers.add(thread)
+            if lock.acquire(False) or lock.acquire(True, seconds):
+                self._turn(reads, work)
+                lock.release()
+            else:
+                self._wake_worker()
+            self.borrowers.discard(thread)
+        except BaseException:  # not `finally` or `with`, whose own lines may be interrupted
+            with suppress(RuntimeError):  # this thread does not hold it
+                lock.release()
+            self.borrowers.discard(thread)
+            self._wake_worker()
+            raise
+        return None
+
+    def _own_turn(self, work: Callable[[], object], reads: bool = False) -> None:
+        """Take a turn in a thread that does not wait for the socket afterwards."""
+        self.take_turn(reads, work, -1)
+        self._find_reader()
+
+    def _turn(self, reads: bool, work: Callable[[], object] | None) -> None:
+        if self._is_in_turn:
+            self._repair()
+        self._is_in_turn = True
+        now = time.monotonic()
+        if self._readable is not None and (reads or not (self._is_busy or 0 < now - self._responded_at < _FRESH_S)):
+            self._readable.read()
+        if not self._is_busy:
+            self._waiting_since = now
+            if work is None and len(self._inbox) == 1 and self._send_alone(self._inbox[0], now):
+                self._is_in_turn = False
+                return
+        self._responses_due = ()  # first: a call that is not in the inbox yet needs another turn
+        if self._inbox or self._abandoned:
+            self._read_inbox()
+        if work is not None:
+            work()
+        session = self._session
+        if now >= session.next_deadline:
+            self._fail_late_calls(now)
+        if (self._why_down or self.waits) and self._needs_probe(now):
+            session.submit(_Notice(WaitRequest(), now + self._timeout))
+        self._is_busy = not session.is_idle()
+        if self._is_busy:
+            self._send(now)
+        if session.finished:
+            self._notify(session.finished)
+            session.finished = []
+        self._is_in_turn = False
+
+    def _send_alone(self, call: PendingCall, now: float) -> bool:
+        stream = self._readable
+        if stream is None or self._why_down or now > self._members_due_at:
+            return False
+        if (request := self._session.submit_alone(call, now)) is None:
+            return False
+        self._inbox.popleft()
+        self._is_busy, self._responses_due = True, (call.kind,)
+        stream.send(request)
+        return True
+
+    def _repair(self) -> None:
+        self._session.repair(submitted := self._inbox.copy())
+        for _ in submitted:
+            self._inbox.popleft()
+        self._disconnect()
+
+    def _read_inbox(self) -> None:
+        inbox, session = self._inbox, self._session
+        while inbox:
+            if self._why_down:
+                session.fail(inbox[0], "UNAVAILABLE", self._why_down)
+            else:
+                session.submit(inbox[0])
+            inbox.popleft()  # only now, so that an interrupt loses no call
+        while self._abandoned:
+            session.fail(self._abandoned[0], "CANCELLED", "the caller no longer waits")
+            self._abandoned.popleft()
+
+    def _fail_late_calls(self, now: float) -> None:
+        if self._readable is not None:  # the responses may have arrived while the process was paused
+            self._readable.read()
+        for call in self._session.late_calls(now):
+            code, text = self._why_late(call)
+            self._session.fail(call, code, text)
+            # Some calls, such as renewals, have a deadline that an election outlasts.
+            if self._fails_fast and now - self._waiting_since >= 0.9 * self._timeout:
+                self._why_down = f"the cluster is down (fail_fast): {text}"
+
+    def _needs_probe(self, now: float) -> bool:
+        if self.worker.is_closed:
+            return False
+        if self._why_down:
+            return next(self._session.calls(), None) is None
+        return now >= self._responded_at + _PROBE_INTERVAL_S and bool(self._connection) and self._session.is_idle()
+
+    def _send(self, now: float) -> None:
+        session, waited = self._session, NEVER
+        if self._connection is not None:
+            requests = session.next_requests(now)
+            kinds, waited = session.awaited(now)
+            if waited < TICK_S:  # before sending, which lets other threads run
+                self._responses_due = kinds
+            for request in requests:
+                self._connection.stream.send(request)
+        if not self._is_supervised and self._needs_worker(waited, now):
+            try:
+                self.worker.wake()
+            except RuntimeError as error:  # the system cannot start a thread
+                if self._connection is None:
+                    session.fail_all("RESOURCE_EXHAUSTED", str(error))
+
+    def _needs_worker(self, waited: float, now: float) -> bool:
+        return waited > LONG_TICK_S or now > self._members_due_at or self._readable is None or bool(self._why_down)
 
     # ---- the worker's thread -----------------------------------------------------------------------------------------
 
     def _step(self) -> float:
         """Returns when to call this again."""
-        session = self._session
-        with self._locked():
-            now = time.monotonic()
-            self._read_inbox()
-            probe_at = self._responded_at + _PROBE_INTERVAL_S if self.waits and self._connection else NEVER
-            if now >= probe_at and session.is_idle():
-                session.submit(_Notice(WaitRequest(), now + self._timeout))
-            is_refused = self._connection is None and self._search.is_refused()
-            for call in [*session.calls()] if is_refused else session.late_calls(now):
-                session.fail(call, *self._why_late(call))
-            if self._timeout >= NO_TIMEOUT_S:
-                self._check_outage(now)
-            wake_at = self._check_connection(self._connection, now) if self._connection else self._connect(now)
-            self._only_waits = session.waited(now) >= _TICK_S and not session.has_unsent()
-            self._send(now)
-            if self._closing is not None and self._closing.outcome is not PENDING:
-                self.worker.end()  # from now on `submit` fails
-                self._fail_all(*CLOSED)
-            elif self._closes_when_idle and self._closing is None and next(session.calls(), None) is None:
-                self.worker.post(self._begin_closing)
-            tick_at = now + (_LONG_TICK_S if self._only_waits else _TICK_S)
-            return probe_at if session.is_idle() else min(wake_at, session.next_deadline, tick_at)
+        now, wake_at = time.monotonic(), list[float]()
+        with self.worker.lock:
+            self._is_supervised = True
+            self._own_turn(lambda: wake_at.append(self._supervise(now)), self._session.waited(now) >= TICK_S)
+            session = self._session
+            is_left_to_callers = self._is_attended() and not self._needs_worker(session.awaited(now)[1], now)
+            self._is_supervised = self._is_busy and not is_left_to_callers
+            if self._closes_when_idle and all(type(call) is _Notice for call in session.calls()):
+                self._closes_when_idle = False
+                self.close()
+            if not self._is_supervised:
+                return now + IDLE_TICK_S if self.waits and self._connection and not self._readable else NEVER
+            only_waits = session.waited(now) >= TICK_S and not session.has_unsent()
+            return min(*wake_at, session.next_deadline, now + (LONG_TICK_S if only_waits else TICK_S))
+
+    def _supervise(self, now: float) -> float:
+        if self._connection is None and self._search.is_refused():
+            self._why_down = ""
+            for call in [*self._session.calls()]:
+                self._session.fail(call, *self._why_late(call))
+        if self._timeout >= NO_TIMEOUT_S:
+            self._check_outage(now)
+        return self._check_connection(self._connection, now) if self._connection else self._connect(now)
 
     def _check_outage(self, now: float) -> None:
         """Without a timeout no call fails, so no waiting call can notice an outage or a restore by itself."""
         call = next(self._session.calls(), None)
-        self._waiting_since = NEVER if call is None else min(self._waiting_since, now)
         if call is not None and now > self._waiting_since + _OUTAGE_S:
             self._waiting_since = now
             self.outage.begin(call.error(*self._why_late(call)))
@@ -275,7 +420,7 @@ class Driver:
         connection, failure = self._connection, self._session.failure
         if connection and not call.was_sent and self._session.awaits_etcd_api():
             return "FAILED_PRECONDITION", f"the cluster does not serve this yet, or a member {TOO_OLD}"
-        if connection and (failure is None or self._session.kinds_in_flight()):
+        if connection and (failure is None or self._session.awaited(0.0)[1] != NEVER):
             return "DEADLINE_EXCEEDED", gave_up(f"{connection.leader.address}: no response in time", self._timeout)
         if failure is not None and not self._search.has_found_none:
             return failure[0], gave_up(failure[1], self._timeout)
@@ -321,9 +466,11 @@ class Driver:
         session, search, leader = self._session, self._search, connection.leader
         if leader.status is not None and leader.status.serves_requests:
             session.etcd_api_enabled, session.state_version = True, leader.status.state_version
+        elif search.trusted() is leader:  # a cluster without etcd's API can't respond to a probe
+            self._why_down = ""
         is_outdated = session.etcd_api_enabled and session.state_version < STATE_VERSION
         interval = _UPGRADE_INTERVAL_S if is_outdated else _MEMBERS_INTERVAL_S
-        waited = session.waited(now)
+        waited, self._members_due_at = session.waited(now), search.asked_at + interval
         is_late = waited > _SLOW_S + min(max(leader.response_s, session.response_s), self._timeout / 4)
         if is_late and search.leader not in (None, leader):
             session.failure = "ABORTED", f"{leader.address}: no response, and another member leads now"
@@ -332,132 +479,112 @@ class Driver:
             session.failure = "DEADLINE_EXCEEDED", f"{leader.address}: no response in time"
             self._stall_s *= 2
             self._disconnect()
-        elif is_late or session.awaits_etcd_api() or now - search.asked_at > interval:
+        elif is_late or session.awaits_etcd_api() or now > self._members_due_at:
             return search.poll()
         return NEVER
 
-    def _handle_end(self, connection: _Connection, status: RpcError) -> None:
-        with self.worker.lock:
-            connection.has_ended = True
-            if connection is not self._connection:
-                return
-            code, details = status.code, status.details
-            # A server that stops cancels its streams. gRPC supplies no error text for this.
-            words = "the connection was ended" if code is StatusCode.CANCELLED else " ".join(details.split())
-            text = f"{connection.leader.address}: {words}"
-            self._session.back_off("UNAVAILABLE" if code is StatusCode.OK else code.name, text, time.monotonic())
-            self._search.suspect(connection.leader)
-            is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
-            if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:
-                self._session.request_was_too_large(text)
-            # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server
-            # may have processed the others.
-            self._disconnect(was_refused=is_exhausted and status.had_no_effect)
-
-    def _begin_closing(self) -> None:
-        """Ask the leader to close the session if there are no calls. Otherwise the session expires later."""
-        with self.worker.lock:
-            if self._closing is None:
-                self._read_inbox()
-                deadline = time.monotonic() + min(_CLOSE_S + self._search.distance_s, self._timeout)
-                self._closing = PendingCall(Code.CLOSE_SESSION, b"", b"", b"", deadline)
-                self._closing.callbacks.append(lambda _: self.worker.wake())
-                is_busy = any(type(call) is not _Notice for call in self._session.calls())
-                if self._session.id and self._connection and not is_busy:
-                    self._session.submit(self._closing)
-                else:
-                    self._closing.outcome = None
-
     def _recover(self, bug: BaseException) -> None:
-        """After an unexpected exception in one of the client's threads, such as MemoryError, the session may be
-        inconsistent. So fail all calls, and begin a new one."""
-        with self._locked():
+        """After an unexpected exception in one of the client's threads, such as MemoryError, another attempt would
+        probably fail too. So fail all calls, and begin a new session."""
+
+        def start_anew() -> None:
             self._fail_all("INTERNAL", f"the client has failed: {bug!r}")
-            failed, self._session = self._session, ClientSession(self._timeout)
-            self._session.finished = failed.finished
+            self._session.id = 0
+
+        self._own_turn(start_anew)
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
     def _received(self, connection: _Connection, data: bytes) -> None:
-        self.worker.enter()
+        self.worker.threads.add(threading.get_ident())
         try:
-            reply = ClientReply.FromString(data)
-            with self._locked():
-                connection.is_receiving = True
-                self._receive(connection, reply)
-            with self._locked():
-                connection.is_receiving = False
-                self._read_inbox()
-                self._send(time.monotonic())
-        except DecodeError:
-            self._ended(connection, RpcError(StatusCode.INTERNAL, "the response can't be understood"))
+            self._own_turn(partial(self._receive, connection, data))
         except BaseException as bug:
             self.worker.post(partial(self._recover, bug))
             raise
+        finally:
+            self.worker.threads.discard(threading.get_ident())
+        stream: Any = getattr(connection.stream, "opened", connection.stream)  # a login wraps it
+        if self._reads_itself and hasattr(stream, "hand_over"):
+            stream.hand_over(partial(self._own_turn, partial(self._take_over, connection, stream)))
 
-    def _receive(self, connection: _Connection, reply: ClientReply) -> None:
+    def _ended(self, connection: _Connection, status: RpcError) -> None:
+        """The worker does the rest: if the stream ends while it is being opened, this thread is in a turn."""
+        with suppress(RuntimeError):  # the system cannot start a thread
+            self.worker.post(partial(self._own_turn, partial(self._handle_end, connection, status)))
+
+    # ---- in a turn ---------------------------------------------------------------------------------------------------
+
+    def _take_over(self, connection: _Connection, stream: Stream) -> None:
+        stream.received, stream.ended = partial(self._receive, connection), partial(self._handle_end, connection)
+        if connection is self._connection:
+            connection.stream = self._readable = stream
+            self._wake_worker()  # so that it ends
+        else:
+            stream.finish()
+
+    def _receive(self, connection: _Connection, data: bytes) -> None:
+        try:
+            reply = ClientReply.FromString(data)
+        except DecodeError:
+            self._handle_end(connection, RpcError(StatusCode.INTERNAL, "the response can't be understood"))
+            return
         if reply.members:
             self._search.learn(reply.members)
         if connection is self._connection:
-            for wakeup in reply.wakeups:
-                self._wake(wakeup.token, wakeup.revision)
-            self._stall_s, self._responded_at = self._timeout, time.monotonic()
-            if self._timeout >= NO_TIMEOUT_S and not reply.code:
-                self._waiting_since = NEVER
-                self.outage.end()
+            if self.waits:
+                for wakeup in reply.wakeups:
+                    self._wake(wakeup.token, wakeup.revision)
+            now = time.monotonic()
+            self._stall_s, self._responded_at = self._timeout, now
+            if not reply.code:
+                self._waiting_since, self._why_down = now, ""
+                if self._timeout >= NO_TIMEOUT_S:
+                    self.outage.end()
             self._search.heard_from(connection.leader)
-            if not self._session.receive(reply, time.monotonic()):
+            if not self._session.receive(reply, now):
                 self._search.suspect(connection.leader)
             if self._session.is_drained:
                 self._disconnect()
 
-    def _ended(self, connection: _Connection, status: RpcError) -> None:
-        """The worker does the rest: if the stream ends while it is being opened, this thread holds the lock."""
-        self.worker.leave()
-        self.worker.post(partial(self._handle_end, connection, status))
-
-    # ---- both threads, with the lock ---------------------------------------------------------------------------------
-
-    @contextmanager
-    def _locked(self) -> Iterator[None]:
-        """Hold the lock, and afterwards notify the waiters of the calls that have ended: callbacks may take long."""
-        with self.worker.lock:
-            yield
-            finished, self._session.finished = self._session.finished, []
-        if finished:
-            self._ended_together = len(finished)
-            notify(finished)
-            publish()
-
-    def _read_inbox(self) -> None:
-        self._responses_due = set()  # first: a call that misses this loop has to wake the worker
-        while self._inbox:
-            self._session.submit(self._inbox.popleft())
-        while self._abandoned:
-            self._session.fail(self._abandoned.popleft(), "CANCELLED", "the caller no longer waits")
-
-    def _send(self, now: float) -> None:
-        if self._connection is not None and not self._connection.is_receiving:
-            while request := self._session.next_request(now):
-                self._connection.stream.send(request)
-            if not self._only_waits:
-                self._responses_due = self._session.kinds_in_flight() - {METHOD}  # methods do not wait for each other
+    def _handle_end(self, connection: _Connection, status: RpcError) -> None:
+        had_ended, connection.has_ended = connection.has_ended, True
+        if had_ended or connection is not self._connection:
+            return
+        code, details = status.code, status.details
+        # A server that stops cancels its streams. gRPC supplies no error text for this.
+        words = "the connection was ended" if code is StatusCode.CANCELLED else " ".join(details.split())
+        text = f"{connection.leader.address}: {words}"
+        if self._is_busy:  # else no attempt has failed: a node ends the stream of an idle client, which ignores pings
+            self._session.back_off("UNAVAILABLE" if code is StatusCode.OK else code.name, text, time.monotonic())
+        self._search.suspect(connection.leader)
+        is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
+        if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:
+            self._session.request_was_too_large(text)
+        # The status alone is not enough: a proxy or gRPC itself may have refused a single message, and the server may
+        # have processed the others.
+        self._disconnect(was_refused=is_exhausted and status.had_no_effect)
 
     def _disconnect(self, was_refused: bool = False) -> None:
-        connection, self._connection = self._connection, None
+        """It can be repeated after an interrupt."""
         self._session.disconnect(was_refused)
         self._stand_by(None)
-        if connection is not None:
+        if (connection := self._connection) is not None:
+            connection.has_ended = True
             connection.stream.cancel()
-            for token in [*self.waits]:
+            if self._readable is not None:
+                self._readable.finish()
+            for token in self.waits.copy():
                 self._wake(token, 0)
-            self.worker.wake()
+            self._readable = self._connection = None
+            self._is_supervised = False  # so that the worker is woken if there are calls
 
     def _wake(self, token: int, revision: int) -> None:
-        if (wake := self.waits.pop(token, None)) is not None:
+        if (wake := self.waits.get(token)) is not None:
             wake(revision)
+            if self.waits.get(token) is wake:
+                self.waits.pop(token, None)
 
     def _fail_all(self, code: str, text: str) -> None:
-        self._read_inbox()
         self._session.fail_all(code, text)
         self._disconnect()

@@ -5,6 +5,7 @@
     next_request(now)                      -> the bytes to send
     receive(reply, now)                    a response of the leader
     late_calls(now), fail(call, ...)       timeouts
+    repair()                               an exception has interrupted one of these methods
     finished                               the calls that have got their outcome
 
 Batching. Few requests are in flight at once, and the calls that are submitted meanwhile share the next one. So requests
@@ -27,7 +28,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, takewhile
 from math import inf
 from typing import Final
 
@@ -35,6 +36,7 @@ from raftkv.client.failures import NO_EFFECT, FailureKind, kind_of, plain
 from raftkv.client.pipeline import responses
 from raftkv.client.pipeline.calls import (
     CANCELLED,
+    GET,
     GET_MANY,
     KEYS,
     METHOD,
@@ -87,6 +89,8 @@ _LINGER_S: Final = 0.02
 MAX_METHODS: Final = 32
 """The most calls of etcd's methods in flight. A server processes up to 64 requests of a stream at once, so reads and
 writes still get through."""
+_URGENT: Final = (b"RenewLeases", b"LeaseKeepAlive")
+"""Renewals overtake the other methods, of which thousands may wait."""
 MAX_SPAN: Final = 1000
 """The most sequence numbers from the lowest pending write to the last one sent. The servers' default is 1024."""
 MAX_WAITING: Final = 100_000
@@ -108,6 +112,7 @@ _VERSIONS: Final = {code: row.version for code, row in OPERATIONS.items() if row
 _VERSIONS.update({TTL: QUEUES_VERSION, GET_MANY: QUEUES_VERSION})
 _NEW_STATUS_S: Final = 1.0
 """How long an `UnattendedCall` waits for a status with its version. An idle client's status may predate an upgrade."""
+_ONE_DONE, _ONE_FOUND = bytes([_DONE]), bytes([FOUND])
 _NO_RESULT: Final = OperationResult()
 
 
@@ -181,6 +186,8 @@ class ClientSession:
         self._stream: _Stream | None = None
         self._queues = deque[PendingCall](), deque[PendingCall](), deque[PendingCall]()
         """The calls to send, by kind, each in the order of submission. Some of them may have ended."""
+        self._moving: list[PendingCall] = []
+        """Calls that are out of their queue for a moment."""
         self._waiting_bytes = 0
         self._submitted = 0
         self._next_sequence = 1
@@ -200,10 +207,10 @@ class ClientSession:
                 text = f"calls with {MAX_WAITING_BYTES} bytes wait in this client already"
                 return self.fail(call, "RESOURCE_EXHAUSTED", text)
             self._waiting_bytes += call.size
-        call.order = self._submitted = self._submitted + 1
+        self._submitted = call.order = self._submitted + 1
         if call.deadline < self.next_deadline:
             self.next_deadline = call.deadline
-        return queue.append(call)
+        return queue.appendleft(call) if call.kind == METHOD and call.key in _URGENT else queue.append(call)
 
     def fail(self, call: PendingCall, code: str, text: str) -> None:
         """End the call, unless it has ended. Its error says whether it may have been applied."""
@@ -265,17 +272,35 @@ class ClientSession:
         if calls := [call for call in calls if call.outcome is PENDING]:
             queue, last = self._queues[calls[0].kind], calls[-1].order
             self._waiting_bytes += sum(call.size for call in calls if call.size > SMALL_BYTES)
-            while queue and queue[0].order < last:
-                calls.append(queue.popleft())
-            queue.extendleft(sorted(calls, key=lambda call: call.order, reverse=True))
+            self._moving = [*takewhile(lambda call: call.order < last, queue)]
+            for _ in self._moving:
+                queue.popleft()
+            queue.extendleft(sorted(calls + self._moving, key=lambda call: call.order, reverse=True))
+            self._moving = []
+
+    def repair(self, submitted: Iterable[PendingCall]) -> None:
+        """End the stream, and rebuild the queues. `submitted` are the latest calls, which may be here already.
+
+        This works after an exception at any line, because a call is always added to its new place before it is removed
+        from the old one, and `in_doubt` is never too low."""
+        known = sorted(chain(self._moving, self.calls()), key=lambda call: call.order or inf)
+        self._moving = calls = [call for call in dict.fromkeys([*known, *submitted]) if call.outcome is PENDING]
+        self._stream, self._queues = None, (deque(), deque(), deque())
+        for call in calls:
+            self._submitted += 1
+            call.order = call.order or self._submitted
+            self._next_sequence = max(self._next_sequence, call.sequence + 1)
+            self._queues[call.kind].append(call)
+        self._waiting_bytes = sum(call.size for call in calls if call.size > SMALL_BYTES)
+        self.finished = [call for call in self.finished if call.outcome is not PENDING]
+        self._moving, self.next_deadline = [], 0.0
 
     def is_idle(self) -> bool:
         """Whether no call waits, and no response is due."""
-        return not (self.has_unsent() or (self._stream and self._stream.in_flight))
+        return not ((self._stream and self._stream.in_flight) or self.has_unsent())
 
     def has_unsent(self) -> bool:
-        waiting = [self._first(kind) for kind in (WRITE, READ, METHOD)]
-        return any(waiting)
+        return any(self._queues) and any([*map(self._first, (WRITE, READ, METHOD))])
 
     # ---- streams -----------------------------------------------------------------------------------------------------
 
@@ -312,8 +337,16 @@ class ClientSession:
         """Whether the driver should end the stream."""
         return self._stream is not None and self._stream.is_draining and not self._stream.in_flight
 
-    def kinds_in_flight(self) -> set[int]:
-        return {request.kind for request in self._stream.in_flight.values()} if self._stream else set()
+    def awaited(self, now: float) -> tuple[list[int], float]:
+        """Return the kinds of calls that wait for a response in order to share a request, and `waited`. That is
+        infinite if no request is in flight."""
+        kinds, since = [], inf
+        for request in self._stream.in_flight.values() if self._stream else ():
+            if request.waiting_since < since:
+                since = request.waiting_since
+            if request.kind != METHOD:
+                kinds.append(request.kind)
+        return kinds, inf if since == inf else now - since
 
     def waited(self, now: float) -> float:
         """How long the oldest request in flight has waited for its response."""
@@ -321,6 +354,33 @@ class ClientSession:
         return now - next((request.waiting_since for request in requests), now)
 
     # ---- requests ----------------------------------------------------------------------------------------------------
+
+    def submit_alone(self, call: PendingCall, now: float) -> bytes | None:
+        """A shortcut for `submit` and `next_request` while the session is idle, which most calls of a web server take.
+        Returns None, and has done nothing, if the call needs more thought."""
+        stream, code, is_write = self._stream, call.code, call.kind == WRITE
+        if stream is None or stream.is_draining or stream.reads_paused_until or not self.etcd_api_enabled:
+            return None
+        if self.state_version < _VERSIONS.get(code, 0) or not (self.id if is_write else code in READS):
+            return None
+        if now >= call.deadline or (call.is_void is not None and call.is_void()) or not call.claim():
+            return None
+        self._submitted = call.order = self._submitted + 1
+        self.next_deadline, call.was_sent, call.in_doubt = call.deadline, True, 1
+        stream.last_id = id = stream.last_id + 1
+        if is_write:
+            call.sequence = self._next_sequence
+            self._next_sequence += 1
+        stream.in_flight[id] = _Request(call.kind, calls := [call], now, call.sequence, call.size, now, call.size)
+        if is_write:
+            return ClientRequest(id=id, batch=encode_operations(calls, self.id, call.sequence)).SerializeToString()
+        return ClientRequest(id=id, get=keys_of(calls), read=READS[code]).SerializeToString()
+
+    def next_requests(self, now: float) -> list[bytes]:
+        requests = []
+        while any(self._queues) and (request := self.next_request(now)):
+            requests.append(request)
+        return requests
 
     def next_request(self, now: float) -> bytes | None:
         """Return an encoded ClientRequest, or None if nothing may be sent now."""
@@ -435,6 +495,8 @@ class ClientSession:
         stream.is_accepted = still_leads = True
         if reply.code:
             still_leads = self._on_error(stream, request, reply, now)
+        elif len(request.calls) == 1 and self._on_plain_result(stream, request.calls[0], reply):
+            self.failure = None
         elif not responses.matches(reply, request.calls):
             text = f"{stream.address}: the response can't be understood: is the server of another version?"
             for call in request.calls:
@@ -451,8 +513,22 @@ class ClientSession:
         self._measure_link(stream, request, reply.id, now)
         return still_leads
 
+    def _on_plain_result(self, stream: _Stream, call: PendingCall, reply: ClientReply) -> bool:
+        """A shortcut for the usual response to a single call. Returns whether this is one."""
+        if call.outcome is not PENDING:
+            return False
+        if call.kind == WRITE and reply.statuses == _ONE_DONE and len(results := reply.results) < 2 and self.id:
+            self._finish(call, responses.write_result(call, True, results[0] if results else _NO_RESULT))
+        elif (
+            call.code == GET and reply.found == _ONE_FOUND and len(reply.values) == 1 and not stream.reads_paused_until
+        ):
+            self._finish(call, reply.values[0])
+        return call.outcome is not PENDING
+
     def _measure_link(self, stream: _Stream, request: _Request, id: int, now: float) -> None:
         self.response_s = now - request.waiting_since
+        if request.bytes_in_flight <= SMALL_BYTES and self.response_s < _LINGER_S and not stream.in_flight:
+            return  # this says nothing about the link
         link_bytes = self._adapted(stream.link_bytes, request.size, self.response_s)
         stream.link_bytes = min(max(link_bytes, MIN_BYTES), MAX_BYTES)
         stream.window_bytes = self._adapted(stream.window_bytes, request.bytes_in_flight, now - request.sent_at)
@@ -471,8 +547,9 @@ class ClientSession:
             if call.in_doubt:
                 self.fail(call, *_EXPIRED)
             call.sequence = 0
-        self.id, self._next_sequence = session, 1
         self._abandoned.clear()
+        self._next_sequence = 1
+        self.id = session
 
     def _on_writes(self, stream: _Stream, request: _Request, reply: ClientReply, now: float) -> None:
         calls, reasons, again = request.calls, iter(reply.refused), list[PendingCall]()

@@ -6,7 +6,7 @@ events, the client begins it again where it ended, and the member sends the miss
 
 from __future__ import annotations
 
-import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Literal, NamedTuple
@@ -16,8 +16,9 @@ from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.keys.entries import checked_number
 from raftkv.client.search import gave_up
 from raftkv.client.store import RemoteStore
+from raftkv.client.tasks import Signal, spawn
 from raftkv.client.waiting import NEVER
-from raftkv.client.watches.hub import RemoteWatcher, RemoteWatchHub, Replaced, hub_of, until_set_again
+from raftkv.client.watches.hub import RemoteWatcher, RemoteWatchHub, Replaced, hub_of
 from raftkv.wire.etcd import kv_pb2 as kv
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
@@ -64,13 +65,13 @@ class Feed(RemoteWatcher):
         self._bytes = 0
         """The size of `events`."""
         self._is_paused = False
-        self._news = asyncio.Event()
+        self._news = Signal()
         """Set when there may be new events, or the watch has ended."""
         self._error: Error | None = None
         """The error with which the watch has ended."""
         self.outlasts_outage = False
         """Whether the beginning waits for the cluster for ever, and not only for the client's timeout."""
-        self._beginning = asyncio.create_task(self._begin(reads_state=with_state and not revision))
+        self._beginning = spawn(self._begin(reads_state=with_state and not revision))
 
     @property
     def age(self) -> float:
@@ -79,22 +80,22 @@ class Feed(RemoteWatcher):
 
     async def begun(self) -> None:
         """Wait until it is certain that all later changes will be delivered. Raises NotApplied."""
-        await asyncio.wait([self._beginning])
+        await self._beginning.ended.wait()
         if self._error is not None:
             raise self._error
 
     async def wait(self, timeout: float | None = None) -> bool:
         """Wait until there are events. Returns False if there are none after `timeout` seconds. Raises the error with
         which the watch has ended, if it has."""
-        time = asyncio.get_running_loop().time
-        until, has_time = NEVER if timeout is None else time() + timeout, True
+        until, has_time = NEVER if timeout is None else time.monotonic() + timeout, True
         while not self.events:
             if self._error is not None:
                 raise self._error
             if not has_time:
                 return False
-            await until_set_again(self._news, until - time())
-            has_time = time() < until
+            self._news.clear()
+            await self._news.wait(until - time.monotonic())
+            has_time = time.monotonic() < until
         return True
 
     def pop(self) -> Event:
@@ -139,7 +140,7 @@ class Feed(RemoteWatcher):
             if isinstance(error, Replaced):
                 self.next_revision = self._first = 0
             self.outlasts_outage = True
-            self._beginning = asyncio.create_task(self._begin(reads_state=True))
+            self._beginning = spawn(self._begin(reads_state=True))
         else:
             self._end(error)
 
@@ -181,7 +182,7 @@ class Feed(RemoteWatcher):
 def feed_opener(
     store: RemoteStore, keys: tuple[bytes, bytes], revision: int | None, previous: bool, state: bool
 ) -> Callable[[], Feed]:
-    """Return a function that begins a watch. The event loop has to call it."""
+    """Return a function that begins a watch. The hub's `Home` has to call it."""
     if revision is not None:
         checked_number("revision", revision)
     return lambda: Feed(hub_of(store), *keys, revision, previous, state)

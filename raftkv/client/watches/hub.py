@@ -11,7 +11,6 @@ these checks fail for long, the hub logs that. If the cluster has been replaced,
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import random
 from collections import deque
@@ -25,7 +24,7 @@ from raftkv.client.failures import FailureKind, kind_of, plain, received_error
 from raftkv.client.outage import STALL
 from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.store import RemoteStore
-from raftkv.client.waiting import NEVER
+from raftkv.client.tasks import Signal, Task, home, sleep, spawn
 from raftkv.client.watches.stream import MemberStream, StreamEnded
 from raftkv.protocol.key_ranges import describe_keys, quoted
 from raftkv.protocol.operations import DENIED
@@ -60,7 +59,7 @@ class Replaced(NotApplied):
 
 
 class RemoteWatcher:
-    """One watch of a key or a range. The hub calls the methods in the event loop, so they must not block."""
+    """One watch of a key or a range. The hub calls the methods in its `Home`, so they must not block."""
 
     def __init__(
         self, key: bytes, end: bytes, next_revision: int, with_previous: bool = False, no_puts: bool = False
@@ -107,21 +106,21 @@ class RemoteWatcher:
 
 
 class RemoteWatchHub:
-    """The watches that share a connection. They belong to the event loop that creates the hub."""
+    """The watches that share a connection. They belong to the `Home` (tasks.py) that creates the hub."""
 
     def __init__(self, store: RemoteStore, prefers_leader: bool = False) -> None:
         """`prefers_leader`: use the leader if possible, because it applies changes first. By default any member is
         used, so that the leader does not have to serve thousands of watches."""
         self._store = store
         self._prefers_leader = prefers_leader
-        self._loop = asyncio.get_running_loop()
+        self._home = home()
         self._watchers: dict[int, RemoteWatcher] = {}
         """Id -> watcher."""
         self._last_id = 0
         self._asked: deque[int] = deque()
         """The ids of the watchers that the member has to create, in the order in which it responds."""
         self._stream: MemberStream | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._task: Task | None = None
         self.cluster_id = 0
         """The cluster's id in etcd's API; 0: not known yet."""
         self._steps = _STEPS
@@ -129,7 +128,7 @@ class RemoteWatchHub:
         """The member has responded since this was last set to False."""
         self._has_moved = False
         """The member has created a watch or sent events since this was last set to False."""
-        self._news = asyncio.Event()
+        self._news = Signal()
         """Set when the member has responded."""
         self._is_closed = False
         self._confirmed_at = 0.0
@@ -186,7 +185,7 @@ class RemoteWatchHub:
         if self._stream is not None:
             self._create(self._stream, watcher)
         if self._task is None:
-            self._task = asyncio.create_task(self._run())
+            self._task = spawn(self._run())
 
     def remove(self, watcher: RemoteWatcher) -> None:
         """Stop serving a watcher. It may be added again."""
@@ -198,8 +197,9 @@ class RemoteWatchHub:
         """Ask the member for its progress, and wait a moment for the response."""
         if self._stream is not None:
             self._stream.send(_PROGRESS)
-        await until_set_again(self._news, _STEP_S)
-        await asyncio.sleep(_PAUSE_S)
+        self._news.clear()
+        await self._news.wait(_STEP_S)
+        await sleep(_PAUSE_S)
 
     def _any_key(self) -> bytes:
         """A watched key, because the client may read it; any key if none is watched."""
@@ -207,11 +207,9 @@ class RemoteWatchHub:
 
     def _client_ended(self) -> None:
         """End all watches, because the client has been closed. Any thread may call this."""
-        try:
-            self._loop.call_soon_threadsafe(self._close)
-        except RuntimeError:  # the loop is closed
-            if self._stream is not None:
-                self._stream.cancel()
+        self._home.call_soon(self._close)
+        if self._home.is_closed() and self._stream is not None:
+            self._stream.cancel()
 
     def _close(self) -> None:
         self._is_closed = True
@@ -229,7 +227,7 @@ class RemoteWatchHub:
     async def _run(self) -> None:
         """Keep a connection to some member while there are watchers."""
         error = _closed()
-        warning = None if self._prefers_leader else asyncio.create_task(self._warn_while_stale())
+        warning = None if self._prefers_leader else spawn(self._warn_while_stale())
         try:
             if not self.cluster_id:
                 await self._check_login()
@@ -246,7 +244,7 @@ class RemoteWatchHub:
                     await self._check_login()
                 elif self._watchers and self._prefers_leader:
                     await self._revision_now()  # waits for a leader, and logs an outage
-                await asyncio.sleep(backoff.next_seconds())
+                await sleep(backoff.next_seconds())
         except NotApplied as refusal:
             error = refusal
         finally:
@@ -259,7 +257,7 @@ class RemoteWatchHub:
         self._confirmed_at, has_warned = now(), False
         while True:
             slept_at = now()
-            await asyncio.sleep(_CHECK_S)
+            await sleep(_CHECK_S)
             age = now() - self._confirmed_at if self._watchers else 0.0
             if age > _STALE_S and not has_warned:
                 text = "raftkv: watches and mirrors may be out of date: the cluster has not confirmed them for %.0f s"
@@ -305,9 +303,9 @@ class RemoteWatchHub:
         for watcher in self._watchers.values():
             watcher.is_created = False
             self._create(stream, watcher)
-        checks = [asyncio.create_task(self._check(stream))]
+        checks = [spawn(self._check(stream))]
         if self._prefers_leader:
-            checks.append(asyncio.create_task(self._follow_leader(stream)))
+            checks.append(spawn(self._follow_leader(stream)))
         try:
             while True:
                 for response in await stream.receive():
@@ -391,30 +389,30 @@ class RemoteWatchHub:
                 return
             else:
                 self._confirmed_at = began
-            await asyncio.sleep(_CHECK_S)
+            await sleep(_CHECK_S)
 
     async def _follow_leader(self, stream: MemberStream) -> None:
         """Close the connection when there is a new leader, unless the connection is to that member."""
         search = self._store.cluster.search
         first = search.leader
         while search.leader in (None, first) or search.leader.address == stream.address:
-            await asyncio.sleep(_STEP_S)
+            await sleep(_STEP_S)
         stream.cancel("another member leads")
 
     async def _is_current(self, stream: MemberStream, began: float) -> bool:
         """Whether the member has sent all watchers the changes that were acknowledged before `began`. If there is no
         leader to ask for the revision, it is enough that the member responds."""
-        asking = asyncio.create_task(self._revision_now())
+        asking = spawn(self._revision_now())
         silent = 0
         try:
             while silent < self._steps + self._store.cluster.search.distance_s // _STEP_S and self._watchers:
                 self._is_heard = self._has_moved = False
                 stream.send(_PROGRESS)
-                await asyncio.sleep(_STEP_S)
-                if not asking.done():  # the read may have to wait for a new leader
+                await sleep(_STEP_S)
+                if not asking.ended.is_set():  # the read may have to wait for a new leader
                     silent = 0 if self._is_heard else silent + 1
                     continue
-                revision, watchers = asking.result(), [*self._watchers.values()]
+                revision, watchers = await asking.result(), [*self._watchers.values()]
                 if self._is_heard and all(watcher.next_revision > revision for watcher in watchers):
                     for watcher in watchers if revision else ():
                         watcher.confirmed_at = self._confirmed_at = began
@@ -449,18 +447,6 @@ class RemoteWatchHub:
         return None
 
 
-async def until_set_again(event: asyncio.Event, seconds: float) -> None:
-    """Clear the event, and wait until it is set, at most for `seconds`. Not with `asyncio.wait_for`, which may lose the
-    task's cancellation (Python 3.11)."""
-    event.clear()
-    timer = None if seconds == NEVER else asyncio.get_running_loop().call_later(seconds, event.set)
-    try:
-        await event.wait()
-    finally:
-        if timer is not None:
-            timer.cancel()
-
-
 def _other_cluster() -> Replaced:
     text = "the cluster was replaced, as by a restore from a backup; begin the watch anew"
     return Replaced(text, "FAILED_PRECONDITION")
@@ -472,7 +458,7 @@ def _closed() -> NotApplied:
 
 def hub_of(store: RemoteStore, prefers_leader: bool = False) -> RemoteWatchHub:
     """Return the hub that all watches of a client share. With `prefers_leader`, return a second one, for watches that
-    the leader should serve. Call this in the client's event loop."""
+    the leader should serve. Don't call this on a caller's thread."""
     store.renew()
     if prefers_leader not in store.hubs:
         store.hubs[prefers_leader] = RemoteWatchHub(store, prefers_leader)

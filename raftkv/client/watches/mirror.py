@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import logging
 import time
@@ -15,6 +14,7 @@ from raftkv.client.arguments import Seconds, as_bytes, check_function, checked_m
 from raftkv.client.errors import NOT_READ, Error, NotApplied
 from raftkv.client.inheritance import WITH_CALLBACKS, keep
 from raftkv.client.portal import Portal
+from raftkv.client.tasks import Signal, Task, spawn
 from raftkv.client.threads import in_thread
 from raftkv.client.watches.feed import Event, Feed
 
@@ -41,10 +41,10 @@ class _Copy(Mapping[bytes, bytes]):
         self._feed: Feed | None = None
         self._error: Error | None = None
         """Why the cluster has refused to send more changes. All reads raise it."""
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks: list[Task] = []
         self._pending: dict[bytes, bytes | None] = {}
         """Changed keys for which `on_change` has not been called yet, each with its value before these changes."""
-        self._has_pending = asyncio.Event()
+        self._has_pending = Signal()
         self._next_feed: Feed | None = None
         """Replaces `_feed` when it has all keys."""
 
@@ -102,7 +102,7 @@ class _Copy(Mapping[bytes, bytes]):
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._items.copy()!r})"
 
-    # ---- in the event loop -------------------------------------------------------------------------------------------
+    # ---- in the background -------------------------------------------------------------------------------------------
 
     async def _open(self) -> None:
         if self._feed is not None and not (self._is_closed or self._is_inherited()):
@@ -124,15 +124,15 @@ class _Copy(Mapping[bytes, bytes]):
             self._adopt(feed)
 
     def _adopt(self, feed: Feed) -> None:
-        self._has_pending = asyncio.Event()
+        self._has_pending = Signal()
         self._apply([feed.pop() for _ in range(len(feed.events))])
         if not self._is_inherited():  # else `on_change` gets the changes since the fork
             self._pending.clear()
         self._error, self._is_closed = None, False
         self._feed = feed  # last, since other threads then read the mirror
-        self._tasks = [asyncio.create_task(self._follow(feed))]
+        self._tasks = [spawn(self._follow(feed))]
         if self._on_change is not None:
-            self._tasks.append(asyncio.create_task(self._call_back(self._on_change)))
+            self._tasks.append(spawn(self._call_back(self._on_change)))
 
     async def _refresh(self) -> None:
         if self._is_inherited():
@@ -248,7 +248,11 @@ class Mirror(_Copy):
         on_change = None if unopened._on_change is None else partial(in_thread, unopened._on_change)
         super().__init__(unopened._begin, on_change, unopened._max_age)
         self._portal = portal
-        portal.run(self._open(), undo=lambda _: self._end())
+        try:
+            portal.run(self._open())
+        except BaseException:  # after Ctrl-C it may be open all the same
+            self.close()
+            raise
         if self._on_change is not None:
             portal.resumers[id(self)] = self._resume_callbacks
             WITH_CALLBACKS.add(portal.store.client)

@@ -1,4 +1,4 @@
-"""Calls the RPC Watch of one member, from an event loop.
+"""Calls the RPC Watch of one member, from an event loop or the background thread.
 
 A thread reads the connection. If the loop does not process the messages, the thread stops reading, and then the member
 stops sending. So the memory for waiting messages is limited.
@@ -6,11 +6,11 @@ stops sending. So the memory for waiting messages is limited.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from typing import Final
 
-from raftkv.client.waiting import Wakeup, call_soon
+from raftkv.client.tasks import Signal, home
+from raftkv.client.waiting import Wakeup
 from raftkv.protocol.member_call import CONNECT_S, OpenStream
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.etcd.rpc_pb2 import WatchRequest, WatchResponse
@@ -29,13 +29,13 @@ class MemberStream:
     def __init__(self, address: str, open_stream: OpenStream) -> None:
         """Begin a call of the member at `address`. The caller has to end it with `cancel`."""
         self.address = address
-        self._loop = asyncio.get_running_loop()
+        self._home = home()
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
         """The size of all messages so far. Only the thread changes it."""
         self._taken_bytes = 0
         """The size of those that the loop has taken. Only the loop changes it."""
-        self._news = asyncio.Event()
+        self._news = Signal()
         self._taken = Wakeup()
         """Set when the loop has taken messages."""
         self._why_ended = ""
@@ -71,15 +71,15 @@ class MemberStream:
         self._arrived.append(message)
         self._arrived_bytes += len(message)
         if len(self._arrived) == 1:  # else the loop has been woken for an earlier one
-            call_soon(self._loop, self._news.set)
+            self._news.set()
         while self._arrived_bytes - self._taken_bytes > _MAX_WAITING_BYTES and not self._is_over():
             self._taken.wait(_CHECK_INTERVAL_S)
         if self._is_over():
             self._stream.cancel()
 
     def _is_over(self) -> bool:
-        return bool(self._why_ended) or self._loop.is_closed()
+        return bool(self._why_ended) or self._home.is_closed()
 
     def _ended(self, status: RpcError) -> None:
         self._why_ended = self._why_ended or status.details or status.code.name
-        call_soon(self._loop, self._news.set)
+        self._news.set()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Generator
@@ -12,7 +11,7 @@ from typing import Any, cast
 from raftkv.client.arguments import Seconds, as_seconds
 from raftkv.client.errors import NotApplied
 from raftkv.client.portal import Blocking, Portal
-from raftkv.client.waiting import call_soon
+from raftkv.client.tasks import Home, home
 from raftkv.client.watches.feed import Event, Feed
 
 
@@ -30,7 +29,7 @@ class AsyncWatch:
     def __init__(self, begin: Callable[[], Feed]) -> None:
         self._begin = begin
         self._feed: Feed | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._home: Home | None = None
 
     def __await__(self) -> Generator[Any, None, AsyncWatch]:
         return self.__aenter__().__await__()
@@ -79,7 +78,7 @@ class AsyncWatch:
     def _opened(self, outlasts_outage: bool = False) -> Feed:
         self._check_process()
         if self._feed is None:
-            self._feed, self._loop = self._begin(), asyncio.get_running_loop()
+            self._feed, self._home = self._begin(), home()
             self._feed.outlasts_outage = outlasts_outage
         return self._feed
 
@@ -91,8 +90,8 @@ class AsyncWatch:
             raise NotApplied(f"the watch has ended: {loss[1]}; begin a new one", loss[0])
 
     def __del__(self) -> None:
-        if self._feed is not None and self._loop is not None and not (self._feed.is_closed or self._is_inherited()):
-            call_soon(self._loop, self._feed.close)
+        if self._feed is not None and self._home is not None and not (self._feed.is_closed or self._is_inherited()):
+            self._home.call_soon(self._feed.close)
 
     async def read_into(self, events: deque[Event], timeout: float | None = None) -> bool:
         """Wait for events, and move all that have arrived to `events`. Returns False if there are none within `timeout`
@@ -117,7 +116,7 @@ class Watch(Blocking[AsyncWatch]):
     def __init__(self, portal: Portal, twin: AsyncWatch) -> None:
         super().__init__(portal, twin)
         self._events: deque[Event] = deque()
-        """The next events. The event loop adds them here. If it returned them to the waiting thread instead, they could
+        """The next events. The background thread adds them here. If it returned them to the waiting thread, they could
         be lost if Ctrl-C interrupted that thread."""
         self._is_closed = False
         portal.run(twin.__aenter__())

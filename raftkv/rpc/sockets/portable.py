@@ -55,6 +55,11 @@ def needs_polling(connected: socket.socket) -> bool:
     return sys.platform != "linux" or not DONT_WAIT or is_green(connected)
 
 
+def is_from_handler(error: OSError) -> bool:
+    """Whether a signal handler has raised the error, as for an alarm, and not the socket."""
+    return error.errno is None and isinstance(error, TimeoutError | InterruptedError)
+
+
 def is_green(connected: socket.socket) -> bool:
     return type(connected).__module__.startswith(("gevent", "eventlet"))
 
@@ -69,12 +74,17 @@ class PolledSocket:
         connected.setblocking(False)
         self._socket = connected
         self._timeout_s = receive_timeout_s
+        self._blocks = True
         self._process = os.getpid()
         self.fileno, self.setsockopt, self.close = connected.fileno, connected.setsockopt, connected.close
 
+    def setblocking(self, blocks: bool) -> None:
+        self._blocks = blocks
+
     def recv(self, size: int) -> bytes:
         """Raises BlockingIOError if nothing arrives in time."""
-        wait_for([self._own().fileno()], self._timeout_s)
+        if self._blocks:
+            wait_for([self._own().fileno()], self._timeout_s)
         return self._own().recv(size)
 
     def send(self, data: bytes | memoryview, flags: int = 0) -> int:

@@ -352,7 +352,7 @@ async def test_outage_longer_than_a_call_costs_no_waiter_its_position_or_its_own
         await (held := holder.lock("lock", 600)).acquire()
         lock = client.lock("lock", 600)
         acquiring, taking = map(asyncio.create_task, (lock.acquire(), client.queue("queue").take(600)))
-        while len(client._driver.waits) < 2 or client._store.calls:
+        while len(client._driver.waits) < 2 or client._driver.unfinished_calls():
             await asyncio.sleep(0.01)
         position = max(each.revision for each in await client.range(prefix="lock/"))
         with timeout_of(client, 0.5):

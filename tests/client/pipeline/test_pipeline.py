@@ -368,8 +368,7 @@ def test_client_that_was_idle_does_not_search_for_the_leader_again(cluster: Fake
     assert [member.status_calls for member in cluster.members.values()] == asked
 
 
-def test_call_times_out_though_a_callback_holds_up_the_client() -> None:
-    """Nothing is sent while calls are being delivered; the thread that looks after deadlines may be asleep by then."""
+def test_calls_end_though_a_callback_blocks() -> None:
     go_on = threading.Event()
     with FakeCluster() as cluster, Client(cluster.addresses, timeout=1.0) as client:
         with timeout_of(client):
@@ -385,6 +384,8 @@ def test_call_times_out_though_a_callback_holds_up_the_client() -> None:
         assert begun.wait(LONG)
         wait_until(lambda: not client._driver.unfinished_calls(), "the client has nothing to do")
         try:
-            assert isinstance(client.set_async("c", "1").exception(timeout=10), NotApplied)
+            with timeout_of(client):
+                assert client.get("b") == b"1"
+                assert client.set_async("c", "1").exception(timeout=10) is None
         finally:
             go_on.set()

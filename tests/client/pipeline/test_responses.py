@@ -400,7 +400,8 @@ def test_write_begun_without_any_member_is_definitely_not_applied(cluster: FakeC
             client.set("key", "0")
         for member in cluster.members.values():
             member.kill()
-        wait_until(lambda: client._driver._connection is None, "the client knows that its stream has ended")
+        driver = client._driver
+        wait_until(lambda: not driver._connection or ((s := driver._readable) and s.wait(0)), "the stream has ended")
         # What the client believed about the leader is older than it trusts in.
         client._cluster.search._heard_at -= 10
         with pytest.raises(NotApplied, match="no member responds"):
@@ -475,12 +476,12 @@ def test_calls_that_time_out_do_not_disturb_the_others(cluster: FakeCluster, way
 
 
 def test_call_beside_a_slow_response_is_sent_without_a_tick(cluster, monkeypatch) -> None:
-    for name in "_SLOW_S", "_LONG_TICK_S":
+    for name in "_SLOW_S", "LONG_TICK_S":
         monkeypatch.setattr(f"raftkv.client.pipeline.driver.{name}", 600.0)
     with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "1")
         cluster.next_calls(wait_for(release := threading.Event()))
         slow = client.get_async("key")
-        wait_until(lambda: client._driver._only_waits, "the worker makes long ticks")
+        wait_until(lambda: client._driver._is_busy and not client._driver._responses_due, "the response is slow")
         assert (client.get_async("key").result(20), slow.done()) == (b"1", False)
         release.set()

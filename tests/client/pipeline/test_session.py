@@ -126,7 +126,7 @@ def test_random_faults_keep_writes_in_order_applied_once_and_truthfully_reported
         elif step == "abandon" and live:
             net.abandon(rng.choice(live))
         elif step == "cancel" and live:
-            rng.choice(live).claim()
+            rng.choice(live).withdraw()
         elif step == "lose":
             net.reconnect()
         elif step == "refuse":
@@ -237,9 +237,9 @@ def test_no_write_follows_a_request_that_may_exceed_the_servers_span():
 
 def test_cancelled_call_is_never_sent_and_takes_no_number(net):
     first, second = net.submit(2)
-    assert first.claim()
+    assert first.withdraw()
     assert net.send() == [second]
-    assert (first.outcome, second.sequence, second.claim()) == (CANCELLED, 2, False)
+    assert (first.outcome, second.sequence, second.withdraw()) == (CANCELLED, 2, False)
 
 
 def test_each_call_is_late_at_its_own_deadline(net):

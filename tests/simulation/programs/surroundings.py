@@ -63,7 +63,7 @@ def client_surroundings(world: World) -> Iterator[None]:
         (raftkv.client.clock, "_CLOCK", "boot time"),
         (raftkv.client.cluster, "Worker", ClientThread),
         (raftkv.client.search, "avoid", lambda _: None),  # a simulated name has one address
-        (raftkv.client.pipeline.driver, "_TICK_S", _WORKER_TICK_S),
+        (raftkv.client.pipeline.driver, "TICK_S", _WORKER_TICK_S),
         *((module, "Stream", SimulatedStream) for module in modules if hasattr(module, "Stream")),
         # The real one has the host's name and the process id, whose lengths would change the sizes of entries.
         *(
@@ -82,43 +82,28 @@ class ClientThread(Worker):
     def __init__(self) -> None:
         super().__init__()
         self._process = present()
-        self._wakeup = _Wakeup(self)  # type: ignore[assignment]
-        self.is_running = True
         self._turn = 0
+        self._is_woken = False
 
-    def schedule(self, seconds: float) -> None:
+    def wake(self) -> None:
+        if not self._is_woken:
+            self._is_woken = self.is_used = True
+            self._schedule(0.0)
+
+    def _schedule(self, seconds: float) -> None:
         """Go on after this time, unless it is woken before."""
         self._turn += 1
         self._process.after(seconds, self._go_on, self._turn)
 
     def _go_on(self, turn: int) -> None:
         if turn == self._turn and not self.is_over:
-            self._work()
-
-    def enter(self) -> None: ...
+            self._is_woken = False
+            seconds = self._work()
+            if seconds != NEVER and not self._is_woken:
+                self._schedule(seconds + 1e-6)  # rounding must not end the sleep too early
 
     def wait(self, mailbox: Mailbox[Any], until: float = NEVER) -> Any:
         raise AssertionError("nothing may wait for the client's thread here")
-
-
-class _Wakeup:
-    """In the place of the `Wakeup` for which the client's thread waits."""
-
-    def __init__(self, thread: ClientThread) -> None:
-        self._thread = thread
-        self._is_set = False
-
-    def set(self) -> None:
-        if not self._is_set:
-            self._is_set = True
-            self._thread.schedule(0.0)
-
-    def wait(self, timeout: float) -> None:
-        if self._is_set:
-            self._is_set = False
-            self._thread.schedule(0.0)
-        elif timeout:
-            self._thread.schedule(timeout)
 
 
 class SimulatedStream:

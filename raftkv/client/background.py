@@ -1,0 +1,148 @@
+"""Runs the coroutines that a `Client` needs between calls, such as renewals and watches, in turns on one thread."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import time
+import types
+from asyncio import CancelledError
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from raftkv.client.errors import NOT_DONE, NotApplied
+from raftkv.client.tasks import RUNNER, Signal, Task
+from raftkv.client.waiting import NEVER, Mailbox
+from raftkv.client.worker import Worker
+
+_END_S: Final = 1.0
+"""How long the coroutines may take to end when the client is closed."""
+
+
+class Background:
+    def __init__(self, worker: Worker) -> None:
+        """`worker` is that of the client's cluster. When it ends, the coroutines are cancelled."""
+        self.thread = Worker(worker)
+        self.thread.steps.append(self._step)
+        self._tasks: dict[Task, Coroutine[Any, Any, Any]] = {}
+        self._ready: deque[tuple[Task, bool]] = deque()
+        """The tasks to resume, and whether to cancel them. A task that is resumed too early waits again."""
+        self._timers: list[tuple[float, int]] = []
+        self._sleepers: dict[int, Task] = {}
+        """By the number of their timer. A timer whose wait has ended is missing here."""
+        self._numbers = itertools.count()
+        self._current: Task
+        self._ends_at = NEVER
+        # Only then have all calls ended, with errors that say whether they may have been applied.
+        worker.at_end.append(self._end)
+        if worker.is_over:
+            self._end()
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None:
+        """Safe from any thread. Raises NotApplied."""
+        task.cancel = partial(self._resume, task, True)
+        try:
+            if not self.thread.is_running:
+                self.thread.wake()
+        except RuntimeError as error:  # the system cannot start a thread
+            coroutine.close()
+            raise NotApplied(f"{error}; {NOT_DONE}", "RESOURCE_EXHAUSTED") from None
+        self._tasks[task] = coroutine
+        self._resume(task)
+        if self.thread.is_over:
+            self._discard(task)
+
+    def _discard(self, task: Task) -> None:
+        if (coroutine := self._tasks.pop(task, None)) is not None:
+            task.end(None, CancelledError())
+            with suppress(RuntimeError):  # it has awaited something in a `finally` block
+                coroutine.close()
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # the system cannot start a thread; the next attempt runs the function too
+            self.thread.post(partial(self._call, function))
+
+    def is_closed(self) -> bool:
+        return self.thread.is_over
+
+    def _call(self, function: Callable[[], object]) -> None:
+        RUNNER.set(self)
+        function()
+
+    def _resume(self, task: Task, cancels: bool = False) -> None:
+        self.call_soon(partial(self._ready.append, (task, cancels)))
+
+    async def wait(self, signal: Signal, seconds: float) -> None:
+        number, woken = next(self._numbers), list[None]()
+        task = self._sleepers[number] = self._current
+
+        def wake() -> None:
+            woken.append(None)
+            self._resume(task)
+
+        signal.wakers[wake] = None
+        if seconds != NEVER:
+            heapq.heappush(self._timers, (time.monotonic() + seconds, number))
+        try:
+            while number in self._sleepers and not (woken or signal.is_set()):
+                await _suspend()
+        finally:
+            del signal.wakers[wake]
+            self._sleepers.pop(number, None)
+
+    def _step(self) -> float:
+        RUNNER.set(self)
+        now, timers = time.monotonic(), self._timers
+        while timers and timers[0][0] <= now:
+            if task := self._sleepers.pop(heapq.heappop(timers)[1], None):
+                self._ready.append((task, False))
+        while self._ready:
+            self._advance(*self._ready.popleft())
+        if self._ends_at != NEVER:
+            for task in self._tasks.copy():
+                self._advance(task, True)
+            if not self._tasks or now > self._ends_at:
+                self.thread.end()
+                for task in self._tasks.copy():
+                    self._discard(task)
+            return now + _END_S / 100
+        if len(timers) > 2 * len(self._sleepers):
+            timers[:] = sorted(timer for timer in timers if timer[1] in self._sleepers)
+        return timers[0][0] if timers else NEVER
+
+    def _advance(self, task: Task, cancels: bool) -> None:
+        if (coroutine := self._tasks.get(task)) is None:
+            return
+        self._current = task
+        try:
+            coroutine.throw(CancelledError()) if cancels else coroutine.send(None)
+            return
+        except StopIteration as end:
+            task.end(end.value, None)
+        except BaseException as error:
+            task.end(None, error)
+        finally:
+            del self._current  # its result may refer to the client
+        del self._tasks[task]
+
+    def join(self) -> None:
+        """Wait until the coroutines of a closed client have ended."""
+        if self.thread.loss() is None:
+            self.thread.wait(Mailbox[None](), time.monotonic() + 2 * _END_S)
+
+    def _end(self) -> None:
+        def begin_ending() -> None:
+            self._ends_at = time.monotonic() + _END_S
+
+        if self.thread.is_used:
+            self.call_soon(begin_ending)
+        else:
+            self.thread.end()
+
+
+@types.coroutine
+def _suspend() -> Generator[None, None, None]:
+    yield

@@ -1,0 +1,112 @@
+"""The driver of an `AsyncClient`: the caller's event loop sends the calls and reads the responses."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from typing import Any
+
+from raftkv.client.cluster import Cluster
+from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
+from raftkv.client.pipeline.driver import IDLE_TICK_S, TICK_S, Driver
+from raftkv.client.tasks import wake_tasks
+from raftkv.client.waiting import call_soon
+from raftkv.rpc.stream import Stream
+
+
+class LoopDriver(Driver):
+    def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
+        super().__init__(cluster, fails_fast)
+        self._reads_itself = sys.platform != "win32"  # its default event loop can't watch a socket
+        self._readers: dict[asyncio.AbstractEventLoop, _LoopReader] = {}
+        self._ended_together = 0
+        """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
+
+    async def finish(self, call: PendingCall) -> Any:
+        loop = asyncio.get_running_loop()
+        try:
+            call.future = loop.create_future()
+            self._begin(call, loop)
+            if call.outcome is PENDING:
+                await call.future
+            else:
+                await asyncio.sleep(0)  # a task that repeats a failing call must not starve the others
+        except BaseException:  # the task was cancelled
+            self.abandon(call)
+            raise
+        if call.outcome is CANCELLED:  # it was withdrawn, and the task is about to be cancelled
+            raise asyncio.CancelledError
+        return call.result()
+
+    async def wait_for(self, call: PendingCall, seconds: float) -> bool:
+        self._begin(call, asyncio.get_running_loop())
+        return await call.ended(seconds)
+
+    def _begin(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> None:
+        needs_turn = self._enqueue(call)
+        if (reader := self._readers.get(loop)) is None:
+            reader = self._readers[loop] = _LoopReader(self, loop)
+            self._find_reader()
+        if needs_turn and self._ended_together <= 1:
+            reader.take_turn(False)
+        elif needs_turn and not reader.has_turn_soon:
+            loop.call_soon(reader.take_turn, False)
+            reader.has_turn_soon = True
+
+    def _notify(self, calls: list[PendingCall]) -> None:
+        self._ended_together = len(calls)
+        wake_tasks([call.future for call in calls if call.future is not None])
+        for call in calls:
+            if call.callbacks:
+                call.run_callbacks()
+
+    def _find_reader(self) -> None:
+        for loop, reader in self._readers.copy().items():
+            if loop.is_closed():
+                self._readers.pop(loop, None)
+                reader.unwatch()
+            elif reader.stream is not self._readable:
+                call_soon(loop, reader.take_turn, False)
+
+    def _is_attended(self) -> bool:
+        return any(reader.is_ticking and loop.is_running() for loop, reader in self._readers.copy().items())
+
+
+class _LoopReader:
+    """Takes a turn when the socket has data, and regularly while something is expected."""
+
+    def __init__(self, driver: LoopDriver, loop: asyncio.AbstractEventLoop) -> None:
+        self.stream: Stream | None = None
+        self.has_turn_soon = self.is_ticking = False
+        self._driver, self._loop = driver, loop
+        self._socket: socket.socket | None = None
+        """A duplicate. Another thread may close the original, and the program could get its descriptor again."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def take_turn(self, reads: bool) -> None:
+        self.has_turn_soon, driver = False, self._driver
+        driver.take_turn(reads)
+        if self.stream is not (stream := driver._readable):
+            self.unwatch()
+            if stream is not None and (duplicate := stream.duplicate_socket()) is not None:
+                self._socket = duplicate
+                self._loop.add_reader(duplicate.fileno(), self.take_turn, True)
+            self.stream = stream
+        if stream and not self.is_ticking and (driver._is_busy or (driver.waits and self._timer is None)):
+            if self._timer is not None:
+                self._timer.cancel()
+            is_busy = driver._is_busy
+            self._timer = self._loop.call_later(TICK_S if is_busy else IDLE_TICK_S, self._tick)
+            self.is_ticking = is_busy
+
+    def _tick(self) -> None:
+        self._timer, self.is_ticking = None, False
+        self.take_turn(True)
+
+    def unwatch(self) -> None:
+        if (duplicate := self._socket) is not None:
+            if not self._loop.is_closed() and duplicate.fileno() >= 0:
+                self._loop.remove_reader(duplicate.fileno())
+            duplicate.close()
+        self._socket = self.stream = None

@@ -1,0 +1,262 @@
+"""The driver of a `Client`: a thread that waits for a call sends it and reads the response itself.
+
+If several threads wait, one of them is the *reader*. It waits for the socket, without the lock, and wakes the others
+when their responses arrive. When it leaves, it wakes a successor. If no caller is left but something is still expected
+(for a future, a renewal, or a wait for a job), a reader thread takes over. The role only saves wakeups: any thread may
+read under the lock, and the worker does if a response is late.
+
+A signal handler or a finalizer that interrupts a turn can't wait for the end of that turn. It uses a spare driver, with
+its own connection and session. Its writes must not overtake earlier futures, so callers take no turns while there are
+any.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from raftkv.client.cluster import Cluster
+from raftkv.client.pipeline.calls import PENDING, PendingCall
+from raftkv.client.pipeline.driver import CLOSE_S, IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
+from raftkv.client.pipeline.futures import CallFuture, Futures
+from raftkv.client.tasks import CALLERS_THREAD, RUNNER
+from raftkv.client.threads import why_own_thread
+from raftkv.client.waiting import NEVER, Mailbox, Wakeup
+from raftkv.client.worker import Worker
+
+_GRACE_S: Final = (0.1,) * 4
+"""How long after its deadline a caller still waits for a turn that ends the call. A pause of the whole process uses up
+only one of these waits."""
+
+
+class BlockingDriver(Driver):
+    def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
+        super().__init__(cluster, fails_fast)
+        self._callers: dict[PendingCall, Wakeup | None] = {}
+        """The calls whose threads are ready to read. A thread that sleeps has a wakeup."""
+        self._reader: dict[None, int] = {}
+        """Holds the id of the reader, if there is one. `setdefault` takes the role atomically."""
+        self._futures = Futures(self.worker, cluster.timeout)
+        self._reader_thread = self._new_reader_thread()
+        self._spare: BlockingDriver | None = None
+        self._diverted: set[int] = set()
+        """The threads that may have futures at the spare driver. Their calls follow these, to stay in order."""
+        self.worker.steps.append(self._check_reader_thread)
+
+    # ---- calls that wait ---------------------------------------------------------------------------------------------
+
+    def run(self, call: PendingCall) -> Any:
+        """Block until the call has ended, and return its result."""
+        driver = self
+        try:
+            if self.borrowers or self._diverted:
+                driver = self.for_caller()
+            has_ended = driver._wait(call, call.deadline - time.monotonic())
+            has_ended = has_ended or any(map(partial(driver._wait, call), _GRACE_S))
+        except BaseException:  # Ctrl-C
+            driver.abandon(call)
+            raise
+        return call.result() if has_ended else driver._give_up(call)
+
+    async def finish(self, call: PendingCall) -> Any:
+        if RUNNER.get() is CALLERS_THREAD:
+            return self.run(call)
+        try:
+            for seconds in call.deadline - time.monotonic(), *_GRACE_S:
+                if await self.wait_for(call, seconds):
+                    return call.result()
+        except BaseException:  # the task was cancelled
+            self.abandon(call)
+            raise
+        return self._give_up(call)
+
+    async def wait_for(self, call: PendingCall, seconds: float) -> bool:
+        if RUNNER.get() is CALLERS_THREAD:
+            return self.for_caller()._wait(call, seconds)
+        self.submit(call)
+        return await call.ended(seconds)
+
+    def _give_up(self, call: PendingCall) -> Any:
+        copy = PendingCall(call.code, b"", b"", b"", 0.0)  # a turn may change `call` at any moment
+        copy.in_doubt = not self.abandon(call)
+        raise copy.error("DEADLINE_EXCEEDED", "no response in time: a signal handler or finalizer holds up the client")
+
+    def _wait(self, call: PendingCall, seconds: float) -> bool:
+        """Begin the call unless it has begun, and return whether it ends within this time."""
+        if (thread := threading.get_ident()) in self.worker.threads and not self.worker.is_inherited():
+            reason = why_own_thread("a future's callback must not wait for a call: use the _async form")
+            raise call.error("FAILED_PRECONDITION", reason)
+        if self._futures.pending:
+            self.submit(call)
+            return call.wait(seconds)
+        try:
+            self._callers[call] = None
+            if self._enqueue(call):
+                self.take_turn(False)
+            until, tick_s = time.monotonic() + seconds, TICK_S
+            while call.outcome is PENDING and seconds > 0:
+                stream = self._readable
+                if stream is not None and self._reader.setdefault(None, thread) == thread:
+                    is_woken = stream.wait(step_s := min(seconds, tick_s))
+                    self.take_turn(True)
+                elif not (is_woken := self._sleep(call, step_s := min(seconds, tick_s + LONG_TICK_S))):
+                    self.take_turn(False)
+                if call.outcome is not PENDING:
+                    break
+                if not is_woken:  # the time is also counted, since a user's test may have frozen the clock
+                    seconds, tick_s = seconds - step_s, min(2 * tick_s, LONG_TICK_S)
+                seconds = min(seconds, until - time.monotonic())
+            self._leave(call, thread)
+        except BaseException:  # not `finally`, which may itself be interrupted
+            self._leave(call, thread)
+            raise
+        return call.outcome is not PENDING
+
+    def _sleep(self, call: PendingCall, seconds: float) -> bool:
+        """Wait until the call ends, or a reader is needed. Returns False if the time is over first."""
+        self._resign(threading.get_ident())
+        wakeup = self._callers[call] = Wakeup()
+        return call.outcome is not PENDING or bool(self._readable and not self._reader) or wakeup.wait(seconds)
+
+    def _resign(self, thread: int) -> None:
+        if self._reader.get(None) == thread:
+            self._reader.clear()
+
+    def _leave(self, call: PendingCall, thread: int) -> None:
+        self._callers.pop(call, None)
+        self._resign(thread)
+        if self._callers or self._is_busy or self.waits:
+            self._find_reader()
+
+    def _find_reader(self) -> None:
+        if self._readable and not self._reader and not self._wake_caller() and (self._is_busy or self.waits):
+            self._wake_reader_thread()
+
+    def _wake_caller(self) -> bool:
+        for call, wakeup in self._callers.copy().items():
+            if call.outcome is PENDING:
+                if wakeup is not None:
+                    wakeup.set()
+                return True
+        return False
+
+    def _is_attended(self) -> bool:
+        return bool(self._callers)
+
+    def _notify(self, calls: list[PendingCall]) -> None:
+        futures = self._futures
+        for call in calls:
+            if call in futures.pending:
+                futures.ended.append(call)
+            elif (wakeup := self._callers.get(call)) is not None:
+                wakeup.set()
+            if call.callbacks:
+                call.run_callbacks()
+        if futures.ended:
+            self._wake_reader_thread()
+
+    # ---- futures, and the reader thread ------------------------------------------------------------------------------
+
+    def begin(self, call: PendingCall) -> Future[Any]:
+        """Submit the call, and return its future. Raises NotApplied."""
+        if (self.borrowers or self._diverted) and (spare := self.for_caller()) is not self:
+            self._diverted.add(threading.get_ident())
+            return spare.begin(call)
+        try:
+            future = self._futures.pending[call] = CallFuture(call, self._futures)
+            self.submit(call)
+        except BaseException:
+            self._futures.pending.pop(call, None)
+            self.abandon(call)
+            raise
+        return future
+
+    def _new_reader_thread(self) -> Worker:
+        thread = Worker(self.worker)
+        thread.steps.append(partial(self._read_in_background, thread))
+        thread.failed = self._recover
+        return thread
+
+    def _wake_reader_thread(self) -> None:
+        with suppress(RuntimeError):  # the system cannot start a thread; the worker tries again
+            self._reader_thread.wake()
+
+    def _read_in_background(self, thread: Worker) -> float:
+        is_over = self.worker.is_over  # first: all calls have ended before it is set
+        self._futures.complete_ended(thread)
+        if is_over:
+            thread.end()
+        stream, own = self._readable, threading.get_ident()
+        if thread.is_over or stream is None or not (self._is_busy or self.waits):
+            return NEVER
+        if self._wake_caller() or self._reader.setdefault(None, own) != own:
+            return NEVER
+        try:
+            stream.wait(TICK_S if self._futures.pending else IDLE_TICK_S)
+            self.take_turn(True)
+        finally:
+            self._resign(own)
+            self._wake_caller()
+        return 0.0
+
+    def _check_reader_thread(self) -> float:
+        if not self._futures.pending:
+            return NEVER
+        if self._futures.is_stuck(now := time.monotonic()):
+            self._reader_thread.end()
+            self._reader_thread = self._new_reader_thread()
+        if self._futures.ended:
+            try:
+                self._reader_thread.wake()
+            except RuntimeError:  # the system cannot start a thread
+                self._futures.complete_ended(self.worker)
+        return now + TICK_S
+
+    def wait_for_calls(self) -> None:
+        """Wait for the unfinished futures, and the calls of other threads, but at most for the timeout."""
+        if self.worker.refusal() is None and not self.is_nested():
+            until = time.monotonic() + self.cluster.timeout + sum(_GRACE_S)
+            for call in [*self._futures.pending.copy(), *self._callers.copy()]:
+                call.wait(until - time.monotonic())
+        if self._spare is not None:
+            self._spare.wait_for_calls()
+
+    def _close(self) -> None:
+        super()._close()
+        self._drop_spare()
+        thread = self._reader_thread
+        if thread.is_running or self._futures.pending:
+            self._wake_reader_thread()
+            thread.wait(Mailbox[None](), time.monotonic() + CLOSE_S)
+            if not thread.is_over:  # it is stuck, or could not be started
+                thread.end()
+                self._futures.complete_ended(Worker())
+
+    # ---- the spare driver --------------------------------------------------------------------------------------------
+
+    def for_caller(self) -> BlockingDriver:
+        thread, spare = threading.get_ident(), self._spare
+        if thread in self._diverted and not (spare and spare._futures.pending):
+            self._diverted.discard(thread)
+        if not (thread in self.borrowers or thread in self._diverted):
+            return self
+        if self.worker.is_own_thread() or self.worker.refusal():
+            return self
+        if spare is None:
+            addresses = [member.address for member in self._search.members if member.is_given]
+            spare = BlockingDriver(Cluster(addresses, self._timeout, self._access, self.cluster), self._fails_fast)
+            spare.waits, self._spare = self.waits, spare
+        return spare.for_caller()
+
+    def start_over(self) -> None:
+        super().start_over()
+        self.worker.post(self._drop_spare)
+
+    def _drop_spare(self) -> None:
+        spare, self._spare = self._spare, None
+        if spare is not None:
+            spare.close()

@@ -1,0 +1,176 @@
+"""Callers do their own I/O, and a client with `fail_fast` does not wait for a cluster that is down."""
+
+import asyncio
+import pickle
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from raftkv import AsyncClient, Client, Error, NotApplied
+from tests.client.pipeline.together import LONG, script
+from tests.client.timeouts import timeout_of
+from tests.support.client_programs import run
+from tests.support.fake_cluster import wait_for
+from tests.support.interrupts import Interrupted, at_line, interrupt
+from tests.support.processes import wait_until
+
+lists_threads = pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="the system does not list threads")
+
+WITHOUT_THREADS = """
+import _thread, asyncio, ctypes, os, sys, threading
+from raftkv import AsyncClient, Client, Put
+from tests.support.processes import wait_until
+
+def refuse(*_):
+    raise RuntimeError("can't start new thread")
+
+def await_end_of_threads():
+    wait_until(lambda: len(os.listdir("/proc/self/task")) == 1, "the threads that have connected have ended")
+
+def forbid_threads():
+    await_end_of_threads()
+    _thread.start_new_thread = threading.Thread.start = refuse
+"""
+BLOCKING = """
+with Client(sys.argv[1:], transport="builtin") as client:
+    client.set("key", "1")
+    forbid_threads()
+    client.set("key", "2")
+    print(client.get("key"))
+"""
+AWAITING = """
+async def main():
+    async with AsyncClient(sys.argv[1:], transport="builtin") as client:
+        await client.set("key", "1")
+        start = threading.Thread.start
+        forbid_threads()
+        await asyncio.gather(client.set("key", "0"), client.set("key", "2"))
+        print(await client.get("key"))
+        threading.Thread.start = start
+
+asyncio.run(main())
+"""
+FORK_IN_C = """
+with Client(sys.argv[1:], transport="builtin") as client:
+    client.set("key", "1")
+    await_end_of_threads()
+    if not ctypes.PyDLL(None).fork():
+        os._exit(not client.compare_and_set("key", "1", "2"))
+    assert not os.wait()[1]
+    assert client.compare_and_set("key", "2", "3")
+    print(client.get("key"))
+"""
+
+
+@lists_threads
+@pytest.mark.parametrize("program", [BLOCKING, AWAITING], ids=["Client", "AsyncClient"])
+def test_connected_client_needs_no_thread(cluster, program):
+    assert run(cluster, WITHOUT_THREADS + program).stdout == "b'2'\n"
+    assert not cluster.machine.session_count
+
+
+@lists_threads
+def test_client_notices_a_fork_that_bypasses_python(cluster):
+    """As uWSGI makes it."""
+    assert run(cluster, WITHOUT_THREADS + FORK_IN_C).stdout == "b'3'\n"
+
+
+def test_slow_response_for_one_thread_does_not_delay_another(cluster, client):
+    client.set("key", "1")
+    has_arrived = script(cluster, wait_for(release := threading.Event()))
+    with ThreadPoolExecutor() as pool:
+        slow = pool.submit(client.get, "key")
+        wait_until(has_arrived, "the read has arrived")
+        client.set("other", "2")
+        assert (client.get("other"), slow.done()) == (b"2", False)
+        release.set()
+        assert slow.result(LONG) == b"1"
+
+
+def test_writes_of_other_threads_are_applied_once_while_one_is_interrupted(cluster):
+    rng, stop = random.Random(1), threading.Event()
+
+    def count(key):
+        client.set(key, "0")
+        number = 0
+        while not stop.is_set():
+            assert client.compare_and_set(key, str(number), str(number := number + 1))
+        assert client.get(key) == str(number).encode()
+
+    with Client(cluster.addresses, timeout=LONG) as client, ThreadPoolExecutor() as pool:
+        counters = [pool.submit(count, key) for key in "ab"]
+        try:
+            for number in range(300):
+                with suppress(Interrupted), at_line(rng.randint(1, 500), interrupt):
+                    client.set("key", "interrupted")
+                client.set("key", str(number))
+                assert client.get("key") == str(number).encode()
+        finally:
+            stop.set()
+        for counter in counters:
+            counter.result(LONG)
+
+
+def test_writes_of_a_signal_handler_stay_in_order(client):
+    def handle():
+        futures.extend(client.set_async("key", "handler") for _ in range(3))
+
+    for line in range(1, 300, 9):
+        futures = []
+        with at_line(line, handle):
+            client.get("key")
+        client.set("key", "last")
+        assert not any(future.exception(LONG) for future in futures)
+        assert client.get("key") == b"last"
+
+
+async def test_event_loop_reads_a_new_connection_after_a_change_of_leader(cluster):
+    async with AsyncClient(cluster.addresses) as client:
+        for leader in 2, 3, 1:
+            await asyncio.gather(*(client.set(key, str(leader)) for key in "abc"))
+            cluster.elect(leader)
+            assert await client.get("c") == str(leader).encode()
+
+
+def test_calls_fail_at_once_after_a_timeout_until_the_cluster_is_back(cluster):
+    def works():
+        with suppress(NotApplied):
+            return client.get("key") == b"1"
+
+    with Client(cluster.addresses, timeout=0.3, fail_fast=True) as client:
+        with timeout_of(client):
+            client.set("key", "1")
+        cluster.elect(0)
+        with pytest.raises(NotApplied, match="gave up after"):
+            client.get("key")
+        with timeout_of(client, 3600):
+            for call in (lambda: client.set("key", "2"), client.get_async("key").result, lambda: client.put("a", "")):
+                with pytest.raises(NotApplied, match="fail_fast") as caught:
+                    call()
+                assert caught.value.code == "UNAVAILABLE"
+            cluster.elect(2)
+            wait_until(works, "the client has noticed the leader")
+
+
+def test_change_of_leader_fails_no_call_with_fail_fast(cluster):
+    with Client(cluster.addresses, timeout=LONG, fail_fast=True) as client:
+        client.set("key", "1")
+        cluster.elect(0)
+        with timeout_of(client, 0.1), pytest.raises(Error):  # as short as the deadline of a renewal
+            client.get("key")
+        waiting = client.set_async("key", "2")
+        cluster.elect(2)
+        assert (waiting.result(LONG), client.get("key")) == (None, b"2")
+
+
+def test_copy_of_a_client_fails_fast_too(cluster):
+    cluster.elect(0)
+    original = Client(f"raftkv://{cluster.addresses[0]}?timeout=0.3&fail_fast=true")
+    with pickle.loads(pickle.dumps(original)) as client:
+        for text in "gave up after", "fail_fast":
+            with pytest.raises(NotApplied, match=text):
+                client.get("key")
