@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from raftkv.client.coordination.elections import AsyncElection, Election
     from raftkv.client.coordination.leases import AsyncLease, Lease
     from raftkv.client.coordination.locks import AsyncLock, Lock
+    from raftkv.client.coordination.queue_groups import AsyncQueueGroup, QueueGroup
     from raftkv.client.coordination.queues import AsyncJob, AsyncQueue, Job, Queue, QueueStats
     from raftkv.client.coordination.semaphores import AsyncSemaphore, Semaphore
     from raftkv.client.errors import Compacted, Error, NotApplied, NotHeld, OutcomeUnknown, WrongType, WrongValue
@@ -48,6 +49,7 @@ __all__ = [
     "AsyncLock",
     "AsyncMirror",
     "AsyncQueue",
+    "AsyncQueueGroup",
     "AsyncSemaphore",
     "AsyncUsers",
     "AsyncView",
@@ -78,6 +80,7 @@ __all__ = [
     "Permission",
     "Put",
     "Queue",
+    "QueueGroup",
     "QueueStats",
     "Quota",
     "Semaphore",
@@ -101,6 +104,7 @@ _NAMES = {
     "coordination.elections": "AsyncElection Election",
     "coordination.leases": "AsyncLease Lease",
     "coordination.locks": "AsyncLock Lock",
+    "coordination.queue_groups": "AsyncQueueGroup QueueGroup",
     "coordination.queues": "AsyncJob AsyncQueue Job Queue QueueStats",
     "coordination.semaphores": "AsyncSemaphore Semaphore",
     "keys.entries": "Entries Entry",

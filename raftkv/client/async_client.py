@@ -39,7 +39,8 @@ from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.leases import TTL_S, AsyncLease, OnLost
 from raftkv.client.coordination.locks import AsyncLock, plain_lock
 from raftkv.client.coordination.once import Once
-from raftkv.client.coordination.queues import AsyncQueue, QueueStats, stats_of
+from raftkv.client.coordination.queue_groups import AsyncQueueGroup, checked_names
+from raftkv.client.coordination.queues import AsyncQueue, Jobs, QueueStats, stats_of
 from raftkv.client.coordination.schedule import Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
@@ -399,6 +400,20 @@ class AsyncClient(BaseClient):
         again after `ttl` seconds. A job that was taken `max_attempts` times and not acknowledged is set aside."""
         attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
         return AsyncQueue(self._renewer, checked_name(name), codec, checked_ttl(ttl), attempts)
+
+    def queue_group(
+        self,
+        names: Iterable[str | bytes],
+        codec: Choice = "json",
+        ttl: Seconds = TTL_S,
+        max_attempts: int | None = None,
+        *,
+        ordered: bool = False,
+    ) -> AsyncQueueGroup[Any]:
+        """Several queues for one `take`. It returns a job with the highest priority, from each queue in turn. With
+        `ordered`, it takes from the first queue that has a waiting job. The other arguments are those of `queue`."""
+        attempts = None if max_attempts is None else checked_number("max_attempts", max_attempts)
+        return AsyncQueueGroup(Jobs(self._renewer, checked_names(names), codec, checked_ttl(ttl), attempts, ordered))
 
     async def queues(self) -> dict[bytes, QueueStats]:
         """Count the jobs of all queues that have any, and whose keys the user may read: name -> `Queue.stats()`."""

@@ -7,9 +7,10 @@ and the same result. They are slower, and the workers of a queue race for its jo
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from raftkv.client.coordination.elections import read_first_ticket
@@ -18,12 +19,15 @@ from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put, PutJob, Unchanged, transaction_request
 from raftkv.client.pipeline.calls import GET_MANY, TTL, Applied, PendingCall
-from raftkv.client.store import RemoteStore, StoreCall
+from raftkv.client.store import RemoteStore, StoreCall, this_process
+from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, bounds, decode_claim, key_of
-from raftkv.protocol.operations import Code, arguments_of
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, with_revision
+from raftkv.protocol.operations import Code, arguments_of, encode_arguments
+from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, TakenJob, decode_job, split_names, with_revision
+from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
+from raftkv.wire.raft_pb2 import WaitRequest
 
 _SMALL_NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,17}")
 """The sum of two fits into 64 bits. The cluster judges all other values."""
@@ -39,6 +43,23 @@ class StoreOfAnyRelease(RemoteStore):
             if not replaces(call, error):
                 raise
         return await carry_out(self, call)
+
+    async def transact(self, request: rpc.TxnRequest, *arguments: Any, **options: Any) -> rpc.TxnResponse:
+        """Below version 9, the key of a job's priority would have no effect, and nothing would delete it."""
+        for op in [*request.success, *request.failure] if self._driver.state_version < DEADLINES_VERSION else ():
+            puts = op.request_txn.success
+            if len(puts) > 1 and PRIORITY in puts[-1].request_put.key and puts[-1].request_put.value:
+                if not self._driver.state_version:
+                    await self.ask(WaitRequest())  # connects
+                if self._driver.state_version < DEADLINES_VERSION:
+                    del puts[-1]
+                    _warn_of_priorities()
+        return await super().transact(request, *arguments, **options)
+
+
+@cache
+def _warn_of_priorities() -> None:
+    logging.getLogger(__name__).warning("raftkv: jobs get no priority until all members of the cluster are upgraded")
 
 
 def replaces(call: PendingCall, error: NotApplied) -> bool:
@@ -197,15 +218,39 @@ class _OldCall:
         jobs = await self._under(self.key + JOBS, keys_only=True, limit=len(held) + _CANDIDATES, **order)
         return [job for job in jobs.kvs if job.key not in held]
 
-    async def put_job(self, delay: int) -> None:
+    async def put_job_with_options(self, delay: int, priority: int, expires: int) -> None:
+        if priority:
+            _warn_of_priorities()
+        if expires:
+            await self.put_job(delay, expires)
+        else:
+            await self.store.apply(*encode_arguments(ops.PutJob(self.key, self.value, delay, self.tail)), self.deadline)
+
+    async def put_job(self, delay: int, expires: int | None = None) -> None:
+        job = PutJob(self.key, self.tail.decode(), self.value, delay or None, expires=expires)
         try:
-            await self._write([], PutJob(self.key, self.tail.decode(), self.value, delay or None))
+            await self._write([], job)
         except NotApplied as error:
             if error._kind is not FailureKind.DENIED or not re.fullmatch(rb"[0-9a-f]{32}", self.tail):
                 raise
             # A producer needs no right to read, and an id that the client has drawn needs no check.
-            timer = [Put(self.key + TAKEN + self.tail, b"", ttl=delay)] if delay else []
-            await self._write([], Put(self.key + JOBS + self.tail, self.value), *timer)
+            await self._write([], *job.puts())
+
+    async def take_any_job(self, lease: int, ttl: int, max_attempts: int, turn: int) -> Applied:
+        names = [name for name in split_names(self.key) if (await self.store.ask(WaitRequest(name=name))).revision]
+        while names:
+            name = names.pop((turn - 1) % len(names) if turn else 0)
+            take = ops.TakeJob(name, lease, ttl, max_attempts, this_process())
+            call = self.store.new_call(*encode_arguments(take), self.deadline)
+            call.is_void = self.is_void
+            applied: Applied = await self.store.finish(call)
+            if applied.value:
+                job = decode_job(applied.value)
+                job = job._replace(id=name + JOBS + job.id, has_more=job.has_more or bool(names))
+                return Applied(applied.is_done, applied.revision, job.encode())
+            if applied.revision:
+                return applied
+        return Applied(False, 0)
 
     async def take_job(self, lease: int, ttl: int, max_attempts: int) -> Applied:
         while jobs := await self.free_jobs():
@@ -259,6 +304,8 @@ _OPERATIONS: Final[dict[int, Callable[..., Awaitable[Any]]]] = {
     Code.MARK: _OldCall.mark,
     Code.PUT_JOB: _OldCall.put_job,
     Code.TAKE_JOB: _OldCall.take_job,
+    Code.PUT_JOB_WITH_OPTIONS: _OldCall.put_job_with_options,
+    Code.TAKE_ANY_JOB: _OldCall.take_any_job,
     Code.ACK_JOB: _OldCall.ack_job,
     Code.RETURN_JOB: _OldCall.return_job,
 }

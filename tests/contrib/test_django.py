@@ -207,6 +207,13 @@ def test_task_uses_signals_and_child_processes_and_the_worker_still_stops(jobs, 
     assert running.process.wait(60) == 0
 
 
+def test_tasks_run_in_the_order_of_their_priorities(jobs, worker):
+    results = [jobs.repeat.using(priority=priority).enqueue("a", 1) for priority in (-100, 0, 100, 1)]
+    worker("default")
+    in_order = sorted(map(finished, results), key=lambda result: result.started_at)
+    assert [jobs.repeat.get_result(each.id).task.priority for each in in_order] == [100, 1, 0, -100]
+
+
 def test_queues_run_side_by_side_and_a_crash_ends_the_worker_after_the_other_tasks(jobs, worker, tmp_path):
     gate = Gate(tmp_path / "gate")
     result, running = jobs.wait.enqueue(gate.name), worker()

@@ -1,12 +1,12 @@
-"""The commands QUEUES, FAILED and RETRY, for work queues."""
+"""The commands QUEUES, ENQUEUE, CANCEL, FAILED and RETRY, for work queues."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from raftkv.cli.commands.keys import scan_keys
 from raftkv.cli.responses import QueueRow
-from raftkv.cli.words import UsageError
+from raftkv.cli.words import UsageError, shown
 from raftkv.client.client import Client
 from raftkv.client.coordination.queues import QueueStats, together
 from raftkv.client.errors import Error, OutcomeUnknown
@@ -25,6 +25,22 @@ def queues(client: Client, name: bytes | None = None) -> list[QueueRow]:
 
 def _row(name: bytes, stats: QueueStats) -> QueueRow:
     return QueueRow(name, stats.waiting, stats.running, stats.delayed, stats.failed, stats.oldest_age)
+
+
+def priority(text: str) -> int:
+    try:
+        return int(text)
+    except ValueError:
+        raise ValueError(f"{shown(text)} is not a whole number") from None
+
+
+def enqueue(client: Client, name: bytes, value: bytes, **options: Any) -> bytes:
+    """The value is stored as it is, since only the workers know the queue's codec."""
+    return client.queue(name, (bytes, bytes)).put(value, **options).encode()
+
+
+def cancel(client: Client, name: bytes, id: bytes) -> bool:
+    return client.queue(name).cancel(id.decode(errors="surrogateescape"))
 
 
 def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry]:

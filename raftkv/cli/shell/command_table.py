@@ -24,7 +24,7 @@ from raftkv.cli.commands.leases import lease, put
 from raftkv.cli.commands.locks import elect, lock, locks
 from raftkv.cli.commands.options import Options, lease_id, number, seconds, split_program, take_options
 from raftkv.cli.commands.programs import Held
-from raftkv.cli.commands.queues import FAILED_SHOWN, failed, queues, retry
+from raftkv.cli.commands.queues import FAILED_SHOWN, cancel, enqueue, failed, priority, queues, retry
 from raftkv.cli.commands.transactions import CONDITIONS, OPERATIONS, transact
 from raftkv.cli.commands.users import AUTH_ACTIONS, ROLE_ACTIONS, USER_ACTIONS, add_password, authentication, role, user
 from raftkv.cli.responses import TransientLine, Value, shown_keys
@@ -263,6 +263,16 @@ COMMANDS: Final = {
             waits_for="another client has won the election",
         ),
         Command("QUEUES [name]", "how many jobs wait, run, are delayed and have failed", queues, (0, 1)),
+        Command(
+            "ENQUEUE name value [--priority N] [--delay SECONDS] [--expires SECONDS] [--id ID]",
+            "put a job into a queue; its id",
+            enqueue,
+            (2, 2),
+            changes=True,
+            options={"priority": priority, "delay": seconds, "expires": seconds, "id": str},
+            details="Workers expect JSON, unless their queue has another codec. A higher priority goes first.",
+        ),
+        Command("CANCEL name id", "remove a job that no worker holds", cancel, (2, 2), changes=True),
         Command("FAILED name [--limit N]", "the failed jobs of a queue", failed, (1, 1), options={"limit": number}),
         Command(
             "RETRY name [id ...] [--all]",

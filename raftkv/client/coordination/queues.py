@@ -10,7 +10,7 @@ import itertools
 import logging
 import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -42,7 +42,19 @@ from raftkv.client.tasks import Signal
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import encode_arguments
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, TakenJob, decode_job, is_delayed, is_failed_job
+from raftkv.protocol.queue_keys import (
+    FAILED,
+    JOBS,
+    MAX_PRIORITY,
+    PRIORITY,
+    TAKEN,
+    TakenJob,
+    decode_job,
+    is_delayed,
+    is_failed_job,
+    join_names,
+)
+from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse, WaitRequest
 
@@ -116,12 +128,23 @@ async def together(
     return [outcome.value for outcome in outcomes]
 
 
-class _Jobs(Generic[V]):
-    """What the objects of one queue share."""
+class Jobs(Generic[V]):
+    """What the objects of one queue, or of one group of queues, share."""
 
-    def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
-        _check_parts("a name", name, b".jobs", b".taken")
-        self.renewer, self.name, self.ttl, self.max_attempts = renewer, name, ttl, max_attempts or 0
+    def __init__(
+        self,
+        renewer: LeaseRenewer,
+        names: list[bytes],
+        codec: Choice,
+        ttl: int,
+        max_attempts: int | None,
+        ordered: bool = False,
+    ) -> None:
+        for name in names:
+            _check_parts("a name", name, b".jobs", b".taken")
+        self.renewer, self.ttl, self.max_attempts = renewer, ttl, max_attempts or 0
+        self.names, self.name = names, join_names(names)
+        self.turns: Iterator[int] = itertools.repeat(0) if ordered else itertools.count(1)
         self.codec = Codec[V](codec)
         self.seems_empty = False
         """Then a worker asks the leader before it tries to take a job, so that an idle one adds nothing to the log."""
@@ -137,9 +160,9 @@ class _Jobs(Generic[V]):
 
         return self.codec.encode, decode
 
-    def log_set_aside(self, job: TakenJob) -> None:
-        text = "raftkv: job %s of the queue %r is set aside after %d attempts"
-        _LOG.warning(text, repr(job.id)[2:-1], self.name, job.attempts)
+    def new_job(self, on_lost: OnLost | None, through_outages: bool) -> AsyncJob[V]:
+        self.renewer.store.renew()  # else the job's lease would count as that of a parent process
+        return AsyncJob(self, on_lost, through_outages)
 
 
 class _JobTicket(Ticket):
@@ -147,20 +170,22 @@ class _JobTicket(Ticket):
 
     job = _NO_JOB
 
-    def __init__(self, jobs: _Jobs[Any], through_outages: bool) -> None:
+    def __init__(self, jobs: Jobs[Any], through_outages: bool) -> None:
         super().__init__(jobs.renewer, jobs.name, jobs.ttl, JOBS)
         self._jobs, self._through_outages = jobs, through_outages
 
     async def _take(self, waits: bool) -> bool:
-        jobs = self._jobs
+        jobs, is_group = self._jobs, len(self._jobs.names) > 1
+        operation: Callable[..., Any] = partial(ops.TakeAnyJob, turn=next(jobs.turns)) if is_group else ops.TakeJob
         while True:
-            if jobs.seems_empty and waits:
-                await self._wait_at_leader(WaitRequest(name=jobs.name))
-            elif jobs.seems_empty and not (await self._ask(WaitRequest(name=jobs.name))).revision:
+            if jobs.seems_empty and not await self._has_job(waits):
                 return False
             self._undo = partial(self._return_untried, self.lease)
-            applied = await self._attach(partial(ops.TakeJob, jobs.name, max_attempts=jobs.max_attempts))
+            applied = await self._attach(partial(operation, jobs.name, max_attempts=jobs.max_attempts))
             job = decode_job(applied.value) if applied.value else _NO_JOB
+            if is_group and applied.value:
+                self._name, _, id = job.id.partition(JOBS)
+                job = job._replace(id=id)
             if applied.is_done:
                 self.job, self.key, self.revision = job, self._name + TAKEN + job.id, applied.revision
                 jobs.seems_empty = not job.has_more
@@ -169,11 +194,41 @@ class _JobTicket(Ticket):
             is_empty = not (applied.revision or self.lease.has_run_out())  # with a revision, there may be another job
             self._replace_lease()
             if applied.value:
-                jobs.log_set_aside(job)
+                self._log_set_aside(job)
             elif is_empty:
                 jobs.seems_empty = self._is_behind = True
                 if not waits:
                     return False
+
+    async def _has_job(self, waits: bool) -> bool:
+        """Ask the leader whether a take is worth a write, or wait until it is."""
+        if len(self._jobs.names) > 1 and self._store._driver.state_version < DEADLINES_VERSION:
+            if waits:
+                await self._wait_for_each()
+        elif waits:
+            await self._wait_at_leader(WaitRequest(name=self._jobs.name))
+        else:
+            return bool((await self._ask(WaitRequest(name=self._jobs.name))).revision)
+        return True
+
+    async def _wait_for_each(self) -> None:
+        """A leader of 1.1.0 needs a wait for each queue of a group."""
+        waits: list[tuple[int, list[int]]] = []
+        try:
+            for name in self._jobs.names:
+                waits.append(self._store.expect(self.wake))
+                if (await self._ask(WaitRequest(token=waits[-1][0], name=name))).revision:
+                    return
+            self._is_behind = True
+            self._store.outage.end()
+            await self._sleep_until(lambda: any(wakeups for _, wakeups in waits))
+        finally:
+            for token, _ in waits:
+                self._store.forget(token, tells_leader=True)
+
+    def _log_set_aside(self, job: TakenJob) -> None:
+        text = "raftkv: job %s of the queue %r is set aside after %d attempts"
+        _LOG.warning(text, repr(job.id)[2:-1], self._name, job.attempts)
 
     def is_sent(self) -> bool:
         """Giving up now would take a job, only to return it."""
@@ -185,7 +240,9 @@ class _JobTicket(Ticket):
 
     async def _return_untried(self, lease: KeptLease) -> None:
         """Return any job that the lease has got. The end of the lease alone would cost the job an attempt."""
-        await self._store.apply(*encode_arguments(ops.ReturnJob(self._name, lease.id)))
+        for name in self._jobs.names:
+            if await self._store.apply(*encode_arguments(ops.ReturnJob(name, lease.id))):
+                return
 
     async def ack(self) -> None:
         self.depth, self._undo = 0, None
@@ -205,13 +262,13 @@ class _JobTicket(Ticket):
         self._jobs.seems_empty = False
         operation = ops.ReturnJob(self._name, self.lease.id, self.revision, delay or 0, counts, sets_aside, self.job.id)
         if await self._leave(operation) and sets_aside:
-            self._jobs.log_set_aside(self.job)
+            self._log_set_aside(self.job)
 
 
 class AsyncJob(AsyncHolding, Generic[V]):
     """`Job` for the tasks of an event loop."""
 
-    def __init__(self, jobs: _Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
+    def __init__(self, jobs: Jobs[V], on_lost: OnLost | None, through_outages: bool = False) -> None:
         super().__init__(jobs.renewer, jobs.name, on_lost)
         self._jobs, self._ticket = jobs, _JobTicket(jobs, through_outages)
         self._value: list[V] = []
@@ -229,7 +286,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
     @property
     def value(self) -> V:
         """The value that was put into the queue. It is decoded only now, so a bad job can still be acknowledged."""
-        self._value = self._value or [self._jobs.codec.decode(self._name + JOBS + self._job.id, self._job.value)]
+        self._value = self._value or [self._jobs.codec.decode(self.queue + JOBS + self._job.id, self._job.value)]
         return self._value[0]
 
     @property
@@ -241,6 +298,11 @@ class AsyncJob(AsyncHolding, Generic[V]):
     def id(self) -> str:
         """The id that `put` has returned."""
         return self._job.id.decode(errors="surrogateescape")
+
+    @property
+    def queue(self) -> bytes:
+        """The name of the job's queue."""
+        return self._ticket._name
 
     async def ack(self) -> None:
         """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
@@ -254,6 +316,9 @@ class AsyncJob(AsyncHolding, Generic[V]):
         seconds = _checked_delay(delay)
         self._is_settled = True
         await closing(self.holder(), self._ticket.release(seconds, count_attempt))
+
+    def __repr__(self) -> str:
+        return f"<AsyncJob {self.queue!r}, {self._describe()}>"
 
     def _describe(self) -> str:
         return f"id {self._job.id.decode(errors='replace')}, attempt {self.attempts}, {super()._describe()}"
@@ -283,7 +348,7 @@ class Job(Holding[AsyncJob[V]]):
         return self
 
     # Generated from AsyncJob by scripts/generate_blocking.py, up to the end of the class:
-    # value, attempts, id, ack, release
+    # value, attempts, id, queue, ack, release
 
     @property
     def value(self) -> V:
@@ -299,6 +364,11 @@ class Job(Holding[AsyncJob[V]]):
     def id(self) -> str:
         """The id that `put` has returned."""
         return self._twin.id
+
+    @property
+    def queue(self) -> bytes:
+        """The name of the job's queue."""
+        return self._twin.queue
 
     def ack(self) -> None:
         """Remove the job from the queue. Raises NotHeld if it was lost: then it is done again."""
@@ -316,21 +386,36 @@ class AsyncQueue(Generic[V]):
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
         self._store = renewer.store
-        self._jobs = _Jobs[V](renewer, name, codec, ttl, max_attempts)
+        self._jobs = Jobs[V](renewer, [name], codec, ttl, max_attempts)
 
     def __repr__(self) -> str:
         return f"<AsyncQueue {self._jobs.name!r}>"
 
-    async def put(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> str:
+    async def put(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> str:
         """As `Queue.put`."""
-        job = self.putting(value, delay, id=id)
-        await self._store.apply(*encode_arguments(ops.PutJob(job.name, job.value, job.delay or 0, job.id.encode())))
+        job = self.putting(value, delay, id=id, priority=priority, expires=expires)
+        operation: tuple[Any, ...] = ops.PutJob(job.name, job.value, job.delay or 0, job.id.encode())
+        if priority or job.expires:
+            operation = ops.PutJobWithOptions(
+                job.name, job.value, job.delay or 0, priority, job.expires or 0, job.id.encode()
+            )
+        await self._store.apply(*encode_arguments(operation))
         self._jobs.seems_empty &= job.delay is not None
         return job.id
 
-    def putting(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> PutJob:
+    def putting(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> PutJob:
         """As `Queue.putting`."""
-        return PutJob(self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), _checked_delay(delay))
+        check_type("priority", priority, int)
+        if abs(priority) > MAX_PRIORITY:
+            raise WrongValue(f"priority must be from -{MAX_PRIORITY} to {MAX_PRIORITY}, not {priority}; {NOT_DONE}")
+        seconds, ttl = _checked_delay(delay), None if expires is None else checked_ttl(expires, "expires")
+        if seconds and ttl and ttl <= seconds:
+            raise WrongValue(f"the job would expire before its delay ends: expires counts from the put; {NOT_DONE}")
+        return PutJob(self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl)
 
     async def take(
         self,
@@ -341,12 +426,8 @@ class AsyncQueue(Generic[V]):
         through_outages: bool = False,
     ) -> AsyncJob[V] | None:
         """As `Queue.take`."""
-        job = self._new_job(on_lost, through_outages)
+        job = self._jobs.new_job(on_lost, through_outages)
         return job if await job.take(None, True, timeout, stop=checked_stop(stop)) else None
-
-    def _new_job(self, on_lost: OnLost | None, through_outages: bool) -> AsyncJob[V]:
-        self._store.renew()  # else the job's lease would count as that of a parent process
-        return AsyncJob(self._jobs, on_lost, through_outages)
 
     async def count(self) -> int:
         """The number of jobs that are neither acknowledged nor set aside."""
@@ -367,7 +448,9 @@ class AsyncQueue(Generic[V]):
             if not job or (taken and not is_delayed(job[0].version, taken[0].version)):
                 return False
             when = [Unchanged(entry_of(job[0])), Unchanged(entry_of(taken[0])) if taken else Absent(keys[1])]
-            request, _ = transaction_request(cast(list[Condition], when), [*map(Delete, keys)], ())
+            request, _ = transaction_request(
+                cast(list[Condition], when), [*map(Delete, keys), Delete(self._jobs.name + PRIORITY + name)], ()
+            )
             if (await self._store.transact(request, deadline)).succeeded:
                 return True
 
@@ -426,17 +509,24 @@ class _FailedJobs(View[V]):
 class Queue(Blocking[AsyncQueue[V]]):
     """Jobs for any number of workers, the oldest first. No job is lost, but one may be done more than once."""
 
-    def put(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> str:
+    def put(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> str:
         """Add a job at the end, and return its id. No worker gets it for `delay` seconds. If the queue has a job with
-        this `id`, which waits, is delayed or runs, nothing is changed."""
-        return self._portal.call(self._twin.put(value, delay, id=id))
+        this `id`, which waits, is delayed or runs, nothing is changed.
 
-    def putting(self, value: V, delay: Seconds = 0, *, id: str | None = None) -> PutJob:
+        Jobs with a higher `priority`, from -255 to 255, are taken first. A job that no worker has taken after `expires`
+        seconds is deleted."""
+        return self._portal.call(self._twin.put(value, delay, id=id, priority=priority, expires=expires))
+
+    def putting(
+        self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
+    ) -> PutJob:
         """Return `put` as an operation for a transaction. Its attribute `id` is the job's.
 
         client.transaction(when=Absent("orders/7"), then=[Put("orders/7", "new"), mails.putting({"order": 7})])
         """
-        return self._twin.putting(value, delay, id=id)
+        return self._twin.putting(value, delay, id=id, priority=priority, expires=expires)
 
     @property
     def failed(self) -> View[V]:
@@ -452,13 +542,13 @@ class Queue(Blocking[AsyncQueue[V]]):
         stop: Stop | None = None,
         through_outages: bool = False,
     ) -> Job[V] | None:
-        """Wait for the oldest job that no worker holds, and hold it. Returns None if there is none within `timeout`
+        """Wait for the next job that no worker holds, and hold it. Returns None if there is none within `timeout`
         seconds, or before the event `stop` is set. Without a timeout, it waits through outages too. `on_lost` is called
         if the job's lease ends while this worker holds it.
 
         With `through_outages`, the job is lost only when the cluster says so, and `ack` waits for the cluster. So it
         outlasts an outage of any length, but a worker that is cut off does not learn that another one has the job."""
-        job = Job(self._portal, self._twin._new_job(on_lost, through_outages))
+        job = Job(self._portal, self._twin._jobs.new_job(on_lost, through_outages))
         return job if job._acquiring(job._twin.take(None, True, timeout, stop=checked_stop(stop))) else None
 
     # Generated from AsyncQueue by scripts/generate_blocking.py, up to the end of the class:

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from raftkv.client.arguments import NO_END, Seconds, as_bytes, range_of_prefix
 from raftkv.client.errors import NOT_DONE, NotHeld, WrongType, WrongValue
 from raftkv.client.keys.entries import Entry, entry_of
-from raftkv.protocol.queue_keys import JOBS, TAKEN
+from raftkv.protocol.queue_keys import JOBS, PRIORITY, TAKEN
 from raftkv.wire.etcd.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -119,12 +119,22 @@ class PutJob:
     id: str
     value: bytes
     delay: int | None
+    priority: int = 0
+    expires: int | None = None
+
+    def puts(self) -> list[Put]:
+        id = as_bytes("id", self.id)
+        puts = [Put(self.name + JOBS + id, self.value, ttl=self.expires)]
+        if self.delay:
+            puts.append(Put(self.name + TAKEN + id, b"", ttl=self.delay))
+        if self.priority:
+            puts.append(Put(self.name + PRIORITY + id, b"%d" % self.priority, ttl=self.expires))
+        return puts
 
     def operation(self) -> RequestOp:
-        id = as_bytes("id", self.id)
-        puts = [Put(self.name + JOBS + id, self.value).operation()]
-        puts += [] if self.delay is None else [Put(self.name + TAKEN + id, b"").operation()]
-        return RequestOp(request_txn=TxnRequest(compare=[Absent(self.name + JOBS + id).compare()], success=puts))
+        puts = self.puts()
+        request = TxnRequest(compare=[Absent(puts[0].key).compare()], success=[put.operation() for put in puts])
+        return RequestOp(request_txn=request)
 
 
 @dataclass(frozen=True)
@@ -193,7 +203,8 @@ def transaction_request(
         failure=[part.operation() for part in failure],
     )
     parts = zip([*request.success, *request.failure], success + failure, strict=True)
-    return request, [([*puts_in([op])][-1], ttl) for op, part in parts if (ttl := _ttl_of(part)) is not None]
+    puts = (pair for op, part in parts for pair in zip(puts_in([op]), _puts_of(part), strict=False))
+    return request, [(encoded, put.ttl) for encoded, put in puts if put.ttl is not None]
 
 
 def _comparisons(part: Any) -> list[Compare]:
@@ -209,8 +220,8 @@ def with_holds(when: Condition | Iterable[Condition]) -> tuple[list[Condition], 
     return conditions, (lambda: any(ticket.is_void() for ticket in held)) if held else None
 
 
-def _ttl_of(part: Operation) -> Seconds | None:
-    return part.ttl if isinstance(part, Put) else part.delay if isinstance(part, PutJob) else None
+def _puts_of(part: Operation) -> list[Put]:
+    return [part] if isinstance(part, Put) else part.puts() if isinstance(part, PutJob) else []
 
 
 def puts_in(operations: Iterable[RequestOp]) -> Iterator[PutRequest]:

@@ -57,7 +57,7 @@ class TaskResult(base.TaskResult):
 
 
 class TaskBackend(BaseTaskBackend):
-    supports_defer = supports_async_task = supports_get_result = True
+    supports_defer = supports_async_task = supports_get_result = supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         """`OPTIONS` other than those below are arguments of `Client`."""
@@ -89,6 +89,7 @@ class TaskBackend(BaseTaskBackend):
             "id": id,
             "task": task.module_path,
             "queue": task.queue_name,
+            "priority": int(task.priority),
             "run_after": task.run_after and task.run_after.isoformat(),
             "args": normalize_json(args),
             "kwargs": normalize_json(kwargs),
@@ -97,7 +98,7 @@ class TaskBackend(BaseTaskBackend):
             "errors": [],
             "worker_ids": [],
         }
-        job = self._queue(task.queue_name).putting(task.module_path, _delay(record), id=id)
+        job = self._queue(task.queue_name).putting(task.module_path, _delay(record), id=id, priority=record["priority"])
         put, result = Put(self._key(id), json.dumps(record) + _PADDING), self._result(record, task)
 
         def store() -> None:
@@ -121,7 +122,12 @@ class TaskBackend(BaseTaskBackend):
             task = import_string(record["task"])
             if not isinstance(task, base.Task):
                 raise TypeError(f"{record['task']} is not a task")
-            task = task.using(queue_name=record["queue"], run_after=_time(record["run_after"]), backend=self.alias)
+            task = task.using(
+                queue_name=record["queue"],
+                run_after=_time(record["run_after"]),
+                backend=self.alias,
+                priority=record.get("priority", 0),
+            )
         result = TaskResult(
             task=task,
             backend=self.alias,

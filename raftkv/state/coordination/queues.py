@@ -37,6 +37,7 @@ def put_job_with_options(store: Store, op: ops.PutJobWithOptions) -> Result:
     key = op.name + JOBS + op.id
     if not op.id or abs(op.priority) > MAX_PRIORITY:
         return MALFORMED
+    store.reap(key)
     if store.find(key) is not None:
         return NOT_DONE
     others = [(op.name + TAKEN + op.id, b"", op.delay)] if op.delay else []
@@ -74,7 +75,10 @@ def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], tu
         if store.jobs.handed_out >= TAKEN_BYTES_PER_ENTRY and store.cluster_version >= DEADLINES_VERSION:
             return Result(Status.NOT_DONE, to_etcd(store.revision))
         name, id, job = found
-        break
+        if not store.is_overdue(job):
+            break
+        store.reap(name + JOBS + id)
+        store.jobs.handed_out += _BYTES_PER_EXPIRED_JOB
     store.jobs.handed_out += len(job)
     store.revision += 1
     if 0 < op.max_attempts < version_of(job):

@@ -1,4 +1,4 @@
-"""The commands QUEUES, FAILED and RETRY."""
+"""The commands QUEUES, ENQUEUE, CANCEL, FAILED and RETRY."""
 
 import re
 
@@ -40,6 +40,17 @@ def test_queues_counts_the_jobs_in_each_state(say, values, client, mail):
     assert row.pop("oldest_age") >= 1
     assert row == {"name": "mail", "waiting": 2, "running": 1, "delayed": 0, "failed": 3}
     assert say("QUEUES none") == "none waiting 0 running 0 delayed 0 failed 0\n"
+
+
+def test_enqueue_takes_the_options_of_put_and_cancel_removes_the_job(say, values, client):
+    assert say("ENQUEUE mail 1 --priority -5 --id low") == "low\n"
+    say("ENQUEUE mail 2 --expires 600 --id usual")
+    late = say("ENQUEUE mail 3 --delay 600 --priority 5").strip()
+    assert 0 < client.ttl("mail/.jobs/usual") <= 600
+    with client.queue("mail").take() as job:
+        assert job.value == 2
+    assert [values(f"CANCEL mail {id}") for id in ("low", late, "usual")] == [[True], [True], [False]]
+    assert client.keys("mail/") == []
 
 
 def test_odd_names_and_ids_are_escaped_and_can_be_retried(say, client):

@@ -166,6 +166,17 @@ def test_take_from_several_queues_goes_by_priority_and_turn_or_by_their_order(tu
     assert (bytes(job.id[0] for job in jobs), [job.has_more for job in jobs]) == (order, [True] * 6 + [False])
 
 
+def test_expired_jobs_are_skipped_in_bounded_steps_and_a_taken_job_no_longer_expires():
+    machine = Workplace(9)
+    machine.run(*[put(b"%d" % id, expires=5) for id in range(3000)], put(b"last"), put(b"a", priority=1, expires=5))
+    assert machine.take(1)[0].id == b"a"
+    results = [run_at(machine, 6, operation(Code.TAKE_JOB, lease=1))[0] for _ in range(8)]
+    assert (results[0].status, bool(results[0].revision)) == (Status.NOT_DONE, True)
+    assert [decode_job(each.response).id for each in results if each.response] == [b"last"]
+    machine.revoke(1)
+    assert machine.take(2)[0].id == b"a"
+
+
 @pytest.mark.parametrize(("version", "taken"), [(8, 6), (9, 4)])
 def test_entry_hands_out_a_bounded_size_and_the_other_takes_are_sent_again(version, taken):
     machine = Workplace(version)
