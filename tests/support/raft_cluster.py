@@ -136,9 +136,14 @@ class Cluster:
             note=lambda text: self.tell(f"S{id}: {text}"),
             policy=SnapshotPolicy(),
             saver=NoSaver(),
+            wall_clocks=lambda: self.wall_clocks(id),
         )
         if member.starts > 1:
             self.tell(f"S{id}: starts again")
+
+    def wall_clocks(self, id: int) -> dict[int, tuple[float, float]]:
+        """What a member knows of wall clocks. The algorithm needs none."""
+        return {}
 
     def join(self, id: int, joined: int = 0) -> Member:
         """Start a new member, or an old one with an empty disk. It has no configuration yet. `joined`: the index of the

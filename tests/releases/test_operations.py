@@ -1,0 +1,59 @@
+"""Released operations never change, and no new one claims a released version: members would diverge.
+
+operations.json is the table of LAST_RELEASE, as released_machine.py prints it. A test compares the two, so a new row
+can't join the file.
+"""
+
+import json
+import os
+import random
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from raftkv.protocol.operations import OPERATIONS, Code, Operation, encode_operations
+from raftkv.raft.types import EntryKind
+from raftkv.state.entries import UNCHECKED, proposal_of
+from raftkv.state.term_settings import encode_settings, encode_version
+from tests.releases import released_machine
+from tests.state.coordination.test_rows import draw_operation
+from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.request_machine import SETTINGS
+from tests.support.workers import Workplace
+
+RELEASED = json.loads(Path(__file__).with_name("operations.json").read_text())
+VERSION = max(row[1] for row in RELEASED.values())
+
+
+def test_released_versions_have_exactly_their_operations():
+    claimed = {name: row for name, row in released_machine.table().items() if row[1] <= VERSION}
+    assert claimed == RELEASED, f"a new operation needs version={VERSION + 1}, and a released one must not change"
+
+
+def random_log(limit):
+    draw, machine = random.Random(limit), Workplace(VERSION, max_state_bytes=limit)
+    yield EntryKind.SETTINGS, encode_settings(replace(SETTINGS, max_state_bytes=limit)).hex()
+    yield EntryKind.SETTINGS, encode_version(VERSION).hex()
+    for _ in range(1500):
+        batch = [draw_operation(draw, machine) for _ in range(draw.randint(1, 3))]
+        if draw.random() < 0.4:
+            values = draw.choices([b"", b"1", b"99", b"x", bytes(8)], k=2)
+            batch.append(Operation(Code(draw.randint(Code.SET, Code.INCREMENT)), batch[0].key, *values))
+        batch = [each for each in batch if OPERATIONS[each.code].version <= VERSION]
+        proposal = proposal_of(encode_operations(batch, 0, 0), UNCHECKED)
+        machine.enter(proposal.kind, proposal.payload)
+        yield proposal.kind, proposal.payload.hex()
+
+
+@pytest.mark.parametrize("limit", [0, 2500])
+def test_last_release_has_this_table_and_the_same_effects(limit, tmp_path):
+    entries = [*random_log(limit)]
+    environment = {**os.environ, "PYTHONPATH": str(program_of(LAST_RELEASE, tmp_path).parent)}
+    command = [sys.executable, released_machine.__file__]
+    released = json.loads(subprocess.check_output(command, input=json.dumps(entries).encode(), env=environment))
+    assert released["table"] == RELEASED
+    for entry, now, then in zip(entries, released_machine.outcomes(entries), released["outcomes"], strict=True):
+        assert now == then, entry

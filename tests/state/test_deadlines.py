@@ -1,0 +1,166 @@
+"""Keys with deadlines in the state machine."""
+
+import random
+import tracemalloc
+
+import pytest
+
+from raftkv.protocol import errors
+from raftkv.protocol import signatures as ops
+from raftkv.protocol.operations import DONE, Operation, Result, Status, encode_arguments
+from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
+from raftkv.raft.types import EntryKind
+from raftkv.state.deadlines.clock import Tick
+from raftkv.state.deadlines.expiry import KEYS_PER_TICK
+from raftkv.state.deadlines.index import DeadlineIndex
+from raftkv.state.etcd.leases import encode_renewals
+from raftkv.state.store import DEADLINE_BYTES, NOT_DONE
+from raftkv.state.term_settings import encode_version
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.machines import digest_of, record_of
+from tests.support.workers import Workplace
+
+
+def run(machine, *arguments):
+    return machine.run(*[Operation(*encode_arguments(each)) for each in arguments])
+
+
+def tick(machine, time_ms):
+    machine.enter(EntryKind.SETTINGS, Tick(None).encode(), time_ms)
+
+
+def transact(machine, *success, compare=()):
+    return machine.run(request_operation(RequestKind.TXN, rpc.TxnRequest(compare=compare, success=success)))[0]
+
+
+@pytest.fixture
+def machine():
+    """The key `k` ends at 10 s, behind others."""
+    machine = Workplace(9)
+    run(machine, *[ops.SetWithTtl(b"%d" % n, b"", 9) for n in range(9)], ops.SetWithTtl(b"k", b"7", 10))
+    return machine
+
+
+@pytest.mark.parametrize(
+    ("operation", "before", "after"),
+    [
+        (ops.Delete(b"k"), DONE, NOT_DONE),
+        (ops.SetIfAbsent(b"k", b""), NOT_DONE, DONE),
+        (ops.CompareAndSet(b"k", b"", expected=b"7"), DONE, NOT_DONE),
+        (ops.Expire(b"k", 5), DONE, NOT_DONE),
+        (ops.IncrementWithTtl(b"k", b"1", 5), Result(Status.DONE, 8), Result(Status.DONE, 1)),
+        (ops.IncrementExisting(b"k", b"1"), Result(Status.DONE, 8), NOT_DONE),
+    ],
+)
+def test_write_finds_no_key_from_its_deadline_on(machine, operation, before, after):
+    later = machine.restored()
+    machine.time_ms, later.time_ms = 9_999, 10_000
+    assert run(machine, operation) + run(later, operation) == [before, after]
+
+
+def test_transaction_finds_no_overdue_key_and_the_history_has_its_deletion(machine):
+    machine.time_ms = 10_000
+    result = transact(machine, {"request_put": {"key": b"k"}}, compare=[{"key": b"k", "version": 0}])
+    assert (result.status, record_of(machine, b"k").version) == (Status.DONE, 1)
+    assert [change.key for change in machine.history.changes(0)].count(b"k") == 3
+
+
+def test_tick_deletes_a_bounded_number_of_keys():
+    machine = Workplace(9)
+    run(machine, *[ops.SetWithTtl(b"%d" % n, b"", 1) for n in range(KEYS_PER_TICK + 5)])
+    for time_ms, left in [(999, KEYS_PER_TICK + 5), (1000, 5), (1000, 0)]:
+        tick(machine, time_ms)
+        assert len(machine) == left
+    assert machine.state_bytes == 0
+
+
+def test_full_store_takes_a_write_once_a_key_is_overdue(machine):
+    machine.max_state_bytes = machine.state_bytes
+    assert run(machine, ops.SetWithTtl(b"x", b"", 5), ops.SetWithTtl(b"k", b"8", 50)) == [Result(Status.NO_SPACE), DONE]
+    machine.time_ms = 9000
+    assert run(machine, ops.SetWithTtl(b"x", b"", 5)) == [DONE]
+
+
+def test_upgrade_changes_neither_the_keys_nor_their_size():
+    machine = Workplace(8)
+    run(machine, ops.SetWithTtl(b"k", b"1", 1))
+    size, lease = machine.state_bytes, record_of(machine, b"k").lease
+    machine.enter(EntryKind.SETTINGS, encode_version(9))
+    tick(machine, 5000)
+    run(machine, ops.IncrementWithTtl(b"k", b"1", 1))
+    assert (machine.get(b"k"), machine.restored().state_bytes, machine.leases[lease].keys) == (b"2", size, {b"k"})
+
+
+def test_transaction_gives_deadlines_by_a_lease_that_ends_with_its_keys():
+    machine = Workplace(9)
+    machine.enter(EntryKind.RENEWALS, b"")
+    machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=5, TTL=2), ENDS_WITH_KEYS))
+    transact(machine, *[{"request_put": {"key": key, "lease": 5}} for key in (b"a", b"b")])
+    transact(machine, {"request_put": {"key": b"a", "ignore_lease": True}})
+    assert (len(machine), len(machine.leases)) == (2, 0)
+    tick(machine, 2000)
+    assert len(machine) == 0
+
+
+def test_deadline_becomes_a_lease_when_another_key_takes_it_over(machine):
+    id = record_of(machine, b"k").lease
+    transact(machine, {"request_delete_range": {"key": b"k"}}, {"request_put": {"key": b"new", "lease": id}})
+    assert (machine.leases[id].ttl, machine.leases[id].keys) == (10, {b"new"})
+
+
+@pytest.mark.parametrize(("time_ms", "value"), [(9_999, b"7"), (10_000, None)])
+def test_renewal_saves_a_key_only_before_its_deadline(machine, time_ms, value):
+    machine.enter(EntryKind.RENEWALS, encode_renewals([record_of(machine, b"k").lease]), time_ms)
+    tick(machine := machine.restored(), 15_000)
+    assert machine.get(b"k") == value
+
+
+def test_id_of_a_deadline_can_be_revoked_but_not_granted(machine):
+    id = record_of(machine, b"k").lease
+    grant = request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=id, TTL=5))
+    results = machine.run(grant) + run(machine, ops.Lock(b"lock", b"", id, ttl=5))
+    assert results == [Result(Status.FAILED, errors.LEASE_EXISTS.number)] * 2
+    machine.revoke(id)
+    assert (machine.get(b"k"), len(machine)) == (None, 9)
+
+
+def test_deadline_takes_no_more_memory_than_it_counts_even_on_a_long_key_that_exists():
+    def memory(ttl):
+        tracemalloc.start()
+        machine = Workplace(9, max_history_changes=1)
+        for write in (lambda key: ops.Set(key, b""), lambda key: ops.Expire(key, ttl)):
+            for first in range(0, 3000, 100):
+                run(machine, *[write(b"%0200d" % n) for n in range(first, first + 100)])
+        machine.history.clear(machine.revision)
+        size = tracemalloc.get_traced_memory()[0]
+        tracemalloc.stop()
+        return size / 3000
+
+    assert memory(60) - memory(0) <= 1.25 * DEADLINE_BYTES
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_batch_of_sets_has_the_outcome_of_their_effects(seed):
+    draw = random.Random(seed)
+    looped, single = Workplace(8, max_state_bytes=1000), Workplace(8, max_state_bytes=1000)
+    for step in range(100):
+        keys = draw.choices([b"a", b"b", b"c", b"x/tick", b"q/.jobs/a", b"q/.taken/a"], k=4)
+        sets = [draw.choice([ops.Set(key, b""), ops.SetWithTtl(key, b"value", draw.randrange(3))]) for key in keys]
+        assert run(looped, *sets) == run(single, *sets, ops.Delete(b"none"))[:-1]
+        for each in (looped, single):
+            each.enter(EntryKind.SETTINGS, encode_version(8 + (step > 3)))
+            tick(each, 300 * step)
+        assert digest_of(looped) == digest_of(single) == digest_of(looped.restored())
+        assert (looped.jobs.free(b"q"), looped.tickets.keys) == (single.jobs.free(b"q"), single.tickets.keys)
+
+
+def test_index_agrees_with_a_sorted_dict():
+    draw, index, model = random.Random(1), DeadlineIndex(), {}
+    for n in range(4000):
+        model[index.add_new(b"%d" % n, draw.randrange(50), n % 20, ())] = b"%d" % n
+    assert len(model) == 4000
+    for n, id in enumerate(sorted(model)[1000:3000] + draw.sample(sorted(model), 4000)):
+        if not n % 200:
+            assert index.between(id, index.last, 1500) == sorted(item for item in model.items() if item[0] > id)[:1500]
+        assert index.key_of(id) == index.remove(id) == model.pop(id, None)
+    assert (index.count, [*index]) == (0, [])
