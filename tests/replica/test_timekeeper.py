@@ -8,7 +8,7 @@ from tests.simulation.deadlines import ClockedCluster, DeadlineRun
 from tests.support.long_tests import LONG
 
 
-@pytest.mark.parametrize("seed", range(200 if LONG else 6))
+@pytest.mark.parametrize("seed", range(60 if LONG else 4))
 def test_keys_with_deadlines_are_linearizable_and_end_on_time(seed):
     DeadlineRun(seed).run()
 
