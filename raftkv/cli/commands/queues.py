@@ -8,7 +8,7 @@ from raftkv.cli.commands.keys import scan_keys
 from raftkv.cli.responses import QueueRow
 from raftkv.cli.words import UsageError, shown
 from raftkv.client.client import Client
-from raftkv.client.coordination.queues import QueueStats, together
+from raftkv.client.coordination.queues import QueueStats
 from raftkv.client.errors import Error, OutcomeUnknown
 from raftkv.client.keys.entries import Entry
 from raftkv.protocol.lock_keys import bounds
@@ -58,13 +58,21 @@ def failed(client: Client, name: bytes, limit: int = FAILED_SHOWN) -> list[Entry
 
 def retry(client: Client, name: bytes, *given: bytes, all: bool = False) -> int:
     """Returns how many jobs are back in the queue."""
+
+    async def outcome_of(id: Any) -> bool | Error:
+        """The id stays bytes, since it need not be UTF-8."""
+        try:
+            return await queue.retry(id)
+        except Error as error:
+            return error
+
     if all == bool(given):
         raise UsageError("expected RETRY name id ..., or RETRY name --all")
     queue = client.queue(name)._twin
     ids = _failed_ids(client, name) if all else [*given]
     count = 0
     for first in range(0, len(ids), _RETRIED_AT_ONCE):
-        outcomes = client._portal.call(together(client._store, queue.retry, ids[first : first + _RETRIED_AT_ONCE]))
+        outcomes = client._portal.call(client._store.gather(map(outcome_of, ids[first : first + _RETRIED_AT_ONCE])))
         count += outcomes.count(True)
         for error in outcomes:
             if isinstance(error, Error) and (count or any(isinstance(each, OutcomeUnknown) for each in outcomes)):

@@ -10,7 +10,7 @@ import itertools
 import logging
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from raftkv.client.arguments import Seconds, as_bytes, as_seconds, check_type, checked_ttl
 from raftkv.client.coordination.holding import AsyncHolding, Holding, closing
 from raftkv.client.coordination.leases import KeptLease, LeaseRenewer, OnLost
-from raftkv.client.coordination.tickets import POLL_S, Stop, Ticket, checked_stop
+from raftkv.client.coordination.tickets import Stop, Ticket, checked_stop
 from raftkv.client.errors import NOT_DONE, Error, OutcomeUnknown, WrongValue
 from raftkv.client.keys.codecs import Choice, Codec, Functions
 from raftkv.client.keys.entries import entry_of
@@ -37,8 +37,6 @@ from raftkv.client.keys.views import AsyncView, View
 from raftkv.client.pipeline.calls import CALL
 from raftkv.client.portal import Blocking
 from raftkv.client.search import Backoff
-from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import Signal
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import encode_arguments
@@ -105,27 +103,6 @@ def _checked_id(id: str | None) -> str:
         raise WrongValue(f"the id of a job must have 1 to {_MAX_ID_BYTES} bytes, not {len(data)}; {NOT_DONE}")
     _check_parts("an id", data, b".jobs", b".taken", b".failed")
     return id
-
-
-async def together(
-    store: RemoteStore, change: Callable[[Any], Awaitable[bool]], ids: list[bytes]
-) -> list[bool | Exception]:
-    """Change these jobs concurrently, so that the writes share requests. Returns the result or the error of each."""
-
-    async def run(id: bytes, outcome: Signal) -> None:
-        try:
-            outcome.set(await change(id))
-        except Exception as error:
-            outcome.set(error)
-
-    outcomes = [Signal() for _ in ids]
-    for id, outcome in zip(ids, outcomes, strict=True):
-        store.spawn(run(id, outcome))
-    for outcome in outcomes:
-        while not await outcome.wait(POLL_S):
-            if store.cluster.worker.refusal():
-                raise OutcomeUnknown("the client is closed; some jobs may have been changed", "CANCELLED")
-    return [outcome.value for outcome in outcomes]
 
 
 class Jobs(Generic[V]):
@@ -458,15 +435,12 @@ class AsyncQueue(Generic[V]):
         """Cancel all jobs that wait or are delayed, and return their number. This is not atomic."""
         return await self._remove_all(JOBS, self.cancel)
 
-    async def _remove_all(self, part: bytes, remove: Callable[[Any], Awaitable[bool]]) -> int:
+    async def _remove_all(self, part: bytes, remove: Callable[[Any], Coroutine[Any, Any, bool]]) -> int:
         """Call `remove` with each id under JOBS or FAILED, and count its successes."""
         start, end = bounds(self._jobs.name + part[:-1])
         request, count = rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_CLEARED_AT_ONCE), 0
         while jobs := (await self._store.range(request)).kvs:
-            for outcome in await together(self._store, remove, [job.key[len(start) :] for job in jobs]):
-                if isinstance(outcome, Exception):
-                    raise outcome
-                count += outcome
+            count += sum(await self._store.gather([remove(job.key[len(start) :]) for job in jobs]))
             request.key = jobs[-1].key + b"\0"
         return count
 

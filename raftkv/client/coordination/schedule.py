@@ -23,7 +23,7 @@ from raftkv.client.coordination.locks import AsyncLock
 from raftkv.client.coordination.tickets import POLL_S, Stop, checked_stop
 from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.search import Backoff
-from raftkv.client.tasks import Signal, sleep
+from raftkv.client.tasks import Signal, Task, sleep
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.lock_keys import TICK
 from raftkv.rpc.sockets.portable import has_green_threads
@@ -129,33 +129,28 @@ class Schedule:
         return self._stop is not None and self._stop.is_set()
 
     async def _await_tick(self) -> bool:
-        backoff = Backoff()
         while not self._is_stopped():
             if not self._lock.is_held():
                 self._is_successor = True
                 await self._lock.take(self, True, -1, stop=self._stop)
             elif self._is_successor:
-                self._store.spawn(self._await_predecessor(change := Signal(), outcome := Signal()))
+                task = self._store.spawn(self._store.outage.outlast(self._await_predecessor), Task(is_awaited=True))
                 try:
-                    while not await outcome.wait(POLL_S) and self._lock.is_held() and not self._is_stopped():
+                    while self._lock.is_held() and not (self._is_stopped() or await task.ended.wait(POLL_S)):
                         pass
+                    self._is_successor = not (task.ended.is_set() and await task.result())
                 finally:
-                    change.set()
-                if isinstance(outcome.value, Error):
-                    await self._store.outage.pause(outcome.value, backoff)
-                self._is_successor = outcome.value is not True
+                    task.cancel()
             elif now() < self._due:
                 await sleep(min(self._due - now(), POLL_S))
             else:
                 return True
         return False
 
-    async def _await_predecessor(self, change: Signal, outcome: Signal) -> None:
-        """The outcome is True if the interval of the last run is over. Otherwise wait until it may be."""
-        try:
-            found = await self._store.range(RangeRequest(key=self._key))
-            if not (is_over := not found.kvs or found.kvs[0].value == self._claim_id):
-                await next_change(self._store, self._key, found.header.revision, only_deletions=True, signal=change)
-            outcome.set(is_over)
-        except Error as error:
-            outcome.set(error)
+    async def _await_predecessor(self) -> bool:
+        """Return True if the interval of the last run is over. Otherwise wait until it may be."""
+        found = await self._store.range(RangeRequest(key=self._key))
+        if not found.kvs or found.kvs[0].value == self._claim_id:
+            return True
+        await next_change(self._store, self._key, found.header.revision, only_deletions=True)
+        return False

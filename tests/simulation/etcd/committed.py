@@ -65,13 +65,13 @@ class CommittedChanges(StateMachine):
                 self.revisions_of.setdefault(operation[2], []).append(self.revision)
         return results
 
-    def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1) -> None:
+    def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1, ttl: int = 0) -> None:
         if HOLDERS in key and revision == self.revision == len(self.states) + 1:
             # An operation that admits several holders gives each a revision of its own.
             self.revision -= 1
             self._compare()
             self.revision += 1
-        super().put(key, value, lease, revision, step)
+        super().put(key, value, lease, revision, step, ttl)
 
     def _compare(self) -> None:
         """Note what the last operation has changed."""
