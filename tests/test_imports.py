@@ -29,7 +29,7 @@ LAYERS = {
     "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),
     "server": ("watches", "leases", "access"),
-    "state": ("coordination", "etcd", "auth"),
+    "state": ("quotas", "coordination", "etcd", "deadlines", "auth"),
 }
 """Folder -> the folders in it, from the top down."""
 SELF_CONTAINED = {"raft", "rpc"}

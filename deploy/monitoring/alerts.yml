@@ -117,7 +117,40 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: keys and values take {{ $value | humanize1024 }}B, over 80% of the limit"
           description: >-
-            Delete keys, or raise MAX_STATE_BYTES on all members if they have the memory.
+            Find what takes the space with `raftkv USAGE`. Delete keys, give a prefix a quota, or raise
+            MAX_STATE_BYTES on all members if they have the memory.
+
+      # An evicting prefix is meant to be full, so only the keys that it can't evict count.
+      - alert: RaftkvQuotaNearlyFull
+        expr: >-
+          max by (job, prefix)
+          (raftkv_quota_kept_bytes{job=~"raftkv.*"} / raftkv_quota_limit_bytes{job=~"raftkv.*"}) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.prefix }} takes {{ $value | humanizePercentage }} of its quota"
+          description: >-
+            At the quota, writes to this prefix are refused. Delete keys, or raise the limit with `raftkv QUOTA`.
+
+      # The minimum, since a member that replays its log counts old refusals again.
+      - alert: RaftkvQuotaRefusesWrites
+        expr: min by (job, prefix) (increase(raftkv_quota_refused_writes_total{job=~"raftkv.*"}[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the quota of {{ $labels.prefix }} refuses writes"
+          description: >-
+            Find what takes the space with `raftkv USAGE`. Delete keys, or raise the limit with `raftkv QUOTA`.
+
+      - alert: RaftkvEvictsTooSoon
+        expr: >-
+          min by (job, prefix) (60 * rate(raftkv_quota_evicted_keys_total{job=~"raftkv.*"}[5m])
+          / raftkv_quota_keys{job=~"raftkv.*"}) > 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the keys of {{ $labels.prefix }} are evicted within a minute"
+          description: >-
+            The cache is too small to be of much use. Raise its quota, or cache less.
 
       # NOSPACE and CORRUPT stop the writes of etcd's clients until an operator ends the alarm.
       - alert: RaftkvAlarm

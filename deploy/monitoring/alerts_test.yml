@@ -392,6 +392,34 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvFewDescriptorsLeft"}', value: 1 }
 
+  # One quota fills up and refuses writes. Two caches evict, one of them too fast.
+  - interval: 1m
+    input_series:
+      - series: 'raftkv_quota_kept_bytes{job="raftkv",instance="1",prefix="results/"}'
+        values: '80x9 100x20'
+      - series: 'raftkv_quota_limit_bytes{job="raftkv",instance="1",prefix="results/"}'
+        values: '100x30'
+      - series: 'raftkv_quota_refused_writes_total{job="raftkv",instance="1",prefix="results/"}'
+        values: '0x9 1+1x20'
+      - series: 'raftkv_quota_keys{job="raftkv",instance="1",prefix="small/"}'
+        values: '100x30'
+      - series: 'raftkv_quota_evicted_keys_total{job="raftkv",instance="1",prefix="small/"}'
+        values: '0+200x30'
+      - series: 'raftkv_quota_keys{job="raftkv",instance="1",prefix="large/"}'
+        values: '1000x30'
+      - series: 'raftkv_quota_evicted_keys_total{job="raftkv",instance="1",prefix="large/"}'
+        values: '0+200x30'
+    promql_expr_test:
+      - expr: count by (alertname, prefix) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, prefix) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="RaftkvQuotaNearlyFull",prefix="results/"}', value: 1 }
+          - { labels: '{alertname="RaftkvQuotaRefusesWrites",prefix="results/"}', value: 1 }
+          - { labels: '{alertname="RaftkvEvictsTooSoon",prefix="small/"}', value: 1 }
+
   # An upgrade was not finished.
   - interval: 1m
     input_series:

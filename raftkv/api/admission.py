@@ -66,7 +66,7 @@ _CALLS: Final[Mapping[str, Mapping[Kind, str]]] = {
     "/debug/": {Kind.PROBE: "vars"},
     "": {
         Kind.PROBE: "/ /version /metrics /health /livez /readyz",
-        Kind.LOCAL_READ: "/raft.json /doctor.json /queues.json",
+        Kind.LOCAL_READ: "/raft.json /doctor.json /queues.json /usage.json",
     },
 }
 KINDS: Final[Mapping[str, Kind]] = {

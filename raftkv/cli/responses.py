@@ -18,8 +18,10 @@ from raftkv.cli.top.live import text_of
 from raftkv.cli.words import QUOTES, needs_quotes, printable, quoted, to_bytes, to_text
 from raftkv.client.client import ClusterMember, Error, NodeStatus, OutcomeUnknown
 from raftkv.client.keys.entries import Entry
+from raftkv.client.keys.space import Quota, Usage, UsagePart
 from raftkv.client.watches.feed import Event
 from raftkv.doctor.report import Report, lease_wait_text
+from raftkv.protocol.units import show_bytes
 from raftkv.view.moment import Moment
 
 
@@ -68,8 +70,8 @@ class Results(NamedTuple):
     revision: int
 
 
-Row = bytes | None | Entry | HeldLock | QueueRow | NodeStatus | ClusterMember
-Value = str | bytes | None | int | Event | LockHolder | Results | Report | Moment | Sequence[Row]
+Row = bytes | None | Entry | HeldLock | QueueRow | Quota | NodeStatus | ClusterMember
+Value = str | bytes | None | int | Event | LockHolder | Results | Report | Usage | Moment | Sequence[Row]
 """The result of a command. "OK" and the help text are str; keys and values are bytes."""
 
 
@@ -85,7 +87,7 @@ class TextPrinter:
                 lines = (b"(nil)" if row is None else row for row in value)
                 self._write(b"".join(line + b"\n" for line in lines if isinstance(line, bytes)))
                 self._write(b"".join(_words(row.key, row.value) for row in value if isinstance(row, Entry)))
-                self._write(b"".join(_named(row) for row in value if isinstance(row, HeldLock | QueueRow)))
+                self._write(b"".join(_named(row) for row in value if isinstance(row, HeldLock | QueueRow | Quota)))
                 self._status([row for row in value if isinstance(row, NodeStatus)])
                 self._members([row for row in value if isinstance(row, ClusterMember)])
             case Event(key=key, value=None):
@@ -94,6 +96,8 @@ class TextPrinter:
                 self._write(b"SET " + _words(key, new))
             case LockHolder():
                 self._write(value.key + b"\n")
+            case Usage():
+                self._write(_usage_lines(value))
             case Results():
                 for each in (value.succeeded, *value.values):
                     self.value(each)
@@ -208,18 +212,33 @@ def _words(*given: bytes) -> bytes:
     return to_bytes(" ".join([*words, "(escaped)"] if is_escaped else words) + "\n")
 
 
-def _named(row: HeldLock | QueueRow) -> bytes:
+def _usage_lines(usage: Usage) -> bytes:
+    rows = [(part.size, part.keys, _words(part.name)) for part in usage.parts]
+    if others := usage.keys - sum(part.keys for part in usage.parts):
+        rows.append((usage.size - sum(part.size for part in usage.parts), others, b"(all others)\n"))
+    rows.append((usage.size, usage.keys, b"(in all)\n"))
+    width = len(str(usage.keys))
+    lines = [
+        f"{show_bytes(size):>10}  {keys:{width}} {'key ' if keys == 1 else 'keys'}  ".encode() + name
+        for size, keys, name in rows
+    ]
+    return b"".join([*lines, *map(_named, usage.quotas)])
+
+
+def _named(row: HeldLock | QueueRow | Quota) -> bytes:
     if isinstance(row, HeldLock):
         text = f" lease {row.lease} token {row.token} waiting {row.waiting}"
+    elif isinstance(row, Quota):
+        text = f" uses {show_bytes(row.size)} of its quota of {show_bytes(row.max_bytes)}{', and evicts' * row.evict}"
     else:
         text = f" waiting {row.waiting} running {row.running} delayed {row.delayed} failed {row.failed}"
         text += f" oldest {int(row.oldest_age)} s" if row.oldest_age else ""  # nodes of 1.0.0 know no age
-    return _words(row.name).removesuffix(b"\n") + text.encode() + b"\n"
+    return _words(row[0]).removesuffix(b"\n") + text.encode() + b"\n"
 
 
 def _as_json(value: Value | Row) -> Any:
     match value:
-        case Entry() | Event() | HeldLock() | QueueRow() | LockHolder() | Results():
+        case Entry() | Event() | HeldLock() | QueueRow() | LockHolder() | Results() | Usage() | UsagePart() | Quota():
             return {name: _as_json(item) for name, item in value._asdict().items()}
         case list():
             return [_as_json(item) for item in value]

@@ -48,7 +48,7 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, W
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import read_at_one_revision
-from raftkv.client.keys.space import Quota, Usage, delete_in_steps, read_usage
+from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
     HasId,
@@ -488,6 +488,16 @@ class AsyncClient(BaseClient):
         """Count the keys with this prefix and their bytes, in all and for each next part of the name, like `du`. Only
         keys that the user may read count. The leader reads all keys for this, so the time grows with the store."""
         return await self._run(read_usage(self._store, as_bytes("prefix", prefix)))
+
+    async def set_quota(self, prefix: str | bytes, max_bytes: int | str | None, evict: bool = False) -> None:
+        """Limit the size of the keys with this prefix. `max_bytes` may have a unit; None removes the quota.
+
+            client.set_quota("pages/", "256 MiB", evict=True)
+
+        At its quota, the prefix refuses writes that need more space (RESOURCE_EXHAUSTED). With `evict`, the keys that
+        were written longest ago are deleted instead, but never a lock, a job, a key with a `lease`, or the record of
+        `run_once` or `every`. The prefixes of two quotas must not overlap."""
+        await self._run(change_quota(self._store, prefix, max_bytes, evict))
 
     async def quotas(self) -> list[Quota]:
         """The quotas of all prefixes that the user may read, sorted."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from raftkv.doctor import cluster_checks, member_checks, speed_checks
+from raftkv.doctor import cluster_checks, member_checks, space_checks, speed_checks
 from raftkv.doctor.report import LEVELS, Finding, Report
 from raftkv.doctor.view import ExaminedCluster, look
 
@@ -23,7 +23,8 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     cluster_checks.check_disks,
     cluster_checks.check_connections,
     member_checks.check_files,
-    member_checks.check_state_size,
+    space_checks.check_state_size,
+    space_checks.check_quotas,
     member_checks.check_disk_space,
     member_checks.check_certificates,
     cluster_checks.check_progress,

@@ -1,4 +1,4 @@
-"""Checks what the members report: alarms, certificates, sizes, leader changes, bugs, and who can reach them."""
+"""Checks what the members report: alarms, certificates, disks, leader changes, bugs, and who can reach them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
 _LEADER_CHANGES: Final = 5
 """Fewer leader changes per hour, on average, are not reported: a rolling restart may cause them."""
 _CERTIFICATE_DAYS: Final = 14
-_FULL: Final = 0.8
 _DAY_S: Final = 86400
 _GIB: Final = 1 << 30
 
@@ -107,18 +106,6 @@ def check_certificates(view: ExaminedCluster) -> Iterator[Finding]:
             level = CRITICAL if near[0][0] < 1 else WARNING
             advice = "Replace the files; the node reads them again by itself."
             yield Finding(level, "certificate", f"{member.name}: {listed}", advice, [member.id])
-
-
-def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
-    newest = view.newest.reply
-    if newest.quota_bytes and newest.state_bytes > _FULL * newest.quota_bytes:
-        part = newest.state_bytes / newest.quota_bytes
-        yield Finding(
-            WARNING if round(part, 2) < 1 else CRITICAL,
-            "state_full",
-            f"keys and values take {100 * part:.0f}% of their limit, and at 100% writes are refused",
-            "Delete keys, or raise MAX_STATE_BYTES on all members if they have the memory.",
-        )
 
 
 def check_history(view: ExaminedCluster) -> Iterator[Finding]:

@@ -77,6 +77,8 @@ class ExaminedMember:
 @dataclass(frozen=True, slots=True)
 class ExaminedCluster:
     members: Sequence[ExaminedMember]
+    client: Client | None = None
+    """Reads the names of prefixes. The page of a node has none, since users with different rights share its report."""
 
     @property
     def responding(self) -> list[ExaminedMember]:
@@ -129,7 +131,7 @@ def look(client: Client) -> ExaminedCluster:
             return ExaminedMember(row.id, row.address, error=reason, advice=advice)
         return examine(row.id, row.address, call)
 
-    return ExaminedCluster([each.result() for each in [start(look_at, row) for row in rows]])
+    return ExaminedCluster([each.result() for each in [start(look_at, row) for row in rows]], client)
 
 
 def examine(id: int, address: str, call: Callable[[int, StatusRequest], bytes]) -> ExaminedMember:

@@ -1,5 +1,5 @@
 """The errors of requests in etcd's API. Status and text are the same as etcd's, since clients check both. Only
-MALFORMED and the errors of an INCREMENT do not exist in etcd."""
+MALFORMED and the errors of increments and quotas do not exist in etcd."""
 
 from __future__ import annotations
 
@@ -54,3 +54,12 @@ OLD_AUTH_REVISION: Final = _stored(28, StatusCode.INVALID_ARGUMENT, "etcdserver:
 lost a right, or the lease that the write revokes has other keys now."""
 NOT_A_NUMBER: Final = _stored(29, StatusCode.FAILED_PRECONDITION, "the key's value is not a whole number")
 OVERFLOW: Final = _stored(30, StatusCode.OUT_OF_RANGE, "the result would not fit into 64 bits")
+QUOTA_EXCEEDED: Final = _stored(31, StatusCode.RESOURCE_EXHAUSTED, "a prefix would exceed its quota: QUOTA lists them")
+QUOTA_OVERLAPS: Final = _stored(32, StatusCode.FAILED_PRECONDITION, "the prefix overlaps another one that has a quota")
+QUOTA_OF_ROOT: Final = _stored(33, StatusCode.PERMISSION_DENIED, "only root may change a quota that root has set")
+TOO_MANY_QUOTAS: Final = _stored(34, StatusCode.FAILED_PRECONDITION, "the cluster has too many quotas: remove one")
+
+
+def error_of(number: int, details: bytes | None) -> RpcError:
+    """The error of a failed operation. Its result has `details` if they say more than those of the constant."""
+    return ERRORS[number].new(details=details.decode(errors="replace")) if details else ERRORS[number]

@@ -61,6 +61,7 @@ class Code(IntEnum):
     RETURN_JOB = 23
     INCREMENT_EXISTING = 24
     COUNT_IN_WINDOW = 25
+    SET_QUOTA = 30
     PUT_JOB_WITH_OPTIONS = 40
     TAKE_ANY_JOB = 41
 
@@ -147,6 +148,7 @@ OPERATIONS: Final[dict[int, Row]] = {
         "INCR", ops.IncrementWithTtl, Returns.NUMBER, Needs.READ_WRITE, version=8, limits_key=False
     ),
     Code.EXPIRE: Row("EXPIRE", ops.Expire, Returns.CONDITION, Needs.READ_WRITE, version=8, limits_key=False),
+    Code.SET_QUOTA: Row("QUOTA", ops.SetQuota, Returns.CONDITION, Needs.READ_WRITE, version=9, has_reserve=True),
     Code.LOCK: _of_worker("LOCK", ops.Lock, Returns.REVISION, version=8),
     Code.UNLOCK: _of_worker("UNLOCK", ops.Unlock, Returns.CONDITION, version=8),
     Code.LOCK_SHARED: _of_worker("LOCK-SHARED", ops.LockShared, Returns.REVISION, version=8),
@@ -215,7 +217,8 @@ class Status(IntEnum):
     TOO_MANY_UNANSWERED = 5
     """The sequence number is too far above the lowest pending one: the session would keep too many results."""
     NO_SPACE = 6
-    """The state would exceed its limit, TermSettings.max_state_bytes."""
+    """The state would exceed its limit, TermSettings.max_state_bytes. Or a prefix would exceed its quota: then
+    `Result.value` is as for FAILED."""
     FAILED = 7
     """The operation has failed. Or it was refused, because authentication was enabled, or a user lost a right, just
     before it was applied. `Result.value` is the number of the error (errors.py)."""
@@ -230,6 +233,10 @@ previous revision."""
 MAX_TTL_S: Final = 9_000_000_000
 MAX_PROCESS_BYTES: Final = 100
 """So much is kept of the name of the process that asks for a lease."""
+
+FOR_PINGS: Final = 2
+FOR_LOCKS: Final = 3
+"""Levels of the reserve above a full store or quota. A transaction may ask for those up to FOR_PINGS."""
 
 NO_SPACE_TEXT: Final = "the state is as large as it may be (MAX_STATE_BYTES): delete something, or raise the limit"
 """The error message for NO_SPACE."""
@@ -284,7 +291,8 @@ class Result:
     """After a PUT or REQUEST that is DONE or NOT_DONE, the store's revision, plus CHANGED if a transaction has changed
     a key. Otherwise see `Status`."""
     response: Any = field(default=None, compare=False)
-    """The response to a REQUEST, without the header, or the bytes of `Returns.VALUE`. Sessions do not store it."""
+    """The response to a REQUEST, without the header, the bytes of `Returns.VALUE`, or the details of an error.
+    Sessions do not store it."""
 
     @property
     def revision(self) -> int:

@@ -6,6 +6,7 @@ A `revision` is counted as etcd counts it. A `ttl` beside a `lease` grants that 
 
 from typing import NamedTuple
 
+from raftkv.protocol.key_ranges import prefix_range
 from raftkv.protocol.layout import Expected, Key, LeaseId, Number, Seconds, Tail, Value
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, bounds
 from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN, split_names
@@ -95,6 +96,18 @@ class IncrementWithTtl(NamedTuple):
 class Expire(NamedTuple):
     key: Key
     ttl: Seconds
+
+
+class SetQuota(NamedTuple):
+    prefix: Key
+    max_bytes: Number
+    """0 removes the quota."""
+    evicts: Number = 0
+    by_user: Number = 0
+    """The leader sets this for a caller without the role root."""
+
+    def ranges(self) -> Ranges:
+        return [prefix_range(self.prefix)]
 
 
 class Lock(NamedTuple):

@@ -66,3 +66,11 @@ def show_seconds(seconds: float) -> str:
         if seconds >= 2 * length:
             return f"{seconds:g} s (about {seconds / length:.0f} {unit})"
     return f"{seconds:g} s"
+
+
+def show_bytes(size: float) -> str:
+    """Format a size for a message, with one decimal at most."""
+    for unit in "TiB", "GiB", "MiB", "KiB":
+        if size >= (length := _BYTES[unit.lower()]):
+            return f"{round(size / length, 1):g} {unit}"
+    return f"{size:g} B"

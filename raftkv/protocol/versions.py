@@ -26,6 +26,7 @@ LEARNERS_VERSION: Final = 7
 QUEUES_VERSION: Final = 8
 DEADLINES_VERSION: Final = 9
 GROUPS_VERSION: Final = 9
+QUOTAS_VERSION: Final = 9
 STATE_VERSION: Final = max(LEARNERS_VERSION, *(row.version for row in OPERATIONS.values()))
 """The latest version that this program can apply."""
 

@@ -225,7 +225,7 @@ class Replica:
         if ready is not None:
             self._carry_out(ready)
             self._snapshots.after_round(ready.committed, now)
-            if ready.committed and self.machine.leases.deadlines.count:
+            if ready.committed and (self.machine.leases.deadlines.count or self.machine.quotas.has_work):
                 self._timekeeper.keep_time(self.raft.now)
             is_more = self.raft.has_ready()
         if self._damage.is_pending:

@@ -45,19 +45,19 @@ class Timekeeper:
         """Propose a tick if one is due. Call this in each round, and before each write: the first tick of a term has to
         precede it, so that the write finds no key that has ended in the gap."""
         machine, leader = self._machine, self._raft.role
-        has_deadlines = machine.leases.deadlines.count > 0 or machine.expects_deadline
-        if not has_deadlines and machine.clock.origin_ms is None:
+        needs_ticks = machine.leases.deadlines.count > 0 or machine.expects_deadline or machine.quotas.has_work
+        if not needs_ticks and machine.clock.origin_ms is None:
             return
         if not isinstance(leader, Leader) or leader.transfer is not None or machine.cluster_version < DEADLINES_VERSION:
             return
-        if self._last.term != self._raft.current_term or (has_deadlines and self._is_due(leader, now)):
+        if self._last.term != self._raft.current_term or (needs_ticks and self._is_due(leader, now)):
             machine.expects_deadline, self._term_before = False, self._last.term
             self._last, self._last_at = self._propose((), now), now
 
     def _is_due(self, leader: Leader, now: float) -> bool:
         if self._machine.applied_index < self._last.index:
             return False
-        if self._last.term != self._term_before:
+        if self._last.term != self._term_before or self._machine.quotas.has_work:  # each entry does a step of that
             return True
         waited = now - self._last_at
         # During the pause, only the keys count that the last tick has left.

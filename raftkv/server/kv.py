@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftkv.protocol import checks
-from raftkv.protocol.errors import ERRORS, NO_SPACE
+from raftkv.protocol.errors import ERRORS, NO_SPACE, error_of
 from raftkv.protocol.operations import Operation, Result, Status
 from raftkv.protocol.protobuf import only_header
 from raftkv.protocol.requests import RequestKind, put_operation, request_operation
@@ -134,6 +134,8 @@ class KV:
                     raise_nospace(lambda _: respond(NO_SPACE))
                 else:
                     respond(ERRORS[outcome.value])
+            elif outcome.status is Status.NO_SPACE:  # at a quota, which must not raise the alarm for all keys
+                respond(error_of(outcome.value, outcome.response))
             elif outcome.response is None:  # `Code.PUT`
                 respond(only_header(self._backend.encoded_header(outcome.revision)))
             elif isinstance(outcome.response, LargeResponse) and outcome.response.has_copies:

@@ -297,4 +297,5 @@ class LeaderLink:
 def _is_known(operation: Operation, result: Result) -> bool:
     """Sessions store no responses. So one is lost if this member has received the first attempt in a snapshot."""
     has_response = operation.code is not Code.REQUEST or result.response is not None
-    return result.status is Status.FAILED or (has_response and result.status in (Status.DONE, Status.NOT_DONE))
+    has_failed = result.status in (Status.FAILED, Status.NO_SPACE)
+    return has_failed or (has_response and result.status in (Status.DONE, Status.NOT_DONE))

@@ -34,6 +34,7 @@ from raftkv.server.member_calls import member_streams
 from raftkv.server.member_changes import MemberChanges
 from raftkv.server.queues import Queues
 from raftkv.server.retention import Retention
+from raftkv.server.space import Space
 from raftkv.server.states import Admission, State
 from raftkv.server.users import UserService
 from raftkv.server.waits import Waits
@@ -93,6 +94,7 @@ class Server:
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
         self.waits = Waits(self.backend)
         self.queues = Queues(self.backend)
+        self.space = Space(self.backend)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
         self.users = UserService(self.kv, self.backend, self.tokens, self._passwords)
@@ -123,6 +125,7 @@ class Server:
         self.watches.stop()
         self.link.close()
         self._passwords.stop()
+        self.space.stop()
         self._token_exchange.cancel()
         self.directory.cancel()
 
@@ -173,6 +176,7 @@ class Server:
         self.kv.ranges.tick()
         self.locks.tick()
         self.waits.tick()
+        self.space.tick()
         self.link.tick()
         self._token_exchange.tick()
         self.directory.tick()

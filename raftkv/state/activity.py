@@ -21,3 +21,5 @@ class Activity:
         """Those with a write in either branch."""
         self.granted_ttls = Durations(_TTL_LIMITS_S)
         self.revoked_leases = 0
+        self.refused_for_space = 0
+        """Writes that did not fit into MAX_STATE_BYTES."""

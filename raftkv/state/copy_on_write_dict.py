@@ -23,7 +23,8 @@ from typing import Final
 from raftkv.state.stored_key import stored_key
 
 PARTS: Final = 256
-"""Twice as many or more would make each write 3% to 5% slower."""
+"""Twice as many or more would make each write 3% to 5% slower. A new quota counts its keys part by part, so all
+members must use the same number."""
 _SLOT_BITS: Final = 12
 SLOT_SHIFT: Final = sys.hash_info.width - _SLOT_BITS
 """`hash(key) >> SLOT_SHIFT` is the key's slot, from -2048 to 2047, since hashes are signed. A negative slot is a valid

@@ -9,8 +9,8 @@ from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE, Malformed, Result, Status
 from raftkv.protocol.revisions import to_etcd
-from raftkv.state.record import lease_of, value_of, value_size_of
-from raftkv.state.store import LEASE_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
+from raftkv.state.record import LEASE_BYTES, lease_of, value_of, value_size_of
+from raftkv.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
 _NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 """Stricter than `int`, whose rules depend on Python's version."""
@@ -61,6 +61,13 @@ def delete(store: Store, op: ops.Delete) -> Result:
 def misplaced(store: Store, op: ops.OpenSession | ops.CloseSession) -> Result:
     """The state machine opens and closes sessions itself, where these operations are allowed."""
     return MALFORMED
+
+
+def set_quota(store: Store, op: ops.SetQuota) -> Result:
+    """Returns NOT_DONE if the quota is set, but later entries have yet to count its keys."""
+    if op.max_bytes < 0:
+        return MALFORMED
+    return DONE if store.quotas.change(store, op.prefix, op.max_bytes, bool(op.evicts), bool(op.by_user)) else NOT_DONE
 
 
 def _write(store: Store, key: bytes, value: bytes, ttl: int = 0) -> Result:

@@ -44,6 +44,7 @@ from raftkv.state.hooks import NO_HOOKS, Hooks
 from raftkv.state.operations import execute_batch, recall
 from raftkv.state.pauses import in_pieces
 from raftkv.state.profiles import Profiles, Schemes, with_announced, without_removed
+from raftkv.state.quotas.quota import QuotaRecord
 from raftkv.state.revision_times import RevisionTimes, with_time
 from raftkv.state.sessions import SessionRecord, consecutive_numbers
 from raftkv.state.store import MALFORMED, Alarm, Store
@@ -98,6 +99,7 @@ class FrozenState:
     schemes: Schemes = field(default_factory=dict)
     revision_times: RevisionTimes = ()
     clock: Clock = NEW_CLOCK
+    quotas: tuple[QuotaRecord, ...] = ()
 
 
 def require_known_version(version: int, where: str) -> None:
@@ -143,6 +145,8 @@ class StateMachine(Store):
         self.jobs.handed_out = 0
         before = self.revision
         results = self._apply_operations(entry)
+        if self.quotas.all:
+            self.quotas.finish_entry(self)
         if self.revision != before and self.cluster_version >= QUEUES_VERSION:
             self.revision_times = with_time(self.revision_times, before + 1, self.time_ms) if self.jobs.queues else ()
         if self.leases.emptied or self.leases.replaced:
@@ -188,6 +192,7 @@ class StateMachine(Store):
             self.schemes,
             self.revision_times,
             self.clock,
+            self.quotas.records(),
         )
 
     def thaw(self) -> None:
@@ -202,6 +207,7 @@ class StateMachine(Store):
     def restore(self, state: FrozenState) -> None:
         """Replace the whole state by one from a snapshot. The caller must not use `state` afterwards."""
         self.restore_keys(state.records, state.revision, state.state_bytes, state.history, Leases(state.leases))
+        self.quotas.restore(self, state.quotas)
         self.alarms, self.auth = set(state.alarms), state.auth
         self.cluster_version, self.has_renewals = state.cluster_version, state.has_renewals
         self.profiles, self.schemes, self.revision_times = state.profiles, state.schemes, state.revision_times

@@ -23,6 +23,7 @@ from raftkv.state import effects
 from raftkv.state.coordination import locks, queues
 from raftkv.state.deadlines.expiry import sweep
 from raftkv.state.etcd import requests
+from raftkv.state.quotas.admission import surely_fit
 from raftkv.state.store import MALFORMED, Store
 
 _NOSPACE, _CORRUPT = 1, 2
@@ -43,6 +44,7 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.SET_IF_ABSENT_WITH_TTL: effects.set_if_absent_with_ttl,
     Code.INCREMENT_WITH_TTL: effects.increment_with_ttl,
     Code.EXPIRE: effects.expire,
+    Code.SET_QUOTA: effects.set_quota,
     Code.LOCK: locks.lock,
     Code.UNLOCK: locks.unlock,
     Code.LOCK_SHARED: locks.lock_shared,
@@ -76,6 +78,8 @@ def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[
         for operation in operations if store.may_have_overdue else ():
             store.reap(operation[1])
     ttls = None if codes.strip(_SETS) else _ttls_of_sets(store, codes, operations)
+    if ttls is not None and store.quotas.all and not surely_fit(store, operations):
+        ttls = None
     return execute_operations(store, operations) if ttls is None else store.set_all(operations, ttls)
 
 
@@ -106,8 +110,14 @@ def execute_operations(store: Store, operations: list[Fields]) -> list[Result]:
         except Malformed:
             results.append(MALFORMED)
         except RpcError as failed:
-            results.append(Result(Status.FAILED, failed.number))
+            results.append(_failure(failed))
     return results
+
+
+def _failure(error: RpcError) -> Result:
+    """At a quota the status is NO_SPACE, since clients of earlier releases know that, but not the error."""
+    status = Status.NO_SPACE if error.kind is errors.QUOTA_EXCEEDED else Status.FAILED
+    return Result(status, error.number, None if error.details == error.kind.details else error.details.encode())
 
 
 def _guard(store: Store, code: int, key: bytes, arguments: Any) -> None:

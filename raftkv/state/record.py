@@ -16,6 +16,7 @@ Snapshots contain the records in this encoding.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import Final
 
 _HEAD: Final = struct.Struct("<QQQ")
@@ -32,6 +33,17 @@ FLAGS_AT: Final = VALUE_AT - 1
 """The position of the byte with these bits."""
 LEASE_AT: Final = -_LEASE.size
 TTL_AT: Final = 2 * LEASE_AT
+
+KEY_OVERHEAD_BYTES: Final = 160
+"""Added to `Store.state_bytes` for each key. It is about the memory that a node needs for a key, besides the key and
+the value themselves. All members must use the same number, so it can never change."""
+
+LEASE_BYTES: Final = -LEASE_AT
+"""A key with a lease counts so much more."""
+
+INDEX_BYTES: Final = 24
+DEADLINE_BYTES: Final = INDEX_BYTES - TTL_AT
+"""A key with a deadline counts so much more: for the end of its record, and for its place in the index."""
 
 pack_deadline: Final = struct.Struct("<qq").pack
 pack_head: Final = _HEAD.pack
@@ -93,3 +105,19 @@ def mod_revision_of(record: bytes) -> int:
 
 def deletion_at(revision: int) -> bytes:
     return pack_head(0, revision, 0)
+
+
+def size_of(key: bytes, record: bytes) -> int:
+    """The share of a key in `Store.state_bytes`."""
+    size = len(key) + len(record) + KEY_OVERHEAD_BYTES - VALUE_AT
+    return size + INDEX_BYTES if record[FLAGS_AT] >= TIMED_FLAGS else size
+
+
+def count_state_bytes(count: int, size: int) -> int:
+    """How much `count` records add to `Store.state_bytes`. `size`: the bytes of these records and their keys."""
+    return size + count * (KEY_OVERHEAD_BYTES - VALUE_AT)
+
+
+def count_index_bytes(records: Iterable[bytes]) -> int:
+    """What the deadlines of these records add to `count_state_bytes`."""
+    return INDEX_BYTES * len([record for record in records if record[FLAGS_AT] >= TIMED_FLAGS])

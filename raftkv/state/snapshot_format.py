@@ -1,7 +1,8 @@
 """Encodes and decodes snapshots, the whole state of the state machine. docs/maintaining/formats.md has the format.
 
 A member writes the lowest format that can hold the state, so that its format does not change without need. Format 1 has
-no HISTORY and LEASES frames, format 2 no AUTH frame, format 3 no times of leases, and format 4 no deadlines.
+no HISTORY and LEASES frames, format 2 no AUTH frame, format 3 no times of leases, and format 4 no deadlines and
+quotas.
 
 `encode` yields the file in pieces of up to about 128 KiB. Encoding one takes about a millisecond, and the thread that
 saves a snapshot sleeps after each, so that other threads can run. A larger record is still one piece, and so is the
@@ -32,9 +33,9 @@ from raftkv.state.history import NOTHING_COMPACTED
 from raftkv.state.history_format import HistoryDecoder, decode_leases, encode_changes, encode_leases
 from raftkv.state.machine import BEFORE_SETTINGS, FrozenState, require_known_version
 from raftkv.state.profiles import profiles_from_json, profiles_to_json, schemes_from_json
-from raftkv.state.record import is_record
+from raftkv.state.quotas.quota import quotas_from_json, quotas_to_json
+from raftkv.state.record import count_index_bytes, count_state_bytes, is_record
 from raftkv.state.sessions import SessionRecord
-from raftkv.state.store import count_index_bytes, count_state_bytes
 from raftkv.state.term_settings import decode_settings, encode_settings
 from raftkv.state.term_starts import TermStart
 from raftkv.storage.interface import OtherVersion, SnapshotContent
@@ -136,6 +137,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
         **({"profiles": profiles_to_json(state.profiles)} if state.profiles else {}),
         **({"schemes": sorted(state.schemes.items())} if state.schemes else {}),
         **({"clock": state.clock} if state.clock != NEW_CLOCK else {}),
+        **({"quotas": quotas_to_json(state.quotas)} if state.quotas else {}),
         **({"revision_times": state.revision_times} if state.revision_times else {}),
     }
     if state.settings.max_history_changes:
@@ -300,6 +302,7 @@ def _decode_header(body: bytes, name: str) -> dict[str, Any]:
         "schemes": schemes_from_json(fields.get("schemes", ())),
         "revision_times": tuple((number(revision), number(ms)) for revision, ms in fields.get("revision_times", ())),
         "clock": clock_from_json(fields.get("clock", NEW_CLOCK)),
+        "quotas": quotas_from_json(fields.get("quotas", ())),
         "alarms": frozenset((number(member), _signed(kind)) for member, kind in fields.get("alarms", ())),
     }
     # Format 1 has no history, so only the last revision can be read.

@@ -1,7 +1,7 @@
 """Computes the hash by which members compare their states (replica/comparison.py).
 
-It covers keys, values and their revisions, leases, alarms, users and roles. It leaves out the history and the sessions:
-they follow from the same writes, and a member must not be stopped for a difference that no read of the state shows.
+It covers keys, values and their revisions, leases, alarms, quotas, users and roles. It leaves out the history and the
+sessions: they follow from the same writes, and a member must not be stopped for a difference that no read shows.
 
 The order of the keys differs between processes, and sorting them would take too long. So the checksums of the records
 are added up. They are squared first: a CRC is linear, so two keys that swap their records could keep the plain sum.
@@ -33,6 +33,8 @@ def hash_state(state: FrozenState) -> Generator[None, None, bytes]:
     ids, ttls = (b"%d:" % id for id in state.leases), (b"%d" % lease.ttl for lease in state.leases.values())
     of_leases = yield from _sum_of(ids, ttls)
     summary = f"{state.revision} {of_records} {of_leases} {sorted(state.alarms)} ".encode()
+    if state.quotas:
+        summary += repr([*map(tuple, state.quotas)]).encode()
     return blake2b(summary + encode_auth(state.auth), digest_size=8).digest()
 
 

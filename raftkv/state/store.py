@@ -1,7 +1,7 @@
 """The keys: their values, their revisions, and the limit on their size.
 
 `state_bytes` counts keys, values and an overhead for each key, and must not exceed `max_state_bytes`. A write that
-would exceed it fails with NO_SPACE and changes nothing. Deletions, and writes that need no more space, still succeed.
+would exceed it fails with NO_SPACE and changes nothing. quotas/admission.py decides that.
 
 Only the thread that holds the replica's lock may use the store. Methods that any thread may call say so: they find
 records with `CopyOnWriteDict.get`, and records never change.
@@ -9,7 +9,7 @@ records with `CopyOnWriteDict.get`, and records never change.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from raftkv.compiling import mypyc_attr
@@ -29,35 +29,31 @@ from raftkv.state.history import History, size_of_changes
 from raftkv.state.hooks import NO_HOOKS, Hooks
 from raftkv.state.key_index import KeyIndex
 from raftkv.state.pauses import in_pieces, let_others_run
+from raftkv.state.quotas.admission import admit
+from raftkv.state.quotas.table import Quotas
 from raftkv.state.record import (
+    DEADLINE_BYTES,
     FLAGS_AT,
-    LEASE_AT,
+    INDEX_BYTES,
+    KEY_OVERHEAD_BYTES,
+    LEASE_BYTES,
     LEASED,
     TIMED,
     TIMED_FLAGS,
-    TTL_AT,
     VALUE_AT,
     VERSION_MASK,
+    count_index_bytes,
+    count_state_bytes,
     deletion_at,
     encode_record,
     lease_of,
     pack_deadline,
     pack_head,
+    size_of,
     ttl_of,
     unpack_head,
     value_of,
 )
-
-KEY_OVERHEAD_BYTES: Final = 160
-"""Added to `state_bytes` for each key. It is about the memory that a node needs for a key, besides the key and the
-value themselves. All members must use the same number, so it can never change."""
-
-LEASE_BYTES: Final = -LEASE_AT
-"""A key with a lease counts so much more."""
-
-_INDEX_BYTES: Final = 24
-DEADLINE_BYTES: Final = _INDEX_BYTES - TTL_AT
-"""A key with a deadline counts so much more: for the end of its record, and for its place in the index."""
 
 _NO_LIMIT: Final = 1 << 64
 """More bytes than a setting can allow."""
@@ -71,16 +67,6 @@ Alarm = tuple[int, int]
 NO_SPACE: Final = Result(Status.NO_SPACE)
 MALFORMED: Final = Result(Status.MALFORMED)
 NOT_DONE: Final = Result(Status.NOT_DONE)
-
-
-def count_state_bytes(count: int, size: int) -> int:
-    """How much `count` records add to `Store.state_bytes`. `size`: the bytes of these records and their keys."""
-    return size + count * (KEY_OVERHEAD_BYTES - VALUE_AT)
-
-
-def count_index_bytes(records: Iterable[bytes]) -> int:
-    """What the deadlines of these records add to `count_state_bytes`."""
-    return _INDEX_BYTES * len([record for record in records if record[FLAGS_AT] >= TIMED_FLAGS])
 
 
 MAX_READ_BYTES: Final = 8 << 20
@@ -146,6 +132,7 @@ class Store:
         """The sorted keys. Not part of the replicated state."""
         self.jobs, self.tickets = JobIndex(self.find, self.pause), TicketIndex()
         """Derived from the keys, and current after each write."""
+        self.quotas = Quotas()
         self._all_keys: list[bytes] = []
         self._all_keys_at = 0
         """The revision of the copy that `all_keys` made last. Not part of the replicated state."""
@@ -160,14 +147,25 @@ class Store:
             return True
         if operation.code is Code.SET_IF_ABSENT and self.find(operation.key) is not None:
             return True
-        return self.fits(operation.key, len(operation.value))
+        return bool(self.quotas.all) or self.fits(operation.key, len(operation.value))  # quotas need the lock
 
     def fits(self, key: bytes, value_bytes: int, reserve: int = 0) -> bool:
-        """Whether a value of this size needs no more space, or stays within the limit plus `reserve`."""
-        if self.state_bytes + len(key) + value_bytes + KEY_OVERHEAD_BYTES <= (self.max_state_bytes or _NO_LIMIT):
+        """Whether the store has space for a value of this size, with this level of the reserve. Raises RpcError if the
+        key's quota has not."""
+        size = len(key) + value_bytes + KEY_OVERHEAD_BYTES
+        quota = self.quotas.of(key) if self.quotas.all else None
+        is_easy = quota is None or quota.kept_bytes + size <= quota.max_bytes
+        if is_easy and self.state_bytes + size <= (self.max_state_bytes or _NO_LIMIT):
             return True
-        growth = _growth(key, value_bytes, self._records.get(key))
-        return growth <= 0 or self.state_bytes + growth <= self._limit + reserve
+        return admit(self, [(key, value_bytes)], reserve)
+
+    def require_space(self, puts: list[tuple[bytes, int]], reserve: int = 0) -> None:
+        """Raise RpcError unless all these writes fit. `puts` has each key and the size of its new value."""
+        left = self._limit - self.state_bytes
+        for key, value_bytes in puts:
+            left -= len(key) + value_bytes + KEY_OVERHEAD_BYTES
+        if (left < 0 or self.quotas.all) and not admit(self, puts, reserve):
+            raise errors.NO_SPACE.new()
 
     @property
     def _limit(self) -> int:
@@ -209,6 +207,10 @@ class Store:
         """Copy the records of all keys, for a thread without the lock. This takes 20 ms for a million keys."""
         return self._records.copy()
 
+    def copy_parts(self, first: int = 0) -> Iterator[dict[bytes, bytes]]:
+        """Copy the records part by part, each when it is needed. Safe from any thread."""
+        return map(self._records.copy_part, range(first, len(self._records.below.parts)))
+
     def restore_keys(
         self, records: ShardedDict, revision: int, state_bytes: int, history: History, leases: Leases
     ) -> None:
@@ -238,7 +240,7 @@ class Store:
             self.tickets.add(key, new)
 
     def set_all(self, operations: list[Fields], ttls: Mapping[bytes, int]) -> list[Result]:
-        """Apply a batch of SETs. `ttls` has the time to live for each encoding that they have.
+        """Apply a batch of SETs that no quota refuses. `ttls` has the time to live for each encoding that they have.
 
         The outcome is that of their effect, but that would double the time of a batch on every member. So the loop
         only writes records and notes the changes, and `_settle` does the rest for all of them at once."""
@@ -252,11 +254,12 @@ class Store:
                 created, version, growth = revision + 1, 0, len(key) + len(value) + KEY_OVERHEAD_BYTES
             else:
                 created, _, version = unpack_head(old)
-                growth = len(value) + VALUE_AT - len(old) - (_INDEX_BYTES if version >= TIMED else 0)
+                growth = len(value) + VALUE_AT - len(old) - (INDEX_BYTES if version >= TIMED else 0)
             if ttl:
                 growth += DEADLINE_BYTES
             if growth > 0 and state_bytes + growth > limit:
                 results.append(NO_SPACE)
+                self.activity.refused_for_space += 1
                 continue
             revision += 1
             state_bytes += growth
@@ -286,6 +289,9 @@ class Store:
         history = self.history
         history.size += size_of_changes(history.new_previous[-changes:])
         self.activity.puts += changes
+        if self.quotas.all:
+            keys, records = history.new_keys[-changes:], history.new_records[-changes:]
+            self.quotas.update_all(keys, history.new_previous[-changes:], records, self.leases)
         if has_detached or IN_QUEUES in b"".join(history.new_keys[-changes:]):
             for key, record, old in history.changes(len(history) - changes):
                 self._update_indexes(key, old, record)
@@ -329,7 +335,7 @@ class Store:
             self.index.changed.append(key)
         else:
             created, _, version = unpack_head(old)
-            growth = -len(old) - (_INDEX_BYTES if version >= TIMED else 0)
+            growth = -len(old) - (INDEX_BYTES if version >= TIMED else 0)
             if lease and lease not in leases:
                 ttl = ttl_of(old)
             elif ttl or version >= LEASED:
@@ -337,7 +343,7 @@ class Store:
         if ttl:
             deadline_ms = self.time_ms + self.clock.skipped_ms + 1000 * ttl
             lease = lease or leases.deadlines.add_new(key, deadline_ms, revision, leases)
-            growth += _INDEX_BYTES
+            growth += INDEX_BYTES
         elif lease:
             leases.attach(lease, key)
         record = encode_record(value, created, revision, (version & VERSION_MASK) + step, lease, ttl)
@@ -345,6 +351,8 @@ class Store:
         self._records.put(key, record)
         self.history.add(key, record, old)
         self.activity.puts += 1
+        if self.quotas.all:
+            self.quotas.update(key, old, record, leases)
         self._update_indexes(key, old, record)
 
     def _detach(self, key: bytes, old: bytes) -> bytes:
@@ -367,6 +375,8 @@ class Store:
         self.history.add(key, deletion_at(revision), old)
         self.index.changed.append(key)
         self.activity.deletes += 1
+        if self.quotas.all:
+            self.quotas.update(key, old, None, self.leases)
         self._update_indexes(key, old, None)
 
     def grant(self, id: int, ttl: int, process: bytes = b"", ends_with_keys: bool = False) -> None:
@@ -384,8 +394,11 @@ class Store:
         self.grant(id, ttl, ends_with_keys=True)
         return id
 
-    def delete_all(self, keys: list[bytes], revision: int, is_range: bool = False) -> list[bytes]:
-        """Delete keys that exist, and return their records. `is_range`: `index.keys` has just returned them."""
+    def delete_all(
+        self, keys: list[bytes], revision: int, is_range: bool = False, by_quota: bool = False
+    ) -> list[bytes]:
+        """Delete keys that exist, and return their records. `is_range`: `index.keys` has just returned them.
+        `by_quota`: their quotas no longer count them."""
         deleted: list[bytes] = []
         for some in in_pieces(keys, self.pause):
             records = self._records.pop_all(some)
@@ -399,6 +412,8 @@ class Store:
                         self.leases.detach(lease_of(record), key)
                     if are_indexed:
                         self._update_indexes(key, record, None)
+            if self.quotas.all and not by_quota:
+                self.quotas.update_all(some, records, [None] * len(some), self.leases)
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)
             deleted += records
         if is_range:
@@ -406,16 +421,6 @@ class Store:
         else:
             self.index.changed += keys
         return deleted
-
-    def require_space(self, puts: list[tuple[bytes, int]]) -> None:
-        """Raise RpcError if these writes would exceed the limit. `puts` has each key and the size of its new
-        value."""
-        free = left = self._limit - self.state_bytes
-        for key, value_bytes in puts:
-            left -= len(key) + value_bytes + KEY_OVERHEAD_BYTES
-        # The keys are looked up only if they would not fit as new ones.
-        if left < 0 and sum(_growth(key, value_bytes, self.find(key)) for key, value_bytes in puts) > max(free, 0):
-            raise errors.NO_SPACE.new()
 
     # ---- deadlines ---------------------------------------------------------------------------------------------------
 
@@ -462,19 +467,3 @@ class Store:
             leases.grant(id, ttl, max(self.time_ms + self.left_ms(record, self.time_ms) - 1000 * ttl, 0), b"", True)
             leases.attach(id, key)
             leases.deadlines.remove(id)
-
-
-def size_of(key: bytes, record: bytes) -> int:
-    """The share of a key in `state_bytes`."""
-    return (
-        len(key)
-        + len(record)
-        + KEY_OVERHEAD_BYTES
-        - VALUE_AT
-        + (_INDEX_BYTES if record[FLAGS_AT] >= TIMED_FLAGS else 0)
-    )
-
-
-def _growth(key: bytes, value_bytes: int, old: bytes | None) -> int:
-    """The change of `state_bytes` when a value of this size replaces the record `old`."""
-    return len(key) + value_bytes + KEY_OVERHEAD_BYTES - (0 if old is None else size_of(key, old))

@@ -295,8 +295,11 @@ class RaftCluster:
     # ---- between tests -----------------------------------------------------------------------------------------------
 
     def clear(self) -> None:
-        """Delete all keys, and revoke all leases of clients."""
+        """Delete all keys and quotas, and revoke all leases of clients."""
         wait_until(self._clear, "all keys are deleted", START_SECONDS)
+        with self.client() as client:
+            for quota in client.quotas():
+                client.set_quota(quota.prefix, None)
 
     def _clear(self) -> bool:
         leader = self.leader()

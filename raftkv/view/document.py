@@ -35,7 +35,7 @@ SCRIPTS: Final = (
 )
 """In the order in which they run. Each is an immediately invoked function, and shares only the object `raft`."""
 _FURTHER: Final = {
-    "node": ("store.css", "store.js", "value.js", "keys.js", "locks.js", "queues.js", "health.js"),
+    "node": ("store.css", "store.js", "value.js", "keys.js", "locks.js", "queues.js", "usage.js", "health.js"),
     "playground": ("player.css", "player.js"),
     "recording": ("player.css", "replay.css", "player.js", "replay.js", "memory.js"),
 }

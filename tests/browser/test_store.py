@@ -269,6 +269,23 @@ def test_queues_show_their_jobs_by_state_and_odd_names_stay_text(visit, client):
     page.wait_for(f"{rows}.map(([name]) => name).join() === 'z18,z19'")
 
 
+@slow_test
+def test_usage_shows_bars_that_open_and_odd_names_stay_text(visit, client):
+    bars = "[...document.querySelectorAll('.usage progress')].map((bar) => bar.value.toFixed(1)).join()"
+    client.set(b"a&b+\xff/" + MARKUP.encode(), bytes(9000))
+    client.set("small", bytes(800))
+    client.set_quota(b"a&b+\xff/", "18 KiB", evict=True)
+    page = visit()
+    click(page, "Usage")
+    page.wait_for(f"{bars} === '0.9,0.1,0.5'")
+    wait_for_text(page, ".usage", "9 KiB of 18 KiB")
+    click(page, "a&b+", ".usage tbody button")
+    wait_for_text(page, ".usage", MARKUP)
+    assert page.run("document.querySelectorAll('main :is(img, b, script)').length") == 0
+    click(page, "All keys", ".usage button")
+    wait_for_text(page, ".usage", "small")
+
+
 @long_test
 def test_doctor_names_a_stopped_member_and_keys_are_shown_without_a_majority(client, cluster, new_page):
     client.set("kept", "1")

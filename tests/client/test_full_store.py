@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.client.async_client import AsyncClient
 from raftkv.client.client import Client, Error, NotApplied
-from raftkv.state.store import KEY_OVERHEAD_BYTES
+from raftkv.state.record import KEY_OVERHEAD_BYTES
 from tests.support.fake_cluster import FakeCluster, lose_reply, lose_request
 from tests.support.state_driver import SETTINGS, Driver
 

@@ -14,6 +14,7 @@ import pytest
 from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import CacheKeyWarning, caches
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import transaction
 from django.test import override_settings
@@ -62,6 +63,44 @@ def worker(start, prefix):
         return start(*command, *arguments, PREFIX=prefix, **variables)
 
     return worker
+
+
+def test_cache_with_max_bytes_evicts_its_oldest_values_and_skips_one_that_cannot_fit(url, prefix, cache):
+    pages = Cache(url, {"KEY_PREFIX": prefix + "pages", "OPTIONS": {"MAX_BYTES": "100 kB"}})
+    cache.set("session", "ann")
+    pages.set_many({number: bytes(30_000) for number in range(10)})
+    assert pages.add("huge", bytes(200_000)) is False
+    pages.set(9, bytes(200_000))
+    assert ([*pages.get_many(range(10))], cache.get("session")) == ([7, 8], "ann")
+
+
+def test_max_bytes_is_an_error_on_the_prefix_of_sessions_or_without_a_unit(url, prefix, client):
+    plain = {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": url, "KEY_PREFIX": prefix}
+    both = {"default": plain, "pages": {**plain, "OPTIONS": {"MAX_BYTES": 1 << 20}}}
+    with override_settings(CACHES=both, SESSION_ENGINE="django.contrib.sessions.backends.cache"):
+        with pytest.raises(ImproperlyConfigured, match="a new KEY_PREFIX"):
+            caches["pages"].set("key", 1)
+        assert client.usage(f"django/cache/{prefix}").quotas == []
+    with pytest.raises(ImproperlyConfigured, match=r"MAX_BYTES: .* '64 MiB', not 64"):
+        Cache(url, {"OPTIONS": {"MAX_BYTES": 64}}).get("key")
+
+
+def test_cache_works_while_it_may_not_set_its_quota_and_sets_it_later(url, prefix, client, caplog, monkeypatch):
+    monkeypatch.setattr("raftkv.contrib.django.cache_quota._CHECK_S", 0)
+    pages, outer = Cache(url, {"KEY_PREFIX": prefix, "OPTIONS": {"MAX_BYTES": 5000}}), f"django/cache/{prefix}"
+    client.set_quota(outer, 9000)
+    assert (pages.get_or_set("key", 1), caplog.text.count("MAX_BYTES has no effect")) == (1, 1)
+    client.set_quota(outer, None)
+    pages.set("key", 2)
+    assert [quota.max_bytes for quota in client.usage(outer).quotas] == [5000]
+
+
+def test_many_keys_are_read_deleted_and_cleared_in_steps(cache):
+    cache.set_many({number: number for number in range(1800)})
+    cache.delete_many(iter(range(600)))
+    assert cache.get_many(iter(range(1800))) == {number: number for number in range(600, 1800)}
+    cache.clear()
+    assert cache.get_many(range(1800)) == {}
 
 
 def finished(result):

@@ -154,7 +154,7 @@ STATE = [
     ),
     one_change(
         "a member reports one byte of space too many",
-        *("state/store.py", "Store.fits", "<= self._limit", "<= self._limit + 1"),
+        *("state/quotas/admission.py", "admit", "missing <= 0", "missing <= 1"),
         _TESTS,
     ),
     one_change(

@@ -28,7 +28,7 @@ from raftkv.replica.inputs import (
 )
 from raftkv.state.copy_on_write_dict import CopyOnWriteDict
 from raftkv.state.machine import StateMachine
-from raftkv.state.store import KEY_OVERHEAD_BYTES
+from raftkv.state.record import KEY_OVERHEAD_BYTES
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.storage.interface import StorageError
 from tests.support.lone_replica import DONE, NO_LEASES, LoneReplica, leading

@@ -27,8 +27,8 @@ from raftkv.raft.messages import (
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.state.entries import parts_of
 from raftkv.state.machine import StateMachine
+from raftkv.state.record import KEY_OVERHEAD_BYTES
 from raftkv.state.snapshot_format import decode
-from raftkv.state.store import KEY_OVERHEAD_BYTES
 from raftkv.state.text_commands import parse_text
 from raftkv.storage.interface import LogStorage
 from tests.simulation.calls import describe, describe_entry

@@ -9,8 +9,8 @@ from raftkv.api.native.key_lists import keys_with_prefix
 from raftkv.protocol.operations import Code
 from raftkv.state.machine import StateMachine
 from raftkv.state.operations import execute_batch
-from raftkv.state.record import lease_of
-from raftkv.state.store import KEY_OVERHEAD_BYTES, Store
+from raftkv.state.record import KEY_OVERHEAD_BYTES, lease_of
+from raftkv.state.store import Store
 from tests.support.machines import Record, record_of
 from tests.support.state_driver import (
     DONE,

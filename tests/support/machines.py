@@ -64,6 +64,8 @@ def _canonical_form(machine: StateMachine) -> Iterator[tuple[object, ...]]:
         yield ([(id, lease.renewed_ms, lease.ends_with_keys) for id, lease in sorted(machine.leases.items())],)
     if machine.cluster_version >= 9:
         yield machine.clock, machine.state_bytes, [*machine.leases.deadlines]
+    for quota in machine.quotas.all:
+        yield quota.record(), quota.uncounted_parts or (quota.keys, quota.size, quota.kept_bytes)
     if machine.auth != NO_AUTH:
         yield (encode_auth(machine.auth),)
     for session_id, session in machine._sessions.items():

@@ -15,6 +15,7 @@ from raftkv.api.etcd.database.auth_buckets import auth_buckets
 from raftkv.api.etcd.database.bolt_file import MAX_KEY_BYTES, Buckets, encode_database
 from raftkv.api.etcd.database.contents import DatabaseContents, changes_in, copy_at, encode_revision, hash_of
 from raftkv.api.etcd.database.deadlines import BUCKET
+from raftkv.api.etcd.database.quotas import quota_buckets
 from raftkv.api.etcd_names import alarm_name
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.protocol.revisions import from_etcd, to_etcd
@@ -186,6 +187,7 @@ def _buckets_of(contents: DatabaseContents) -> Buckets:
         ],
         b"lease": leases,
         **({BUCKET: deadlines.items()} if deadlines.ttls else {}),
+        **quota_buckets(contents.quotas),
         **auth_buckets(contents.auth),
         **dict.fromkeys(_EMPTY_BUCKETS, ()),
     }

@@ -18,6 +18,7 @@ from raftkv.api.http.activity_metrics import HealthChecks, of_activity
 from raftkv.api.http.certificates import expiry_times
 from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, page, untyped
+from raftkv.api.http.quota_metrics import of_quotas
 from raftkv.protocol.platforms import has_pure_python_protobuf
 from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc.counting.tally import Tally
@@ -64,12 +65,13 @@ class Metrics:
                 times = self._call_times.get(path) or self._call_times.setdefault(path, Durations(FINE_LIMITS_S))
                 tally.time_next = times.add
 
-    def text(self) -> str:
-        return page(self.collect())
+    def text(self, shows_names: bool = False) -> str:
+        return page(self.collect(shows_names))
 
-    def collect(self) -> Iterator[Metric]:
+    def collect(self, shows_names: bool = False) -> Iterator[Metric]:
         yield from self._of_raft()
         yield from self._of_state()
+        yield from of_quotas(self._host.state, shows_names or not self._host.state.auth.enabled)
         yield from of_activity(self._server, self._tallies)
         yield from self.health_checks.collect()
         yield from self._of_node()

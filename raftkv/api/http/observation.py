@@ -1,4 +1,4 @@
-"""Shows Raft at work: the page / and its data, /raft.json, /doctor.json and /queues.json.
+"""Shows Raft at work: the page / and its data, /raft.json, /doctor.json, /queues.json and /usage.json.
 
 The data are a `Moment`: what can be seen of the cluster at one time (raftkv/view/moment.py). A member that gets a
 request for /raft.json asks the other members for their state. The page reads keys through the JSON gateway.
@@ -12,6 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from functools import cache, partial
 from typing import Any, Final
+from urllib.parse import parse_qs
 
 from raftkv.api.http.session import HttpCaller, HttpRequest, Response
 from raftkv.protocol.member_call import Done
@@ -35,6 +36,7 @@ class Observation:
         self._callers = server.callers
         self._run_in_background = server.run_in_background
         self._queues = server.queues
+        self._space = server.space
         self._diagnose = diagnose
         self._observer = Observer(server.directory.client_addresses, self._ask)
         self.close = self._observer.close
@@ -43,6 +45,7 @@ class Observation:
             "/raft.json": self._show_moment,
             "/doctor.json": self._show_findings,
             "/queues.json": self._show_queues,
+            "/usage.json": self._show_usage,
         }
 
     def _show_page(self, _: HttpRequest, response: Response) -> None:
@@ -95,23 +98,29 @@ class Observation:
 
         self._respond_later(response, respond)  # `moment` may wait for the other members
 
-    def _show_queues(self, request: HttpRequest, response: Response) -> None:
-        if (caller := self._admit(request, response)) is None:
-            return
-
-        def respond(outcome: Any) -> None:
+    def _respond_with(self, response: Response, describe: Callable[[Any], object], outcome: object) -> None:
+        def respond() -> None:
             if isinstance(outcome, RpcError):
                 response.respond(503, json.dumps({"error": outcome.details}).encode(), headers=_NOT_KEPT)
             else:
-                content = {"queues": [*map(_describe_queue, outcome.queues)]}
-                response.respond(200, json.dumps(content, separators=(",", ":")).encode(), headers=_NOT_KEPT)
+                response.respond(200, json.dumps(describe(outcome), separators=(",", ":")).encode(), headers=_NOT_KEPT)
 
-        def respond_later(outcome: object) -> None:
-            self._respond_later(response, partial(respond, outcome))  # not under the replica's lock
+        self._respond_later(response, respond)  # not under the replica's lock
+
+    def _show_usage(self, request: HttpRequest, response: Response) -> None:
+        if caller := self._admit(request, response):
+            prefix = parse_qs(request.query, encoding="latin-1").get("prefix", [""])[0].encode("latin-1", "replace")
+            respond = partial(self._respond_with, response, _describe_usage)
+            self._space.usage(wire.UsageRequest(prefix=prefix), caller, respond, serializable=True)
+
+    def _show_queues(self, request: HttpRequest, response: Response) -> None:
+        if (caller := self._admit(request, response)) is None:
+            return
+        respond = partial(self._respond_with, response, lambda found: {"queues": [*map(_describe_queue, found.queues)]})
 
         def count(status_of_leader: bytes = b"", _: RpcError | None = None) -> None:
             time_ms = wire.StatusReply.FromString(status_of_leader).log_time_ms
-            self._queues.count_own_copy(caller, time_ms, respond_later)
+            self._queues.count_own_copy(caller, time_ms, respond)
 
         leader = self._host.status().leader_id
         if leader != self._host.membership.me and (address := self._host.membership.address_of(leader)):
@@ -130,6 +139,15 @@ class Observation:
 def _describe_queue(queue: wire.QueuesResponse.Queue) -> dict[str, Any]:
     counts = {state: getattr(queue, state) for state in ("waiting", "running", "delayed", "failed")}
     return {"name": b64encode(queue.name).decode(), **counts, "oldest_age": queue.oldest_age_ms / 1000}
+
+
+def _describe_usage(usage: wire.UsageResponse) -> dict[str, Any]:
+    parts = [{"name": b64encode(each.name).decode(), "keys": each.keys, "size": each.size} for each in usage.parts]
+    quotas = [
+        {"prefix": b64encode(each.prefix).decode(), "size": each.size, "max_bytes": each.max_bytes, "evict": each.evict}
+        for each in usage.quotas
+    ]
+    return {"keys": usage.keys, "size": usage.size, "parts": parts, "quotas": quotas}
 
 
 @cache

@@ -106,7 +106,7 @@ class HttpApi:
         # The metrics need no login, and the name of a queue is a part of keys that rights protect.
         shows_names = is_for_operators or not self._server.host.state.auth.enabled
         queues = self._named_queues if shows_names else self._unnamed_queues
-        text = self._metrics.text() + exposition.page(queues.collect())
+        text = self._metrics.text(shows_names) + exposition.page(queues.collect())
         response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")
 
     def _show_version(self, _: HttpRequest, response: Response) -> None:

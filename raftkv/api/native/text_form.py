@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.protocol.errors import error_of
 from raftkv.protocol.operations import NO_SPACE_TEXT, Code, Malformed, Operation, Result, Status
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError, no_effect
@@ -31,7 +32,7 @@ def parse_write(text: str) -> Operation:
 def show_result(operation: Operation, result: Result) -> str:
     """Format the result of a write. Raises RpcError if there was no space for it."""
     if result.status is Status.NO_SPACE:
-        raise no_space()
+        raise no_space(error_of(result.value, result.response).details) if result.value else no_space()
     if operation.code is Code.SET:
         return ""
     return "1" if result.status is Status.DONE else "0"
@@ -49,8 +50,8 @@ def show_keys(keys: Sequence[bytes]) -> str:
     return "\n".join(_decode(key, "a key", "keys") for key in keys)
 
 
-def no_space() -> RpcError:
-    return no_effect(StatusCode.RESOURCE_EXHAUSTED, NO_SPACE_TEXT)
+def no_space(reason: str = NO_SPACE_TEXT) -> RpcError:
+    return no_effect(StatusCode.RESOURCE_EXHAUSTED, reason)
 
 
 def _decode(data: bytes, what: str, field: str) -> str:

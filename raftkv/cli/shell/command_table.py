@@ -6,17 +6,16 @@ error says what to use instead. `note` explains a result that a user of these pr
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Any, Final
 
 from raftkv.cli import words
-from raftkv.cli.arguments import ADMIN, LIKE_AN_ADDRESS, program_name
+from raftkv.cli.arguments import LIKE_AN_ADDRESS, program_name
+from raftkv.cli.commands import backups
 from raftkv.cli.commands.exports import export_keys, import_keys
 from raftkv.cli.commands.keys import get, read_range, watch
 from raftkv.cli.commands.leases import ACTIONS as LEASE_ACTIONS
@@ -25,9 +24,10 @@ from raftkv.cli.commands.locks import elect, lock, locks
 from raftkv.cli.commands.options import Options, lease_id, number, seconds, split_program, take_options
 from raftkv.cli.commands.programs import Held
 from raftkv.cli.commands.queues import FAILED_SHOWN, cancel, enqueue, failed, priority, queues, retry
+from raftkv.cli.commands.space import delete_prefix, quota
 from raftkv.cli.commands.transactions import CONDITIONS, OPERATIONS, transact
 from raftkv.cli.commands.users import AUTH_ACTIONS, ROLE_ACTIONS, USER_ACTIONS, add_password, authentication, role, user
-from raftkv.cli.responses import TransientLine, Value, shown_keys
+from raftkv.cli.responses import Value
 from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.client import Client, NodeStatus
@@ -138,28 +138,7 @@ def _member_id(text: str) -> int:
     return int(text)
 
 
-def _backup(client: Client, path: bytes) -> str:
-    with closing(TransientLine(sys.stderr)) as line:
-        saved = ""
-
-        def show(done: int, size: int) -> None:
-            received = f"{100 * done // size}% of {size / (1 << 20):.1f} MiB" if size else ""
-            line.show(received or f"the leader saves its state{saved}")
-
-        def show_saving(done: int, size: int) -> None:
-            nonlocal saved
-            saved = f": {100 * done // size}%"
-            show(0, 0)
-
-        made = client.backup(os.path.expanduser(os.fsdecode(path)), show, show_saving)
-    return f"OK: {shown_keys(made.keys)}, as entry {made.last_index} of the log left them, in {made.size} bytes"
-
-
-_DELETE_SEVERAL: Final = (
-    "TXN DEL a AND DEL b deletes several keys; in Python, Delete(prefix=...) in a transaction deletes all with a prefix"
-)
-
-_RESTORE: Final = f"{ADMIN} restore makes a new cluster out of a backup"
+_DELETE_SEVERAL: Final = "TXN DEL a AND DEL b deletes several keys, and DELPREFIX prefix all that begin with it"
 
 COMMANDS: Final = {
     command.name: command
@@ -174,6 +153,14 @@ COMMANDS: Final = {
         ),
         Command(
             "DEL key", "remove the key; 1 if it existed", Client.delete, (1, 1), changes=True, details=_DELETE_SEVERAL
+        ),
+        Command(
+            "DELPREFIX [prefix] [--all]",
+            "remove the keys that begin with the prefix, in steps; how many",
+            delete_prefix,
+            (0, 1),
+            changes=True,
+            options={"all": None},
         ),
         Command(
             "SETNX key value",
@@ -291,6 +278,16 @@ COMMANDS: Final = {
             options={"once": None},
         ),
         Command("DOCTOR", "what is wrong with the cluster, and how to fix it", diagnose, (0, 0)),
+        Command("USAGE [prefix]", "keys and bytes for each next part of the name, largest first", Client.usage, (0, 1)),
+        Command(
+            "QUOTA [prefix [size]] [--evict]",
+            "limit the size of a prefix; without a size: list the quotas",
+            quota,
+            (0, 3),
+            changes=True,
+            options={"evict": None},
+            details="size: such as 64MiB; none removes the quota\n--evict: delete the oldest keys to make room",
+        ),
         Command(
             "TRANSFER [id]", "make this member the leader; without an id: any follower", _transfer, (0, 1), changes=True
         ),
@@ -325,7 +322,15 @@ COMMANDS: Final = {
         Command(
             "AUTH action", "whether clients need a user", authentication, (0, 1), changes=True, details=AUTH_ACTIONS
         ),
-        Command("BACKUP path", "write the state to a new file", _backup, (1, 1), changes=True, details=_RESTORE),
+        Command(
+            "BACKUP path [--keep N] [--metrics FILE]",
+            "write the state to a new file",
+            backups.backup,
+            (1, 1),
+            changes=True,
+            details=backups.DETAILS,
+            options={"keep": number, "metrics": backups.metrics_file},
+        ),
         Command("EXPORT [prefix]", "print the keys as JSON lines, with their times to live", export_keys, (0, 1)),
         Command("IMPORT [path]", "write the keys of EXPORT, from a file or a pipe", import_keys, (0, 1), changes=True),
         Command("HELP [command]", "all commands, or one in detail", lambda _, name=b"": help_on(to_text(name)), (0, 1)),
@@ -390,6 +395,7 @@ _ELSEWHERE: Final = {
     **dict.fromkeys(("MEMBER", "NODES"), "MEMBERS"),
     **dict.fromkeys(("SUBSCRIBE", "PSUBSCRIBE"), "WATCH"),
     **dict.fromkeys(("ACL", "USERS", "PASSWD"), "USER"),
+    **dict.fromkeys(("MEMORY", "DU"), "USAGE"),
     "INCRBY": "INCR",
     "PTTL": "TTL",
     **dict.fromkeys(("PEXPIRE", "EXPIREAT", "PEXPIREAT"), "EXPIRE"),
@@ -400,15 +406,15 @@ _ELSEWHERE: Final = {
 """Command of another program -> similar command here. Their arguments differ, so the client suggests the similar
 command, but does not run it."""
 _EXPIRY: Final = "PUT key value --ttl SECONDS sets a key that expires"
-_DELETE_ALL: Final = 'in Python, client.transaction(then=Delete(prefix="")) deletes all keys'
+_DELETE_ALL: Final = "DELPREFIX --all deletes all keys"
 _WITHOUT_COMMAND: Final = {
     **dict.fromkeys(("DECR", "DECRBY"), "INCR key -1 subtracts 1"),
     **dict.fromkeys(("SETEX", "PSETEX"), _EXPIRY),
     **dict.fromkeys(("FLUSHALL", "FLUSHDB"), _DELETE_ALL),
     "SELECT": "there is one database; begin the keys of each program with a prefix of its own",
-    "SNAPSHOT": f"do you mean BACKUP path? {_RESTORE}",
+    "SNAPSHOT": f"do you mean BACKUP path? {backups.RESTORE}",
     "FORCE-NEW-CLUSTER": 'python -m raftkv.admin has it; first read "Loss of a majority" in the manual',
-    "RESTORE": _RESTORE,
+    "RESTORE": backups.RESTORE,
 }
 """Command of another program without a similar one here -> what to do instead."""
 
@@ -543,6 +549,8 @@ def note(line: str, request: ParsedCommand, value: Value) -> str:
         return f"KEYS takes the beginning of the keys, not a pattern: {instead} lists {'them' if prefix else 'all'}"
     if name == "DEL" and not value and re.search(r"[*?\[]", first):
         return f"DEL takes one key, not a pattern: {_DELETE_SEVERAL}"
+    if name == "QUOTA" and value == "OK" and "*" in first:
+        return f"QUOTA takes the beginning of the keys, not a pattern: these have to begin with {shown(first)}"
     if name in ("SET", "SETNX") and _OPTIONS_OF_SET.search(line):
         return f"the value is {shown(to_text(request.words[1]))}: {_NO_OPTIONS}"
     if request.command.last_is_raw and re.search(r"""[^'"\s][ \t]+\r?$""", line) and request.words[1][-1:].isspace():

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown
+from raftkv.client.arguments import as_bytes
+from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.key_ranges import prefix_range
-from raftkv.protocol.operations import OUTDATED
+from raftkv.protocol.operations import OUTDATED, encode_arguments
+from raftkv.protocol.signatures import SetQuota
+from raftkv.protocol.units import parse_bytes
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
+_MIN_BYTES, _MAX_BYTES = 1 << 10, 1 << 40
+"""A lower quota is most likely a number of megabytes without its unit, and would evict everything."""
 _STEP_KEYS: Final = 1000
 """A member deletes so many keys in a few milliseconds."""
 
@@ -43,6 +48,34 @@ class Usage(NamedTuple):
     """The same for each next part of the name: the 100 largest ones, largest first."""
     quotas: list[Quota]
     """The quotas within the prefix, or the one that contains it."""
+
+
+def _checked_size(size: object) -> int:
+    expected = f"a quota must be a size from 1 KiB to 1 TiB, in bytes or with a unit as in '64 MiB', not {size!r}"
+    if isinstance(size, bool) or not isinstance(size, int | float | str):
+        raise WrongType(expected)
+    try:
+        number = parse_bytes(size) if isinstance(size, str) else size
+    except ValueError:
+        raise WrongValue(expected) from None
+    if not _MIN_BYTES <= number <= _MAX_BYTES:
+        raise WrongValue(expected)
+    return int(number)
+
+
+async def change_quota(store: RemoteStore, prefix: str | bytes, max_bytes: int | str | None, evict: bool) -> None:
+    if not (prefix := as_bytes("prefix", prefix)):
+        raise WrongValue("a quota needs a prefix: the whole store has the limit MAX_STATE_BYTES, and never evicts")
+    if not isinstance(evict, bool):  # the text "false" must not delete keys
+        raise WrongType(f"evict must be True or False, not {evict!r}")
+    size = 0 if max_bytes is None else _checked_size(max_bytes)
+    fields = encode_arguments(SetQuota(prefix, size, evict))
+    is_counted = await store.apply(*fields)
+    try:
+        while not is_counted:  # each entry counts some more keys
+            is_counted = await store.apply(*fields)
+    except NotApplied as error:
+        raise OutcomeUnknown._because(error._reason, "the quota is set, but may not hold yet", error.code) from None
 
 
 async def read_usage(store: RemoteStore, prefix: bytes, only_quotas: bool = False) -> Usage:

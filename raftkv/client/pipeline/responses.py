@@ -8,12 +8,13 @@ from typing import Any, Final
 from raftkv.client.errors import OutcomeUnknown
 from raftkv.client.failures import FailureKind, kind_of, plain
 from raftkv.client.pipeline.calls import READS, WRITE, Applied, PendingCall, RequestOutcome, keys_of
-from raftkv.protocol.errors import ERRORS
+from raftkv.protocol.errors import ERRORS, error_of
 from raftkv.protocol.operations import (
     ASK_AGAIN,
     CHANGED,
     FOUND,
     MISSING,
+    NO_SPACE_TEXT,
     OPERATIONS,
     OUTDATED,
     REFUSED,
@@ -65,10 +66,13 @@ def write_result(call: PendingCall, is_done: bool, result: OperationResult) -> A
     return Applied(is_done, result.value, result.response)
 
 
-def write_error(number: int) -> tuple[str, str]:
-    """The status and text for a write that has failed in the state machine with this `RpcError`."""
-    if error := ERRORS.get(number):
+def write_error(status: int, result: OperationResult) -> tuple[str, str]:
+    """The status and text for a write that has failed in the state machine."""
+    if (number := result.value) in ERRORS:
+        error = error_of(number, result.response)
         return CODE_NAMES[error.status], plain(error.details)
+    if status == Status.NO_SPACE:
+        return "RESOURCE_EXHAUSTED", NO_SPACE_TEXT
     return "UNKNOWN", f"error {number}, which this client is too old to know"  # clients may be upgraded after the nodes
 
 

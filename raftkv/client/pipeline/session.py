@@ -57,7 +57,6 @@ from raftkv.protocol.operations import (
     ASK_AGAIN,
     FOUND,
     NEED_HISTORY,
-    NO_SPACE_TEXT,
     OPERATIONS,
     OUTDATED,
     REFUSED,
@@ -681,7 +680,7 @@ def _write_error(
     what the status proves about earlier attempts."""
     if status in (Status.FAILED, Status.NO_SPACE):
         call.in_doubt = 0  # if an earlier attempt had been applied, the session would have repeated its result
-        return responses.write_error(result.value) if status == Status.FAILED else ("RESOURCE_EXHAUSTED", NO_SPACE_TEXT)
+        return responses.write_error(status, result)
     if status == Status.SEQUENCE_STALE:
         return "ABORTED", "the session no longer has the result of the operation"
     call.in_doubt -= 1

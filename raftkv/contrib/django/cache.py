@@ -16,9 +16,11 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from raftkv import Client, Error, NotApplied
 from raftkv.client.arguments import checked_ttl
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage
+from raftkv.contrib.django.cache_quota import keep_quota
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 _STEP_KEYS: Final = 500
+_TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
 """Begins the key of a session whose only copy is in the cache."""
 _COUNTER: Final = b"I%d\n."
@@ -77,12 +79,16 @@ class Cache(BaseCache):
         super().__init__(params)
         options = dict(params.get("OPTIONS", {}))
         self._ignores_outages = options.pop("IGNORE_EXCEPTIONS", options.pop("ignore_exceptions", False))
+        self._max_bytes = options.pop("MAX_BYTES", options.pop("max_bytes", None))
         self._shared = _CacheClient(location, options, fail_fast=True)
         self._prefix = f"django/cache/{quote(str(self.key_prefix), safe='')}/"
 
     @property
     def _client(self) -> Client:
-        return self._shared.get()
+        client = self._shared.get()
+        if self._max_bytes is not None:
+            keep_quota(client, self._prefix, self._max_bytes, str(self.key_prefix), Cache)
+        return client
 
     def _key(self, key: Any, version: int | None) -> bytes:
         return fitting(self._prefix + self.make_and_validate_key(key, version=version))
@@ -96,7 +102,14 @@ class Cache(BaseCache):
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return not self.has_key(key, version)
-        return self._client.set_if_absent(self._key(key, version), _pickled(value), ttl)
+        client, ttl = self._client, ttl and checked_ttl(ttl)
+        try:
+            return client.set_if_absent(self._key(key, version), _pickled(value), ttl)
+        except NotApplied as error:
+            if self._max_bytes is None or error.code not in _TOO_LARGE:
+                raise
+            LOG.warning("raftkv: a value is not cached: %s", error)
+            return False
 
     @_in_outage(lambda key, default=None, version=None: default)
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
@@ -116,7 +129,7 @@ class Cache(BaseCache):
 
     def _drop_refused(self, key: Any, version: int | None, error: NotApplied) -> None:
         """A value that does not fit is not cached, and the old one is outdated. Raises any other error."""
-        if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT") or _SESSION.match(str(key)):
+        if error.code not in _TOO_LARGE or _SESSION.match(str(key)):
             raise error
         LOG.warning("raftkv: a value is not cached: %s", error)
         self.delete(key, version)

@@ -14,9 +14,13 @@ from google.protobuf.message import DecodeError
 from raftkv.protocol.operations import (
     DENIED,
     Code,
+    Fields,
+    Malformed,
     Operation,
+    arguments_of,
     decode_batch,
     decode_fields,
+    encode_arguments,
     encode_operations,
 )
 from raftkv.protocol.requests import RequestKind
@@ -34,13 +38,30 @@ def authorize_batch(caller: Caller, batch: bytes) -> tuple[bytes, dict[int, str]
     """Return a valid batch as it has to enter the log, and position -> reason for the operations that are denied."""
     _, _, codes, fields = decode_fields(batch)
     may_write = caller.rights.may_write
-    if not codes.strip(_PLAIN_WRITES) and all(may_write(each[1]) for each in fields):
+    are_allowed = not codes.strip(_PLAIN_WRITES) and all(may_write(each[1]) for each in fields)
+    if are_allowed and not _evicts_others(caller, fields):
         return batch, {}  # the usual case; the general check creates an object for each key, and is much slower
     decoded = decode_batch(batch)
-    operations = [with_digest(operation, caller) for operation in decoded.operations]
+    operations = [_with_author(with_digest(operation, caller), caller) for operation in decoded.operations]
     if any(map(is_not, operations, decoded.operations)):
         batch = encode_operations(operations, decoded.session, decoded.lowest_pending)
     return batch, _denials(enumerate(caller.denial(permissions_of_operation(each)) for each in operations))
+
+
+def _evicts_others(caller: Caller, fields: list[Fields]) -> bool:
+    quotas = caller.state.quotas
+    touched = {quotas.of(each[1]) for each in fields} if quotas.all else ()
+    return any(quota and caller.evicts_others(quota.prefix) for quota in touched)
+
+
+def _with_author(operation: Operation, caller: Caller) -> Operation:
+    """The log names no users, but the state machine has to know whether root sets a quota."""
+    if operation.code is not Code.SET_QUOTA or caller.rights.is_root:
+        return operation
+    try:
+        return Operation(*encode_arguments(arguments_of(operation)._replace(by_user=1)), operation.sequence)
+    except Malformed:
+        return operation  # it is denied
 
 
 def denied_keys(caller: Caller, keys: Sequence[bytes]) -> dict[int, str]:

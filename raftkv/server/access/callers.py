@@ -12,10 +12,10 @@ from typing import Final, Protocol
 
 from raftkv.peers.membership import JOINING, MEMBER_HEADER
 from raftkv.protocol.errors import USER_EMPTY
-from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.key_ranges import prefix_range, quoted
 from raftkv.protocol.operations import DENIED
 from raftkv.rpc.errors import RpcError
-from raftkv.server.access.permissions import Permission
+from raftkv.server.access.permissions import Permission, WriteKeys
 from raftkv.server.failures import AUTH_ENABLED, INVALID_TOKEN, PERMISSION_DENIED
 from raftkv.state.auth.auth import NO_AUTH, Auth
 from raftkv.state.auth.rights import Rights
@@ -97,11 +97,19 @@ class Caller:
     def keys_of_lease(self, lease: int) -> tuple[bytes, ...]:
         return self.state.leases.keys_of(lease)
 
+    def evicts_others(self, key: bytes) -> bool:
+        """Whether a write of this key could evict one that the user may not delete."""
+        quota = self.state.quotas.of(key)
+        return quota is not None and quota.evicts and not self.rights.may_write(*prefix_range(quota.prefix))
+
     def denial(self, permissions: Iterable[Permission]) -> str:
         """Name the first of the permissions that the user lacks; empty if it has all."""
         for permission in () if self.rights.is_root else permissions:
             if not permission.is_allowed_to(self):
-                return f"{DENIED}: user {quoted(self.name.encode())} may not {permission.describe()}"
+                reason = f"{DENIED}: user {quoted(self.name.encode())} may not {permission.describe()}"
+                if isinstance(permission, WriteKeys) and self.rights.may_write(permission.key, permission.end):
+                    reason += ", since its quota evicts other keys, which this user may not delete"
+                return reason
         return ""
 
     def require(self, permissions: Iterable[Permission]) -> None:

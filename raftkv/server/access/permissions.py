@@ -35,6 +35,7 @@ class Principal(Protocol):
     def roles(self) -> frozenset[str]: ...
 
     def keys_of_lease(self, lease: int) -> tuple[bytes, ...]: ...
+    def evicts_others(self, key: bytes) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -59,7 +60,7 @@ class WriteKeys:
     is_read: ClassVar[bool] = False
 
     def is_allowed_to(self, user: Principal) -> bool:
-        return user.rights.may_write(self.key, self.end)
+        return user.rights.may_write(self.key, self.end) and not user.evicts_others(self.key)
 
     def describe(self) -> str:
         return f"write {describe_keys(self.key, self.end)}"
@@ -145,7 +146,7 @@ def permissions_of(request: Message) -> Iterator[Permission]:
         case rpc.LeaseTimeToLiveRequest():
             if request.keys:
                 yield ReadLease(request.ID)
-        case rpc.LeaseGrantRequest() | rpc.LeaseLeasesRequest() | rpc.StatusRequest():
+        case rpc.LeaseGrantRequest() | rpc.LeaseLeasesRequest() | rpc.StatusRequest() | wire.UsageRequest():
             pass
         case wire.RenewLeasesRequest():
             pass  # each lease is checked separately, so that a refusal of one does not cost the client the others
@@ -208,6 +209,8 @@ def permissions_of_operation(operation: Operation) -> Iterator[Permission]:
         if operation.code == Code.PUT and (lease := lease_of_put(operation)):
             yield WriteLease(lease)
         arguments = arguments_of(operation)
+        if operation.code == Code.SET_QUOTA and not arguments.by_user:
+            yield Administer()
         for name in row.layout.names("lease"):
             if lease := getattr(arguments, name):
                 yield WriteLease(lease)

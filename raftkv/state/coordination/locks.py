@@ -8,19 +8,16 @@ its ticket was created. Without `waits` it leaves no ticket unless the client ho
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, TICK, Claim, decode_claim, key_of
-from raftkv.protocol.operations import DONE, Result, Status
+from raftkv.protocol.operations import DONE, FOR_LOCKS, Result, Status
 from raftkv.protocol.revisions import to_etcd
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
-from raftkv.state.record import create_revision_of, lease_of, value_of
-from raftkv.state.store import LEASE_BYTES, MALFORMED, NOT_DONE, Store, count_state_bytes
+from raftkv.state.record import LEASE_BYTES, create_revision_of, lease_of, value_of
+from raftkv.state.store import MALFORMED, NOT_DONE, Store
 
-RESERVE_BYTES: Final = 1 << 20
-"""By so much the keys of locks may exceed the limit on the state's size. All members must use the same number."""
 _SMALL_KEYS, _SMALL_BYTES = 1024, 1024
 """So many tickets and ticks of this size always fit: the limit may have been lowered, or the reserve be used up."""
 
@@ -134,9 +131,7 @@ def _position(store: Store, key: bytes, is_held: bool) -> Result:
 
 
 def _require_reserve(store: Store, key: bytes, value: bytes, is_counted: bool = True) -> None:
-    """The keys by which workers hold jobs have no limit, so they must not use up the reserve."""
     if is_counted and len(store.tickets.keys) < _SMALL_KEYS and len(key) + len(value) <= _SMALL_BYTES:
         return
-    of_jobs = count_state_bytes(store.jobs.taken_keys, store.jobs.taken_bytes)
-    if not store.fits(key, len(value) + LEASE_BYTES, RESERVE_BYTES + of_jobs):
+    if not store.fits(key, len(value) + LEASE_BYTES, FOR_LOCKS):
         raise errors.NO_SPACE.new()

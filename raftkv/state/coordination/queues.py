@@ -15,8 +15,8 @@ from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAK
 from raftkv.protocol.revisions import to_etcd
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
-from raftkv.state.record import create_revision_of, lease_of, value_of, version_of
-from raftkv.state.store import KEY_OVERHEAD_BYTES, MALFORMED, NO_SPACE, NOT_DONE, Store
+from raftkv.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of, value_of, version_of
+from raftkv.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
 TAKEN_BYTES_PER_ENTRY: Final = 4 << 20
 """Once the takes of an entry have copied so much, its further ones have to be sent again. This bounds the time of the

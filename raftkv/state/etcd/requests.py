@@ -74,7 +74,7 @@ def execute_put(store: Store, op: ops.Put) -> Result:
 
 
 def execute_request(store: Store, op: ops.Request) -> Result:
-    """An invalid request gets an error as its result."""
+    """Raises no error of an invalid request but RpcError."""
     try:
         kind = op.kind[0]
         if kind in AUTH_CHANGES:
@@ -104,8 +104,8 @@ def execute_request(store: Store, op: ops.Request) -> Result:
                 response if store.needs_responses else None,
             )
         return Result(Status.DONE, store.revision, response)
-    except RpcError as failed:
-        return Result(Status.FAILED, failed.number)
+    except RpcError:
+        raise
     except (MemoryError, RecursionError):
         raise  # the other members may succeed, so this one must stop before its state differs from theirs
     except Exception:

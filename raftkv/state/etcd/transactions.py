@@ -6,6 +6,7 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
+from raftkv.protocol.operations import FOR_PINGS
 from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.state.etcd.ranges import RangeCopy, keys_in, require_readable, require_sort_target
 from raftkv.state.etcd.responses import LargeResponse, RangeReader
@@ -23,7 +24,7 @@ def transact(store: Store | RangeCopy, request: rpc.TxnRequest, reads: bool = Tr
     transaction = _Transaction(store, reads)
     branch = transaction.choose(request)
     if transaction.puts:
-        check_puts(transaction.writable, transaction.puts)
+        check_puts(transaction.writable, transaction.puts, min(request.reserve, FOR_PINGS))
         # The transaction may delete a key and put it again: `_Writes` in checks.py does not refuse this if the deleted
         # range has no end. `Replica.read_under_lease` reads without the replica's lock, so it might miss the key in
         # between. It discards its result if this number has changed.

@@ -13,14 +13,14 @@ from raftkv.state.store import Store
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
-def check_puts(store: Store, requests: list[rpc.PutRequest]) -> None:
+def check_puts(store: Store, requests: list[rpc.PutRequest], reserve: int = 0) -> None:
     """Raises RpcError if one of them can't be carried out. Otherwise a deadline that one of them names becomes a
     lease, which outlasts the deletion of its key in the same transaction."""
     for request in requests:
         if (request.ignore_value or request.ignore_lease) and store.find(request.key) is None:
             raise errors.KEY_NOT_FOUND.new()
         check_lease(store, request.lease)
-    store.require_space([(each.key, _written_size(store, each)) for each in requests])
+    store.require_space([(each.key, _written_size(store, each)) for each in requests], reserve)
     for request in requests:
         if request.lease:
             store.make_lease(request.lease)

@@ -57,7 +57,7 @@ NEEDS = {f"/{service}/{name}": need for (service, need), names in _GROUPS.items(
 
 OPEN_PAGES = frozenset(["/version", "/debug/vars", "/health", "/livez", "/readyz", "/metrics", "/"])
 """The HTTP pages that need no user, as in etcd. Only raftkv has "/", which has no data: it loads /raft.json."""
-USER_PAGES = frozenset(["/raft.json", "/doctor.json", "/queues.json"])
+USER_PAGES = frozenset(["/raft.json", "/doctor.json", "/queues.json", "/usage.json"])
 """The HTTP pages for any user."""
 
 KEY = b"a/key"

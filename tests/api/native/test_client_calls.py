@@ -13,7 +13,7 @@ from raftkv.protocol.operations import Batch, Code, Operation, Status, encode_ba
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.replica.inputs import Input, NotLeader, Query, Unknown, Write
 from raftkv.server.host import remaining_time
-from raftkv.state.store import KEY_OVERHEAD_BYTES
+from raftkv.state.record import KEY_OVERHEAD_BYTES
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import LIMITS, FakeNode, fake_node, plain_call

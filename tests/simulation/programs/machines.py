@@ -13,6 +13,7 @@ from tests.simulation.etcd.service import serve_etcd
 from tests.simulation.member import Member
 from tests.simulation.network import Network
 from tests.simulation.plan import Plan
+from tests.simulation.programs.cache import CACHE, CacheRules
 from tests.simulation.programs.everyday_rules import EXPIRING, EverydayRules
 from tests.simulation.programs.process import MachineClock, Process
 from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, Rules
@@ -165,9 +166,10 @@ class Machines:
         rng = world.random("programs")
         connections = Connections(world, network, plan)
         checks.committed_changes = committed = CommittedChanges(world)
-        users = entries_with_users([*LOCKS, *ELECTIONS, FENCED, REWRITTEN, EXPIRING]) if plan.has_users else []
+        users = entries_with_users([*LOCKS, *ELECTIONS, FENCED, REWRITTEN, EXPIRING, CACHE]) if plan.has_users else []
         serve_etcd(connections, members, plan, rng.choice([8, 50, 1000]), users)
         self._everyday_rules = everyday = EverydayRules(world, committed, plan)
+        CacheRules(world, committed)
         auth = (lambda: committed.auth) if plan.has_users else None
         world.count("jobs and times to live", "runs with users", plan.has_users)
         self._rules = rules = Rules(committed, trusts_clocks=not plan.drift_violated)

@@ -5,6 +5,7 @@ They get their tokens without a login, since members check passwords in threads.
 
 from __future__ import annotations
 
+from raftkv.protocol.key_ranges import prefix_range
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import Proposal
 from raftkv.server.access.tokens import Tokens
@@ -18,7 +19,7 @@ _READ_WRITE = 2
 
 def entries_with_users(prefixes: list[bytes]) -> list[Proposal]:
     """They add root and the programs' user, and enable authentication."""
-    rights = [{"permType": _READ_WRITE, "key": key, "range_end": key + b"\xff"} for key in prefixes]
+    rights = [{"permType": _READ_WRITE, "key": key, "range_end": prefix_range(key)[1]} for key in prefixes]
     requests = [
         *((RequestKind.USER_ADD, rpc.AuthUserAddRequest(name=name)) for name in ("root", _USER)),
         (RequestKind.ROLE_ADD, rpc.AuthRoleAddRequest(name=_USER)),

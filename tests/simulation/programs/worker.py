@@ -16,6 +16,7 @@ from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.pipeline.driver import Driver
 from raftkv.state.auth.auth import Auth
+from tests.simulation.programs.cache import use_cache
 from tests.simulation.programs.everyday_rules import EverydayRules
 from tests.simulation.programs.everyday_work import EverydayWork
 from tests.simulation.programs.process import Process
@@ -72,7 +73,9 @@ class Worker:
 
         async def work() -> None:
             lockers = [self._work() for _ in range(self._rng.choice([1, 1, 2, 3]))]
-            await asyncio.gather(*lockers, *[everyday.produce(lambda: self.is_finishing) for _ in range(2)])
+            rng = self._world.random(f"cache/{process.name}/{self._life}")
+            cache = use_cache(self._client, rng, self._step, self._value, lambda: self.is_finishing)
+            await asyncio.gather(*lockers, cache, *[everyday.produce(lambda: self.is_finishing) for _ in range(2)])
             self._has_ended = True
 
         consumers = [everyday.consume(lambda: self.is_finishing) for _ in range(self._rng.choice([1, 2, 3]))]

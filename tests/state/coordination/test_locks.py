@@ -3,8 +3,8 @@
 import pytest
 
 from raftkv.protocol import errors
-from raftkv.protocol.operations import Code, Result, Status
-from raftkv.state.coordination.locks import RESERVE_BYTES
+from raftkv.protocol.operations import FOR_LOCKS, Code, Result, Status
+from raftkv.state.quotas.admission import RESERVE_BYTES
 from tests.support.workers import NAME, Workplace
 
 
@@ -57,7 +57,7 @@ def test_first_waiter_gets_the_permit_of_a_dead_holder(machine):
 
 
 def test_reserve_has_a_limit():
-    machine, value = Workplace(max_state_bytes=1), bytes(RESERVE_BYTES * 2 // 3)
+    machine, value = Workplace(max_state_bytes=1), bytes(RESERVE_BYTES[FOR_LOCKS] * 2 // 3)
     assert machine.do(Code.LOCK, value, lease=1).status is Status.DONE
     assert machine.do(Code.LOCK, value, lease=2, waits=1) == Result(Status.FAILED, errors.NO_SPACE.number)
     assert [*machine.leases] == [1]
@@ -65,7 +65,7 @@ def test_reserve_has_a_limit():
 
 def test_some_locks_and_schedules_work_in_a_store_far_above_a_lowered_limit():
     machine, full = Workplace(), Result(Status.FAILED, errors.NO_SPACE.number)
-    machine.write(b"filler", bytes(2 * RESERVE_BYTES))
+    machine.write(b"filler", bytes(2 * RESERVE_BYTES[FOR_LOCKS]))
     machine.max_state_bytes = 1
     held = {"lease": 1, "revision": machine.do(Code.LOCK, lease=1).value}
     assert machine.do(Code.MARK, b"", b"tick", ttl=5, **held).status is Status.DONE

@@ -62,6 +62,7 @@ def prepared(code, **settings):
         operation(Code.EXPIRE, name=b"n", ttl=5),
         operation(Code.INCREMENT_EXISTING, b"10", name=b"n"),
         operation(Code.COUNT_IN_WINDOW, b"1", name=b"n", ttl=5, now_ms=1000),
+        operation(Code.SET_QUOTA, name=b"n", max_bytes=1, evicts=1),
         operation(Code.LOCK, name=b"other", lease=NEWCOMER, ttl=5),
         operation(Code.UNLOCK, lease=HOLDER, revision=locked),
         operation(Code.LOCK_SHARED, b" 2", lease=NEWCOMER, ttl=5),
@@ -163,6 +164,7 @@ def draw_operation(draw, machine):
         return Operation(code, draw.choice([b"", NAME]), draw.randbytes(2), draw.randbytes(draw.randrange(48)))
     held = [record_of(machine, key) for key in sorted(machine.leases[lease].keys)] if lease in machine.leases else []
     numbers = {name: draw.choice([0, 0, 1, 2]) for name in OPERATIONS[code].layout.numbers}
+    numbers.pop("evicts", 0)  # an eviction needs the rights of its quota, not of an operation: see test_quotas.py
     if "lease" in numbers:
         numbers["lease"] = lease
     if "revision" in numbers and held:

@@ -24,6 +24,7 @@ from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.etcd.ranges import key_value, require_readable
 from raftkv.state.history import Change, History
 from raftkv.state.machine import StateMachine
+from raftkv.state.quotas.quota import QuotaRecord
 from raftkv.state.record import lease_of, mod_revision_of, ttl_of, version_of
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
@@ -46,6 +47,7 @@ class DatabaseContents(NamedTuple):
     auth: Auth
     time_ms: int
     clock: Clock
+    quotas: tuple[QuotaRecord, ...]
 
     def deadlines(self) -> Deadlines:
         timed = (record for record in _with_pauses(self.records.values()) if ttl_of(record))
@@ -64,6 +66,7 @@ def copy_at(machine: StateMachine, revision: int) -> DatabaseContents:
         machine.auth,
         machine.time_ms,
         machine.clock,
+        machine.quotas.records(),
     )
 
 

@@ -17,15 +17,18 @@ from google.protobuf.message import DecodeError
 from raftkv.api.etcd.database.auth_buckets import read_auth
 from raftkv.api.etcd.database.bolt_file import Database
 from raftkv.api.etcd.database.deadlines import read_deadlines
+from raftkv.api.etcd.database.quotas import read_quotas
 from raftkv.protocol.operations import MAX_TTL_S
 from raftkv.protocol.revisions import from_etcd, to_etcd
-from raftkv.protocol.versions import DEADLINES_VERSION
+from raftkv.protocol.versions import DEADLINES_VERSION, QUOTAS_VERSION
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED, History
 from raftkv.state.machine import FrozenState
 from raftkv.state.record import (
     VERSION_MASK,
+    count_index_bytes,
+    count_state_bytes,
     deletion_at,
     encode_record,
     lease_of,
@@ -34,7 +37,6 @@ from raftkv.state.record import (
     value_of,
     version_of,
 )
-from raftkv.state.store import count_index_bytes, count_state_bytes
 from raftkv.state.term_settings import TermSettings
 from raftkv.storage.disk import READ_BYTES
 from raftkv.storage.interface import SnapshotContent, StorageError
@@ -79,7 +81,7 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
             warnings.append(f"keys whose lease does not exist never expire, as in etcd: {orphans}")
         if any(database.items(b"alarm")):
             warnings.append("etcd had an alarm (`etcdctl alarm list`), which is not restored")
-        auth = read_auth(database, token_key)
+        auth, quotas = read_auth(database, token_key), read_quotas(database)
     except (DecodeError, UnicodeDecodeError):
         raise StorageError(f"{file.name}: not a usable database of etcd: a record can't be decoded") from None
     except ValueError as error:
@@ -94,6 +96,8 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
     if deadlines:
         state = replace(state, cluster_version=DEADLINES_VERSION, has_renewals=True, clock=deadlines.clock)
         state = replace(state, time_ms=deadlines.time_ms, state_bytes=size + count_index_bytes(records.values()))
+    if quotas:
+        state = replace(state, cluster_version=QUOTAS_VERSION, has_renewals=True, quotas=quotas)
     return Converted(state, warnings)
 
 

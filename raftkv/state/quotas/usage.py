@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from raftkv.state.pauses import in_pieces, let_others_run
+from raftkv.state.record import size_of
 
 MAX_PARTS: Final = 100
 _SEPARATOR: Final = re.compile(rb"[/:]")
@@ -25,10 +26,7 @@ class Share(NamedTuple):
 
 
 def measure(
-    shards: Iterable[dict[bytes, bytes]],
-    size_of: Callable[[bytes, bytes], int],
-    prefix: bytes,
-    may_read: Callable[[bytes], bool] | None = None,
+    shards: Iterable[dict[bytes, bytes]], prefix: bytes, may_read: Callable[[bytes], bool] | None = None
 ) -> tuple[Share, list[Share]]:
     """Return the total and its largest parts."""
     counts: dict[bytes, int] = {}

@@ -1,0 +1,74 @@
+"""Checks whether the store or a quota is nearly full, and names the prefixes that take the space."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from raftkv.client.errors import Error
+from raftkv.doctor.report import CRITICAL, WARNING, Finding
+from raftkv.doctor.view import ExaminedCluster
+from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.units import show_bytes
+
+_FULL: Final = 0.8
+_NAMED: Final = 3
+_DEPTH: Final = 3
+"""The most scans of the keys. It takes so many to get from `django/` to one of its caches."""
+
+
+def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
+    newest = view.newest.reply
+    if newest.quota_bytes and newest.state_bytes > _FULL * newest.quota_bytes:
+        part = newest.state_bytes / newest.quota_bytes
+        yield Finding(
+            WARNING if round(part, 2) < 1 else CRITICAL,
+            "state_full",
+            f"keys and values take {100 * part:.0f}% of their limit, and at 100% writes are refused{_largest(view)}",
+            "USAGE shows what takes the space. Delete keys, give a prefix a QUOTA, or raise MAX_STATE_BYTES on all "
+            "members if they have the memory.",
+        )
+
+
+def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
+    """An evicting prefix is meant to be full. So only the keys that it can't evict count."""
+    for name, kept in sorted(view.newest.metrics.items()):
+        if found := re.fullmatch(r'raftkv_quota_kept_bytes(\{prefix="(.*)"\})', name):
+            limit = view.newest.metric(f"raftkv_quota_limit_bytes{found[1]}")
+            if kept > _FULL * limit:
+                yield Finding(
+                    WARNING if round(kept / limit, 2) < 1 else CRITICAL,
+                    "quota_full",
+                    f"{_name_of(view, found[2])} takes {100 * kept / limit:.0f}% of its quota of "
+                    f"{show_bytes(limit)}, and at 100% writes to it are refused",
+                    "USAGE shows what takes the space. Delete keys, or raise the limit with QUOTA prefix size.",
+                )
+
+
+def _name_of(view: ExaminedCluster, label: str) -> str:
+    """With users, the label has only a position, in the list that a user with all rights gets."""
+    if not (position := re.fullmatch(r"\(quota (\d+)\)", label)):
+        return f"the prefix {quoted(label.encode())}"
+    with suppress(Error, IndexError):
+        quotas = view.client.quotas() if view.client and view.leader else []
+        if len(quotas) == view.newest.metric("raftkv_quotas"):
+            return f"the prefix {quoted(quotas[int(position[1]) - 1].prefix)}"
+    return "a prefix"
+
+
+def _largest(view: ExaminedCluster) -> str:
+    """Name the largest prefixes. The largest one is replaced by its parts if one of them has most of its size."""
+    if view.client is None or view.leader is None:
+        return ""
+    parts = []
+    with suppress(Error):  # the finding holds without the names
+        parts = view.client.usage(b"").parts
+        for _ in range(_DEPTH - 1):
+            inner = view.client.usage(parts[0].name).parts if parts and parts[0].keys > 1 else []
+            if not inner or 2 * inner[0].size < parts[0].size:
+                break
+            parts = sorted([*inner, *parts[1:]], key=lambda part: -part.size)
+    names = ", ".join(f"{quoted(part.name)} ({show_bytes(part.size)})" for part in parts[:_NAMED])
+    return names and f"; the largest are {names}"

@@ -1,0 +1,104 @@
+"""Tells callers what takes the space of the store, and logs when the store or a quota is full."""
+
+from __future__ import annotations
+
+import logging
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from threading import BoundedSemaphore
+from typing import Final
+
+from raftkv.protocol.key_ranges import prefix_range, quoted
+from raftkv.protocol.units import show_bytes
+from raftkv.rpc.errors import RpcError
+from raftkv.server.access.callers import Caller
+from raftkv.server.backend import Backend
+from raftkv.server.failures import INTERNAL, SERVER_STOPPED, TOO_MANY_READS
+from raftkv.server.methods import Respond
+from raftkv.state.quotas.usage import measure
+from raftkv.wire import raft_pb2 as wire
+
+log = logging.getLogger("raftkv")
+
+_MAX_SCANS: Final = 32
+"""So many scans may wait. They take turns, since several busy threads would delay the heartbeats."""
+_RELIEVED: Final = 0.8
+"""A limit is logged again only after the size has fallen to this part of what it was."""
+
+
+class Space:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._machine = backend.host.state
+        self._scanner = ThreadPoolExecutor(1, "usage")
+        self._free_scans = BoundedSemaphore(_MAX_SCANS)
+        self._refusals = {prefix: refused for prefix, _, _, refused in self._limits()}
+        self._logged: dict[bytes, tuple[int, int]] = {}
+        """Prefix -> its size and its limit when it was logged as full."""
+
+    def stop(self) -> None:
+        self._scanner.shutdown(wait=False, cancel_futures=True)
+
+    def usage(self, request: wire.UsageRequest, caller: Caller, respond: Respond, serializable: bool = False) -> None:
+        """A `Method`. Unless it is `serializable`, the response includes all writes that were acknowledged before."""
+
+        def scan(outcome: wire.UsageResponse | RpcError) -> None:
+            if isinstance(outcome, RpcError) or request.only_quotas:
+                respond(outcome)
+            elif self._free_scans.acquire(blocking=False):
+                self._scanner.submit(self._add_parts, outcome, request.prefix, caller).add_done_callback(finish)
+            else:
+                respond(TOO_MANY_READS)
+
+        def finish(done: Future[wire.UsageResponse]) -> None:
+            self._free_scans.release()
+            error = SERVER_STOPPED if done.cancelled() else done.exception()
+            if error and not isinstance(error, RpcError):
+                log.error("a read has failed for a reason that is a bug", exc_info=error)
+                error = INTERNAL
+            respond(error or done.result())
+
+        self._backend.read(partial(self._with_quotas, request.prefix, caller), caller, scan, serializable)
+
+    def _with_quotas(self, prefix: bytes, caller: Caller, _: object) -> wire.UsageResponse:
+        response, rights = wire.UsageResponse(), caller.renewed().rights
+        for each in self._machine.quotas.overlapping(prefix):
+            if rights.may_read(*prefix_range(each.prefix)):
+                response.quotas.add(
+                    prefix=each.prefix, keys=each.keys, size=each.size, max_bytes=each.max_bytes, evict=each.evicts
+                )
+        return response
+
+    def _add_parts(self, response: wire.UsageResponse, prefix: bytes, caller: Caller) -> wire.UsageResponse:
+        user = caller.renewed()
+        may_read = None if user.rights.may_read(*prefix_range(prefix)) else user.rights.may_read
+        total, parts = measure(self._machine.copy_parts(), prefix, may_read)
+        if caller.renewed().auth.restricted_at != user.auth.restricted_at:
+            return self._add_parts(response, prefix, caller)  # it may have seen keys that were written since
+        response.keys, response.size = total.keys, total.size
+        for part in parts:
+            response.parts.add(name=part.name, keys=part.keys, size=part.size)
+        return response
+
+    def tick(self) -> None:
+        """Log each limit that has begun to refuse writes."""
+        limits, logged = self._limits(), {}
+        for prefix, size, limit, refused in limits:
+            if (then := self._logged.get(prefix)) and size >= _RELIEVED * then[0] and limit == then[1]:
+                logged[prefix] = then
+            elif refused > self._refusals.get(prefix, 0) and 0 < limit < 2 * size:  # else one write was just too large
+                logged[prefix] = size, limit
+                log.warning(
+                    "%s is full, at %s of %s, and refuses writes that need more space: %s",
+                    f"the prefix {quoted(prefix)}" if prefix else "the store",
+                    show_bytes(size),
+                    show_bytes(limit),
+                    f"find the largest keys with USAGE, or raise {'its QUOTA' if prefix else 'MAX_STATE_BYTES'}",
+                )
+        self._logged, self._refusals = logged, {prefix: refused for prefix, _, _, refused in limits}
+
+    def _limits(self) -> list[tuple[bytes, int, int, int]]:
+        """The prefix, size, limit and count of refused writes of the store and of each quota."""
+        machine = self._machine
+        of_store = b"", machine.state_bytes, machine.max_state_bytes, machine.activity.refused_for_space
+        return [of_store, *((each.prefix, each.size, each.max_bytes, each.refused) for each in machine.quotas.all)]

@@ -1,0 +1,1 @@
+"""Limits on the size of prefixes, eviction, and what takes the space."""

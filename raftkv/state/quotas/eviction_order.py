@@ -1,0 +1,66 @@
+"""Orders the keys that a quota may evict: by the revision of their last write, and then by name.
+
+The order depends only on the records, so a member that has loaded them from a snapshot has the same. Keys are grouped
+by ranges of revisions, and only the oldest group is sorted. So no step takes longer for millions of keys.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from typing import Final
+
+_GROUP_BITS: Final = 8
+
+
+class EvictionOrder:
+    def __init__(self) -> None:
+        self._groups: dict[int, dict[bytes, int]] = {}
+        """The high bits of a revision -> key -> the low bits. Python shares such small numbers."""
+        self._numbers: list[int] = []
+        """The keys of `_groups`, sorted."""
+        self._next: list[tuple[int, bytes]] = []
+        """The oldest group when it was sorted, oldest last. Keys may have left it since."""
+
+    def has(self, key: bytes, revision: int) -> bool:
+        return key in self._groups.get(revision >> _GROUP_BITS, ())
+
+    def add(self, key: bytes, revision: int) -> None:
+        """After a `pop`, the revision must be higher than all that were added before it."""
+        number = revision >> _GROUP_BITS
+        group = self._groups.get(number)
+        if group is None:
+            group = self._groups[number] = {}
+            insort(self._numbers, number)
+        group[key] = revision - (number << _GROUP_BITS)
+
+    def remove(self, key: bytes, revision: int) -> bool:
+        """Returns whether the key was in the order."""
+        number = revision >> _GROUP_BITS
+        group = self._groups.get(number)
+        if group is None or group.pop(key, None) is None:
+            return False
+        count = len(group)
+        if not count:
+            self._drop(number)
+        elif not count & (count - 1) and number != self._numbers[-1]:
+            self._groups[number] = group.copy()  # deletions never shrink a dict
+        return True
+
+    def pop(self) -> bytes:
+        """Remove and return the oldest key. There must be one."""
+        number = self._numbers[0]
+        group = self._groups[number]
+        while True:
+            if not self._next:
+                self._next = sorted(zip(group.values(), group, strict=True), reverse=True)
+            low_bits, key = self._next.pop()
+            if group.get(key) == low_bits:
+                del group[key]
+                if not group:
+                    self._drop(number)
+                return key
+
+    def _drop(self, number: int) -> None:
+        if number == self._numbers[0]:
+            self._next = []
+        del self._groups[number], self._numbers[bisect_left(self._numbers, number)]

@@ -1,0 +1,99 @@
+"""One quota: the rule that the log has set, and the usage that each member derives from the keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from raftkv.protocol.json_fields import number
+from raftkv.protocol.lock_keys import DONE_MARK, TICK
+from raftkv.protocol.queue_keys import IN_QUEUES, split_key
+from raftkv.state.etcd.leases import Leases
+from raftkv.state.quotas.eviction_order import EvictionOrder
+from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of, mod_revision_of, size_of, value_of
+
+_MARKS: Final = DONE_MARK, TICK
+
+
+class QuotaRecord(NamedTuple):
+    """The replicated part of a quota. `PrefixQuota` explains the fields."""
+
+    prefix: bytes
+    max_bytes: int
+    evicts: bool
+    by_user: bool
+    uncounted_parts: int
+
+
+def quotas_to_json(quotas: Iterable[QuotaRecord]) -> list[Any]:
+    return [[each.prefix.hex(), each.max_bytes, each.evicts, each.by_user, each.uncounted_parts] for each in quotas]
+
+
+def quotas_from_json(quotas: Any) -> tuple[QuotaRecord, ...]:
+    return tuple(
+        QuotaRecord(bytes.fromhex(prefix), number(max_bytes), bool(evicts), bool(by_user), number(uncounted))
+        for prefix, max_bytes, evicts, by_user, uncounted in quotas
+    )
+
+
+class PrefixQuota:
+    """Any thread may read its numbers."""
+
+    def __init__(self, record: QuotaRecord) -> None:
+        self.prefix, self.max_bytes, self.evicts = record.prefix, record.max_bytes, record.evicts
+        self.by_user = record.by_user
+        """Whether a user without the role root has set it. Otherwise only root may change it."""
+        self.uncounted_parts = record.uncounted_parts
+        """The keys in so many first parts of the store (copy_on_write_dict.py) are not counted yet. Until this is 0,
+        the usage differs between members, and the quota has no effect."""
+        self.keys = 0
+        self.size = 0
+        self.kept_bytes = 0
+        """The size of the keys that can't be evicted."""
+        self.size_before = -1
+        """The size before the current entry, once that has changed a key of this prefix."""
+        self.order = EvictionOrder()
+        self.evicted = 0
+        self.refused = 0
+        """This member's counts of keys and of writes, for metrics."""
+
+    def record(self) -> QuotaRecord:
+        return QuotaRecord(self.prefix, self.max_bytes, self.evicts, self.by_user, self.uncounted_parts)
+
+    def must_evict(self) -> bool:
+        return self.size > self.max_bytes and self.size > self.kept_bytes and not self.uncounted_parts
+
+    def add(self, key: bytes, record: bytes, leases: Leases) -> None:
+        size = size_of(key, record)
+        self.keys += 1
+        self.size += size
+        if self.evicts and _is_dispensable(key, record, leases):
+            self.order.add(key, mod_revision_of(record))
+        else:
+            self.kept_bytes += size
+
+    def remove(self, key: bytes, record: bytes) -> None:
+        size = size_of(key, record)
+        self.keys -= 1
+        self.size -= size
+        if not (self.evicts and self.order.remove(key, mod_revision_of(record))):
+            self.kept_bytes -= size
+
+    def evictable_bytes(self, key: bytes, record: bytes | None) -> int:
+        return size_of(key, record) if record is not None and self.order.has(key, mod_revision_of(record)) else 0
+
+    def excess(self, growth: int = 0) -> int:
+        """The least that the current entry will evict if the prefix grows by so much more."""
+        before = self.size if self.size_before < 0 else self.size_before
+        return max(0, min(self.size + growth - max(before, self.max_bytes), self.size - self.kept_bytes))
+
+
+def _is_dispensable(key: bytes, record: bytes, leases: Leases) -> bool:
+    """The result must not change while the key keeps its record, since a member that loads a snapshot asks later."""
+    if 0x80 <= record[FLAGS_AT] < TIMED_FLAGS and not leases[lease_of(record)].ends_with_keys:
+        return False  # a holder renews this lease
+    if key.find(IN_QUEUES) >= 0 and split_key(key)[1]:
+        return False
+    if key.endswith(_MARKS):  # so may a cached URL, but the value of a mark is empty or a hexadecimal id
+        return bool(value_of(record).strip(b"0123456789abcdef"))
+    return True
