@@ -42,7 +42,6 @@ class FailureKind(Enum):
     AUTH_DISABLED = ("authentication is not enabled",)
     ROOT_ROLE_MISSING = (plain(errors.ROOT_ROLE_MISSING.details),)
     NO_SUCH_USER_OR_ROLE = (plain(errors.USER_NOT_FOUND.details), plain(errors.ROLE_NOT_FOUND.details))
-    LEASE_EXISTS = (plain(errors.LEASE_EXISTS.details),)
     MESSAGE_TOO_LARGE = ("larger than max",)
     """gRPC or a proxy has refused a message."""
     UNKNOWN_OPERATION = ("of the batch is unknown",)

@@ -231,7 +231,7 @@ class _OldCall:
         try:
             await self._write([], job)
         except NotApplied as error:
-            if error._kind is not FailureKind.DENIED or not re.fullmatch(rb"[0-9a-f]{32}", self.tail):
+            if error.code != "PERMISSION_DENIED" or not re.fullmatch(rb"[0-9a-f]{32}", self.tail):
                 raise
             # A producer needs no right to read, and an id that the client has drawn needs no check.
             await self._write([], *job.puts())

@@ -377,7 +377,7 @@ class UsageResponse(_message.Message):
     def __init__(self, keys: _Optional[int] = ..., size: _Optional[int] = ..., parts: _Optional[_Iterable[_Union[UsageResponse.Part, _Mapping]]] = ..., quotas: _Optional[_Iterable[_Union[UsageResponse.Quota, _Mapping]]] = ...) -> None: ...
 
 class ClientReply(_message.Message):
-    __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups")
+    __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups", "refusal_codes")
     ID_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
@@ -390,6 +390,7 @@ class ClientReply(_message.Message):
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     WAKEUPS_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_CODES_FIELD_NUMBER: _ClassVar[int]
     id: int
     code: int
     details: str
@@ -402,7 +403,8 @@ class ClientReply(_message.Message):
     members: _containers.RepeatedCompositeFieldContainer[Member]
     results: _containers.RepeatedCompositeFieldContainer[OperationResult]
     wakeups: _containers.RepeatedCompositeFieldContainer[Wakeup]
-    def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ...) -> None: ...
+    refusal_codes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, id: _Optional[int] = ..., code: _Optional[int] = ..., details: _Optional[str] = ..., statuses: _Optional[bytes] = ..., session: _Optional[int] = ..., refused: _Optional[_Iterable[str]] = ..., found: _Optional[bytes] = ..., values: _Optional[_Iterable[bytes]] = ..., number: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., results: _Optional[_Iterable[_Union[OperationResult, _Mapping]]] = ..., wakeups: _Optional[_Iterable[_Union[Wakeup, _Mapping]]] = ..., refusal_codes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ("examine", "view", "tokens_used_within_ms")

@@ -35,6 +35,7 @@ from raftkv.protocol.operations import Batch, SizeLimits, decode_batch, find_ref
 from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import EntryKind
 from raftkv.rpc.errors import RpcError
+from raftkv.server.limits import invalid
 from raftkv.state.etcd.ranges import read_range
 from raftkv.state.machine import StateMachine
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
@@ -392,7 +393,7 @@ class FakeCluster:
             most = self.limits.max_key_bytes
             refused = {i: f"the key has {len(k)} bytes" for i, k in enumerate(request.get) if not 0 < len(k) <= most}
             return reply_with_values(
-                request.id, len(request.get), self.machine.find_each(request.get).values(), refused
+                request.id, len(request.get), self.machine.find_each(request.get).values(), _invalid(refused)
             )
 
     def _call(self, request: ClientRequest) -> ClientReply:
@@ -411,10 +412,16 @@ class FakeCluster:
         self.arrived.append(Arrived(member.id, decode_batch(request.batch)))
         batch = without_operations(request.batch, refused) if refused else request.batch
         results = self.driver.apply(EntryKind.BATCH, batch) if batch else []
-        return reply_with_results(request.id, refused, statuses_only=False, has_numbers=False, results=results)
+        return reply_with_results(
+            request.id, _invalid(refused), statuses_only=False, has_numbers=False, results=results
+        )
 
 
 # ---- what can become of a request ------------------------------------------------------------------------------------
+
+
+def _invalid(reasons):
+    return {position: invalid(reason) for position, reason in reasons.items()}
 
 
 def refusal(request: ClientRequest, code: grpc.StatusCode, details: str) -> ClientReply:

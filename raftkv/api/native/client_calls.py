@@ -17,7 +17,7 @@ from raftkv.api.guard import refusal_of
 from raftkv.api.native import text_form
 from raftkv.api.native.context import ClientContext
 from raftkv.api.native.key_lists import encode_with_keys
-from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
+from raftkv.api.native.requests import NOT_READ, NativeRequests, Reasons, Refusals
 from raftkv.protocol import errors
 from raftkv.protocol.errors import ERRORS
 from raftkv.protocol.operations import Result, Status, encode_operations, session_of
@@ -86,7 +86,7 @@ class UnaryCall(NativeRequests):
         if self.is_waiting() and remaining_time(self._call) is None:
             self.context.expire_later(self)
 
-    def refuse(self, denied: Refusals, invalid: Refusals, outdated: Refusals) -> NoReturn:
+    def refuse(self, denied: Reasons, invalid: Reasons, outdated: Reasons) -> NoReturn:
         reason = next(iter((denied or invalid or outdated).values()))
         if denied:
             raise PERMISSION_DENIED.new(denial=reason)

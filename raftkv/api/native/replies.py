@@ -72,7 +72,7 @@ def reply_with_results(
     if refused:
         for position in refused:
             statuses.insert(position, REFUSED)
-        reply.refused.extend(refused.values())
+        _add_refusals(reply, refused)
     reply.statuses = bytes(statuses)
     if session := max([result.value for result in results], default=0):
         reply.session = session
@@ -101,4 +101,12 @@ def reply_with_values(id: int, count: int, values: Sequence[bytes | None], refus
     found += [ASK_AGAIN] * (count - len(values))
     for position in refused:
         found[position] = REFUSED
-    return wire.ClientReply(id=id, found=bytes(found), values=present, refused=refused.values())
+    reply = wire.ClientReply(id=id, found=bytes(found), values=present)
+    if refused:
+        _add_refusals(reply, refused)
+    return reply
+
+
+def _add_refusals(reply: wire.ClientReply, refused: Refusals) -> None:
+    reply.refused.extend([error.details for error in refused.values()])
+    reply.refusal_codes.extend([error.status for error in refused.values()])

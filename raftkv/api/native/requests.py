@@ -42,7 +42,8 @@ from raftkv.state.record import lease_of, pack_head
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 
-Refusals = Mapping[int, str]
+Reasons = Mapping[int, str]
+Refusals = Mapping[int, RpcError]
 """Position of an operation or a key -> why it is refused, in order."""
 NOT_READ: Final = Found([], 0)
 """The client has to ask for all keys again."""
@@ -71,16 +72,19 @@ class NativeRequests:
         """Respond to a request that has no result."""
         raise NotImplementedError
 
-    def refuse(self, denied: Refusals, invalid: Refusals, outdated: Refusals) -> Refusals:
+    def refuse(self, denied: Reasons, invalid: Reasons, outdated: Reasons) -> Refusals:
         """Some operations or keys of a request are refused. Returns them all; the request goes on without them."""
-        return dict(sorted({**outdated, **invalid, **denied}.items()))
+        refused = {at: RpcError(StatusCode.FAILED_PRECONDITION, reason) for at, reason in outdated.items()}
+        refused |= {at: RpcError(StatusCode.INVALID_ARGUMENT, reason) for at, reason in invalid.items()}
+        refused |= {at: RpcError(StatusCode.PERMISSION_DENIED, reason) for at, reason in denied.items()}
+        return dict(sorted(refused.items()))
 
     def check_batch(self, batch: bytes, is_forwarded: bool = False) -> tuple[bytes, Refusals]:
         """Return the batch to propose, which may be empty, and the operations that it lacks. `is_forwarded`: another
         member has authorized the batch."""
         # The limits come first: checking the rights to millions of keys would block all clients.
         invalid = self.context.limits.check_batch(batch, is_forwarded)
-        denied: Refusals = {}
+        denied: Reasons = {}
         if not (is_forwarded or self.caller.is_unchecked):
             batch, denied = authorize_batch(self.caller, batch)
         codes = codes_of(batch)
@@ -95,7 +99,7 @@ class NativeRequests:
             self.context.server.leases.prepare_for(batch)
         return batch, refused
 
-    def _find_outdated(self, codes: bytes) -> Refusals:
+    def _find_outdated(self, codes: bytes) -> Reasons:
         """Find the operations that not every member can apply."""
         supported = {code: self.context.host.supports(OPERATIONS[code].version) for code in set(codes)}
         if None in supported.values():  # the client sends the batch again

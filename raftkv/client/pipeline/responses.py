@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import zip_longest
 from typing import Any, Final
 
 from raftkv.client.errors import OutcomeUnknown
@@ -22,12 +23,16 @@ from raftkv.protocol.operations import (
     Status,
 )
 from raftkv.protocol.revisions import to_etcd
-from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.wire.raft_pb2 import ClientReply, OperationResult
 
 CODE_NAMES: Final = {code.value[0]: code.name for code in StatusCode}
 
+_OLD_REFUSALS: Final[dict[object, str]] = {
+    FailureKind.OUTDATED_MEMBER: "FAILED_PRECONDITION",
+    FailureKind.DENIED: "PERMISSION_DENIED",
+}
+"""A node of 1.1.0 sends only the text."""
 _STATUSES: Final = frozenset([*Status, REFUSED])
 _FOUND: Final = frozenset([MISSING, FOUND, ASK_AGAIN, REFUSED])
 _NOTHING: Final = Returns.NOTHING  # access to the members of an Enum is slow
@@ -76,9 +81,8 @@ def write_error(status: int, result: OperationResult) -> tuple[str, str]:
     return "UNKNOWN", f"error {number}, which this client is too old to know"  # clients may be upgraded after the nodes
 
 
-def rejection(leader: str, reason: str) -> tuple[str, str]:
-    """The status and text for a single operation or key that the leader has REFUSED."""
-    kind = kind_of(reason)
-    if kind is FailureKind.OUTDATED_MEMBER:
-        return "FAILED_PRECONDITION", reason if reason == OUTDATED else f"a member {TOO_OLD}"
-    return "PERMISSION_DENIED" if kind is FailureKind.DENIED else "INVALID_ARGUMENT", f"{leader}: {reason}"
+def refusals(leader: str, reply: ClientReply) -> Iterator[tuple[str, str]]:
+    """The status and text for each operation or key that the leader has REFUSED."""
+    for reason, number in zip_longest(reply.refused, reply.refusal_codes):
+        code = CODE_NAMES.get(number, "UNKNOWN") if number else _OLD_REFUSALS.get(kind_of(reason), "INVALID_ARGUMENT")
+        yield code, OUTDATED if code == "FAILED_PRECONDITION" else f"{leader}: {reason}"

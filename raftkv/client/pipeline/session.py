@@ -551,10 +551,10 @@ class ClientSession:
         self.id = session
 
     def _on_writes(self, stream: _Stream, request: _Request, reply: ClientReply, now: float) -> None:
-        calls, reasons, again = request.calls, iter(reply.refused), list[PendingCall]()
+        calls, reasons, again = request.calls, responses.refusals(stream.address, reply), list[PendingCall]()
         results = reply.results or [_NO_RESULT] * len(calls)
         for call, status, result in zip(calls, reply.statuses, results, strict=True):
-            reason = next(reasons) if status == REFUSED else ""
+            refusal = next(reasons) if status == REFUSED else None
             if call.outcome is not PENDING:
                 continue
             if status <= _NOT_DONE:
@@ -567,7 +567,7 @@ class ClientSession:
                 else:
                     again.append(call)
                     self.id = 0  # this session would only repeat the stored refusal
-            elif error := _write_error(call, status, result, stream.address, reason):
+            elif error := _write_error(call, status, result, refusal):
                 self.fail(call, *error)
             else:
                 again.append(call)
@@ -616,11 +616,11 @@ class ClientSession:
                 self._finish(call, result.response)
 
     def _on_values(self, stream: _Stream, calls: list[PendingCall], reply: ClientReply) -> None:
-        values, reasons, again = iter(reply.values), iter(reply.refused), []
+        values, reasons, again = iter(reply.values), responses.refusals(stream.address, reply), []
         for call, found in zip(calls, reply.found, strict=True):
             value = next(values) if found == FOUND else None
             if found == REFUSED:
-                self.fail(call, *responses.rejection(stream.address, next(reasons)))
+                self.fail(call, *next(reasons))
             elif found == ASK_AGAIN:
                 again.append(call)
             elif call.outcome is PENDING:
@@ -628,12 +628,12 @@ class ClientSession:
         self._retry(again)
 
     def _on_many_values(self, stream: _Stream, calls: list[PendingCall], reply: ClientReply) -> None:
-        values, reasons, again, end = iter(reply.values[:]), iter(reply.refused), [], 0
+        values, reasons, again, end = iter(reply.values[:]), responses.refusals(stream.address, reply), [], 0
         for call in calls:
             found = reply.found[end : (end := end + len(keys_of([call])))]
             result = [next(values) if each == FOUND else None for each in found]
             if refused := [next(reasons) for _ in range(found.count(REFUSED))]:
-                self.fail(call, *responses.rejection(stream.address, refused[0]))
+                self.fail(call, *refused[0])
             elif ASK_AGAIN in found and call is not calls[0]:
                 again.append(call)
             elif call.outcome is PENDING:
@@ -674,7 +674,7 @@ def _had_no_effect(calls: Iterable[PendingCall]) -> None:
 
 
 def _write_error(
-    call: PendingCall, status: int, result: OperationResult, leader: str, reason: str
+    call: PendingCall, status: int, result: OperationResult, refusal: tuple[str, str] | None
 ) -> tuple[str, str] | None:
     """Return the error of a write that this attempt has not applied, or None if it may be sent again. Also records
     what the status proves about earlier attempts."""
@@ -685,7 +685,7 @@ def _write_error(
         return "ABORTED", "the session no longer has the result of the operation"
     call.in_doubt -= 1
     if status == REFUSED:
-        return responses.rejection(leader, reason)
+        return refusal
     if status == Status.MALFORMED:
         return "INTERNAL", "the state machine could not decode the operation"
     return _EXPIRED if status == Status.SESSION_UNKNOWN and call.in_doubt else None

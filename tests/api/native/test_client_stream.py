@@ -249,6 +249,7 @@ def test_transaction_that_would_fail_half_way_is_refused(node: FakeNode, client:
     reply = client.ask(2, batch=batch(Operation(Code.SET, b""), bad, good, unknown, Operation(Code.SET, b"")))
     assert reply.statuses == bytes([REFUSED, REFUSED, Status.DONE, Status.FAILED, REFUSED])
     assert [*reply.refused] == ["a key must not be empty", "invalid sort option", "a key must not be empty"]
+    assert reply.refusal_codes == [3] * 3  # INVALID_ARGUMENT
 
 
 def test_batch_without_a_valid_operation_is_not_proposed(node: FakeNode, client: Client) -> None:

@@ -11,7 +11,8 @@ import grpc
 import pytest
 
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
-from raftkv.protocol.operations import Code
+from raftkv.client.pipeline.responses import refusals
+from raftkv.protocol.operations import DENIED, OUTDATED, Code
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest
 from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
@@ -485,3 +486,15 @@ def test_call_beside_a_slow_response_is_sent_without_a_tick(cluster, monkeypatch
         wait_until(lambda: client._driver._is_busy and not client._driver._responses_due, "the response is slow")
         assert (client.get_async("key").result(20), slow.done()) == (b"1", False)
         release.set()
+
+
+@pytest.mark.parametrize(
+    ("codes", "meanings"),
+    [
+        ([3, 7, 9], ["INVALID_ARGUMENT", "PERMISSION_DENIED", "FAILED_PRECONDITION"]),
+        ([], ["PERMISSION_DENIED", "FAILED_PRECONDITION", "INVALID_ARGUMENT"]),
+    ],
+)
+def test_text_of_a_refusal_decides_only_if_the_node_sends_no_code(codes, meanings):
+    reply = ClientReply(refused=[DENIED, OUTDATED, "other words"], refusal_codes=codes)
+    assert [code for code, _ in refusals("leader", reply)] == meanings

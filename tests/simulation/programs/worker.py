@@ -14,7 +14,6 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.elections import AsyncElection
 from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.errors import Error, NotHeld
-from raftkv.client.pipeline.driver import Driver
 from raftkv.state.auth.auth import Auth
 from tests.simulation.programs.cache import use_cache
 from tests.simulation.programs.everyday_rules import EverydayRules
@@ -36,7 +35,7 @@ class SimulatedClient(AsyncClient):
     def __init__(self, members: Iterable[str], metadata: Sequence[tuple[str, str]]) -> None:
         self._timeout = _TIMEOUT_S
         self._cluster = Cluster(members, _TIMEOUT_S, Access(metadata=metadata))
-        self._driver = Driver(self._cluster)
+        self._driver = self._driver_type(self._cluster, False)
 
     def __del__(self) -> None:
         """A simulated process that dies closes nothing."""
