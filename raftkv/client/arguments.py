@@ -16,7 +16,7 @@ from raftkv.client.errors import NOT_DONE, WrongType, WrongValue
 from raftkv.client.url import is_url, parse_url
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.protocol.key_ranges import prefix_range
-from raftkv.protocol.operations import MAX_TTL_S, encode_numbers
+from raftkv.protocol.operations import MAX_TTL_S
 
 Seconds = float | timedelta
 
@@ -171,11 +171,6 @@ def checked_duration(name: str, time: Seconds) -> float:
 def checked_ttl(ttl: Seconds, name: str = "ttl") -> int:
     """Leases last whole seconds. A fraction is rounded up, since a lease may end late but never early."""
     return min(math.ceil(checked_duration(name, ttl)), MAX_TTL_S + 1)  # the cluster refuses that
-
-
-def encoded_ttl(ttl: Seconds | None) -> bytes:
-    """A time to live as the number of an operation."""
-    return encode_numbers(0 if ttl is None else checked_ttl(ttl))
 
 
 def checked_wait(timeout: Seconds | None) -> float:

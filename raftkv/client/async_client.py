@@ -30,7 +30,6 @@ from raftkv.client.arguments import (
     checked_range,
     checked_ttl,
     encoded_amount,
-    encoded_ttl,
     warn_if_pattern,
 )
 from raftkv.client.base import BaseClient
@@ -68,8 +67,9 @@ from raftkv.client.users import AsyncUsers
 from raftkv.client.watches.feed import feed_opener
 from raftkv.client.watches.mirror import AsyncMirror, OnChange
 from raftkv.client.watches.watch import AsyncWatch
+from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import READER, WRITER
-from raftkv.protocol.operations import Code
+from raftkv.protocol.operations import Code, encode_arguments
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 if TYPE_CHECKING:
@@ -102,7 +102,8 @@ class AsyncClient(BaseClient):
         if ttl is None:
             await self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
         else:
-            await self._call(Code.SET_WITH_TTL, as_bytes("key", key), as_bytes("value", value), encoded_ttl(ttl))
+            operation = ops.SetWithTtl(as_bytes("key", key), as_bytes("value", value), ttl=checked_ttl(ttl))
+            await self._call(*encode_arguments(operation))
 
     @overload
     async def get(self, key: str | bytes) -> bytes | None: ...
@@ -134,7 +135,8 @@ class AsyncClient(BaseClient):
     async def expire(self, key: str | bytes, ttl: Seconds | None) -> bool:
         """Let the key be deleted after `ttl` seconds from now, or never (None). This replaces its lease, and is a write
         of the same value. Returns False if there is no such key."""
-        return bool(await self._call(Code.EXPIRE, checked_key(key), b"", encoded_ttl(ttl)))
+        operation = ops.Expire(checked_key(key), ttl=0 if ttl is None else checked_ttl(ttl))
+        return bool(await self._call(*encode_arguments(operation)))
 
     async def incr(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> int:
         """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
@@ -145,8 +147,26 @@ class AsyncClient(BaseClient):
         """
         if ttl is not None:
             key, number = checked_key(key), encoded_amount(amount)
-            return int(await self._call(Code.INCREMENT_WITH_TTL, key, number, encoded_ttl(ttl)))
+            operation = ops.IncrementWithTtl(key, number, ttl=checked_ttl(ttl))
+            return int(await self._call(*encode_arguments(operation)))
         return int(await self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
+
+    async def incr_existing(self, key: str | bytes, amount: int = 1, *, template: str | bytes = "%d") -> int | None:
+        """Like `incr`, but a missing key stays missing, and the result is None. If the value has text around the
+        number, `template` is that value with `%d` in place of the number."""
+        if b"%d" not in (template := as_bytes("template", template)):
+            raise WrongValue("template must have %d in place of the number")
+        operation = ops.IncrementExisting(checked_key(key), encoded_amount(amount), template)
+        number: int | None = await self._call(*encode_arguments(operation))
+        return number
+
+    async def incr_window(self, key: str | bytes, seconds: Seconds, amount: int = 1) -> int:
+        """Count in a window of so many seconds, which begins now unless one is open, and return its count. Unlike
+        `incr` with a `ttl`, this tells exactly when the window ends: the key's value is that Unix time, by the clock of
+        the first caller. The count is in the key `<key>#count/<end>`. Both expire."""
+        ttl, now_ms = checked_ttl(seconds, "seconds"), round(time.time() * 1000)
+        operation = ops.CountInWindow(checked_key(key), encoded_amount(amount), ttl=ttl, now_ms=now_ms)
+        return int(await self._call(*encode_arguments(operation)))
 
     async def delete(self, key: str | bytes) -> bool:
         """Delete the key. Returns whether it existed. `delete_prefix` deletes several keys."""
@@ -164,7 +184,8 @@ class AsyncClient(BaseClient):
         """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
         if ttl is not None:
             key, value = as_bytes("key", key), as_bytes("value", value)
-            return bool(await self._call(Code.SET_IF_ABSENT_WITH_TTL, key, value, encoded_ttl(ttl)))
+            operation = ops.SetIfAbsentWithTtl(key, value, ttl=checked_ttl(ttl))
+            return bool(await self._call(*encode_arguments(operation)))
         return bool(await self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
     async def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
@@ -195,7 +216,8 @@ class AsyncClient(BaseClient):
             return await self._run(self._store.put(request))
         if lease is not None:
             raise WrongType("give either ttl or lease")
-        return int(await self._call(Code.PUT_WITH_TTL, request.key, request.value, encoded_ttl(ttl)))
+        operation = ops.PutWithTtl(request.key, request.value, ttl=checked_ttl(ttl))
+        return int(await self._call(*encode_arguments(operation)))
 
     async def ttl(self, key: str | bytes) -> int | None:
         """Return the whole seconds until the key is deleted; None if there is no such key, or it does not expire."""

@@ -26,7 +26,6 @@ from raftkv.client.arguments import (
     checked_range,
     checked_ttl,
     encoded_amount,
-    encoded_ttl,
     warn_if_pattern,
 )
 from raftkv.client.base import BaseClient
@@ -65,8 +64,9 @@ from raftkv.client.users import Users
 from raftkv.client.watches.feed import feed_opener
 from raftkv.client.watches.mirror import AsyncMirror, Mirror, OnChange
 from raftkv.client.watches.watch import AsyncWatch, Watch
+from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import READER, WRITER
-from raftkv.protocol.operations import Code
+from raftkv.protocol.operations import Code, encode_arguments
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 if TYPE_CHECKING:
@@ -117,7 +117,8 @@ class Client(BaseClient):
         if ttl is None:
             self._call(Code.SET, as_bytes("key", key), as_bytes("value", value))
         else:
-            self._call(Code.SET_WITH_TTL, as_bytes("key", key), as_bytes("value", value), encoded_ttl(ttl))
+            operation = ops.SetWithTtl(as_bytes("key", key), as_bytes("value", value), ttl=checked_ttl(ttl))
+            self._call(*encode_arguments(operation))
 
     @overload
     def get(self, key: str | bytes) -> bytes | None: ...
@@ -149,7 +150,8 @@ class Client(BaseClient):
     def expire(self, key: str | bytes, ttl: Seconds | None) -> bool:
         """Let the key be deleted after `ttl` seconds from now, or never (None). This replaces its lease, and is a write
         of the same value. Returns False if there is no such key."""
-        return bool(self._call(Code.EXPIRE, checked_key(key), b"", encoded_ttl(ttl)))
+        operation = ops.Expire(checked_key(key), ttl=0 if ttl is None else checked_ttl(ttl))
+        return bool(self._call(*encode_arguments(operation)))
 
     def incr(self, key: str | bytes, amount: int = 1, ttl: Seconds | None = None) -> int:
         """Add `amount`, which may be negative, to the key's value, and return the result. The value is a decimal number
@@ -160,8 +162,26 @@ class Client(BaseClient):
         """
         if ttl is not None:
             key, number = checked_key(key), encoded_amount(amount)
-            return int(self._call(Code.INCREMENT_WITH_TTL, key, number, encoded_ttl(ttl)))
+            operation = ops.IncrementWithTtl(key, number, ttl=checked_ttl(ttl))
+            return int(self._call(*encode_arguments(operation)))
         return int(self._call(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount)))
+
+    def incr_existing(self, key: str | bytes, amount: int = 1, *, template: str | bytes = "%d") -> int | None:
+        """Like `incr`, but a missing key stays missing, and the result is None. If the value has text around the
+        number, `template` is that value with `%d` in place of the number."""
+        if b"%d" not in (template := as_bytes("template", template)):
+            raise WrongValue("template must have %d in place of the number")
+        operation = ops.IncrementExisting(checked_key(key), encoded_amount(amount), template)
+        number: int | None = self._call(*encode_arguments(operation))
+        return number
+
+    def incr_window(self, key: str | bytes, seconds: Seconds, amount: int = 1) -> int:
+        """Count in a window of so many seconds, which begins now unless one is open, and return its count. Unlike
+        `incr` with a `ttl`, this tells exactly when the window ends: the key's value is that Unix time, by the clock of
+        the first caller. The count is in the key `<key>#count/<end>`. Both expire."""
+        ttl, now_ms = checked_ttl(seconds, "seconds"), round(time.time() * 1000)
+        operation = ops.CountInWindow(checked_key(key), encoded_amount(amount), ttl=ttl, now_ms=now_ms)
+        return int(self._call(*encode_arguments(operation)))
 
     def delete(self, key: str | bytes) -> bool:
         """Delete the key. Returns whether it existed. `delete_prefix` deletes several keys."""
@@ -179,7 +199,8 @@ class Client(BaseClient):
         """Set the key to this value if it does not exist. Returns whether it was set. `ttl` is as for `set`."""
         if ttl is not None:
             key, value = as_bytes("key", key), as_bytes("value", value)
-            return bool(self._call(Code.SET_IF_ABSENT_WITH_TTL, key, value, encoded_ttl(ttl)))
+            operation = ops.SetIfAbsentWithTtl(key, value, ttl=checked_ttl(ttl))
+            return bool(self._call(*encode_arguments(operation)))
         return bool(self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
     def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
@@ -210,7 +231,8 @@ class Client(BaseClient):
             return self._run(self._store.put(request))
         if lease is not None:
             raise WrongType("give either ttl or lease")
-        return int(self._call(Code.PUT_WITH_TTL, request.key, request.value, encoded_ttl(ttl)))
+        operation = ops.PutWithTtl(request.key, request.value, ttl=checked_ttl(ttl))
+        return int(self._call(*encode_arguments(operation)))
 
     def ttl(self, key: str | bytes) -> int | None:
         """Return the whole seconds until the key is deleted; None if there is no such key, or it does not expire."""
@@ -578,7 +600,8 @@ class Client(BaseClient):
         """`set`, as a future."""
         if ttl is None:
             return self._begin(Code.SET, as_bytes("key", key), as_bytes("value", value))
-        return self._begin(Code.SET_WITH_TTL, as_bytes("key", key), as_bytes("value", value), encoded_ttl(ttl))
+        operation = ops.SetWithTtl(as_bytes("key", key), as_bytes("value", value), ttl=checked_ttl(ttl))
+        return self._begin(*encode_arguments(operation))
 
     def get_async(self, key: str | bytes) -> Future[bytes | None]:
         """`get`, as a future."""
@@ -588,7 +611,8 @@ class Client(BaseClient):
         """`incr`, as a future."""
         if ttl is None:
             return self._begin(Code.INCREMENT, as_bytes("key", key), encoded_amount(amount))
-        return self._begin(Code.INCREMENT_WITH_TTL, as_bytes("key", key), encoded_amount(amount), encoded_ttl(ttl))
+        operation = ops.IncrementWithTtl(as_bytes("key", key), encoded_amount(amount), ttl=checked_ttl(ttl))
+        return self._begin(*encode_arguments(operation))
 
     def delete_async(self, key: str | bytes) -> Future[bool]:
         """`delete`, as a future."""
@@ -599,7 +623,8 @@ class Client(BaseClient):
         key, value = as_bytes("key", key), as_bytes("value", value)
         if ttl is None:
             return self._begin(Code.SET_IF_ABSENT, key, value)
-        return self._begin(Code.SET_IF_ABSENT_WITH_TTL, key, value, encoded_ttl(ttl))
+        operation = ops.SetIfAbsentWithTtl(key, value, ttl=checked_ttl(ttl))
+        return self._begin(*encode_arguments(operation))
 
     def compare_and_set_async(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> Future[bool]:
         """`compare_and_set`, as a future."""

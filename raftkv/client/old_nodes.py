@@ -1,4 +1,4 @@
-"""Serves the operations of times to live, locks and queues in a cluster whose state machine is below version 8.
+"""Serves the operations of times to live, locks and queues in a cluster whose state machine lacks them.
 
 A cluster records a version only when all members have reported it. So nodes of 1.1.0 and later refuse these operations
 while a founding member has never run. Each function builds one of them from requests of etcd's API, with the same keys
@@ -18,12 +18,15 @@ from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.entries import entry_of
 from raftkv.client.keys.transactions import Absent, Delete, Exists, Get, Put, PutJob, Unchanged, transaction_request
+from raftkv.client.keys.updates import Update
 from raftkv.client.pipeline.calls import GET_MANY, TTL, Applied, PendingCall
 from raftkv.client.store import RemoteStore, StoreCall, this_process
+from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import HOLDERS, QUEUE, bounds, decode_claim, key_of
 from raftkv.protocol.operations import Code, arguments_of, encode_arguments
 from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, TakenJob, decode_job, split_names, with_revision
+from raftkv.protocol.signatures import IncrementWithTtl
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
@@ -71,7 +74,7 @@ async def carry_out(store: RemoteStore, call: PendingCall) -> Any:
     old = _OldCall(store, call)
     fields = arguments_of(call)._asdict() if call.code > 0 else {}
     numbers = {name: field for name, field in fields.items() if isinstance(field, int)}
-    old.tail = fields.get("id") or fields.get("suffix", b"")
+    old.tail = fields.get("id") or fields.get("template") or fields.get("suffix", b"")
     if wake := store.forget(numbers.get("waits", 0)):
         wake(0)  # no operation begins a wait here
     return await _OPERATIONS[call.code](old, **numbers)
@@ -149,6 +152,32 @@ class _OldCall:
                 consequence = "the increment was applied, but the key may lack its ttl"
                 raise OutcomeUnknown._because(error._reason, consequence, error.code) from None
         return int(result)
+
+    async def increment_existing(self) -> int | None:
+        before, _, after = self.tail.partition(b"%d")
+        pattern, update = (
+            re.escape(before) + b"(0|-?[1-9][0-9]{0,18})" + re.escape(after),
+            Update(self.store, self.key, id),
+        )
+        try:
+            while (value := await update.read()) is not None:
+                number = int(found[1]) + int(self.value) if (found := re.fullmatch(pattern, value)) else None
+                if number is None or not -(1 << 63) <= number < 1 << 63:
+                    error = errors.NOT_A_NUMBER if number is None else errors.OVERFLOW
+                    raise NotApplied._because(error.details, "the write was not applied", error.code.name)
+                if await update.write(b"%s%d%s" % (before, number, after)):
+                    return number
+            return None
+        finally:
+            update.end()
+
+    async def count_in_window(self, ttl: int, now_ms: int) -> int:
+        while (found := await self.get(self.key)) is None or float(end := found.value) <= now_ms / 1000:
+            end, when = b"%.3f" % (now_ms / 1000 + ttl), Unchanged(entry_of(found)) if found else Absent(self.key)
+            if (await self._write([when], Put(self.key, end, ttl=ttl))).succeeded:
+                break
+        increment = IncrementWithTtl(self.key + b"#count/" + end, self.value, ttl)
+        return int(await self.store.apply(*encode_arguments(increment), self.deadline))
 
     async def ttl(self) -> int | None:
         found = await self.get(self.key)
@@ -296,6 +325,8 @@ _OPERATIONS: Final[dict[int, Callable[..., Awaitable[Any]]]] = {
     Code.PUT_WITH_TTL: _OldCall.put,
     Code.SET_IF_ABSENT_WITH_TTL: _OldCall.set_if_absent,
     Code.INCREMENT_WITH_TTL: _OldCall.increment,
+    Code.INCREMENT_EXISTING: _OldCall.increment_existing,
+    Code.COUNT_IN_WINDOW: _OldCall.count_in_window,
     Code.EXPIRE: _OldCall.expire,
     Code.LOCK: _OldCall.lock,
     Code.UNLOCK: _OldCall.unlock,

@@ -1,8 +1,7 @@
 """Storages for the package `limits`. Importing this module registers `raftkv://` and `async+raftkv://`.
 
 A hit is first recorded and then checked, so concurrent hits never exceed the limit together. Windows follow the clock
-of the process, since a key may outlive its time to live by a second. A fixed window is a key with the time of its end,
-and a counter that is named after this time.
+of the process. Their keys are those of 1.1.0, so processes of both releases count together.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from uuid import uuid4
 from limits.aio import storage as aio
 from limits.storage import base
 
-from raftkv import Absent, Client, Delete, Entry, Error, Get, Put, Unchanged
+from raftkv import Client, Delete, Entry, Error
 from raftkv.contrib.common import fitting, shared_client
 
 __all__ = ["AsyncStorage", "Storage"]
@@ -43,13 +42,7 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         return fitting(self._prefix + quote(key, errors="surrogatepass"))
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        name, now = self._key(key), time.time()
-        end = self._client.entry(name)
-        while end is None or float(end.value) <= now:
-            begin = Put(name, str(now + expiry), ttl=expiry)
-            found = self._client.transaction(Unchanged(end) if end else Absent(name), [begin, Get(name)], Get(name))
-            end = next(iter(found.entries), None)
-        return self._client.incr(name + b"#count/" + end.value, amount, ttl=expiry)
+        return self._client.incr_window(self._key(key), expiry, amount)
 
     def get(self, key: str) -> int:
         end = self._client.get(self._key(key), b"0")
@@ -77,10 +70,11 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
         if self.get_moving_window(key, limit, expiry)[1] + amount > limit:
             return False
         prefix, now = self._key(key) + b"#hit/", time.time()  # not after the write, which may outlast the window
-        hit = Put(prefix + uuid4().hex.encode(), f"{now} {amount}", ttl=expiry)
-        if _moving_window(self._client.transaction(then=[hit, Get(prefix=prefix)]).entries, expiry, now)[1] <= limit:
+        hit = prefix + uuid4().hex.encode()
+        revision = self._client.put(hit, f"{now} {amount}", ttl=expiry)
+        if _moving_window(self._client.range(prefix=prefix, revision=revision), expiry, now)[1] <= limit:
             return True
-        self._client.delete(hit.key)
+        self._client.delete(hit)
         return False
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:

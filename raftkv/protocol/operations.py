@@ -115,14 +115,6 @@ class Row:
     def layout(self) -> Layout:
         return _BY_SIGNATURE[self.signature][1]
 
-    def decode_numbers(self, expected: bytes) -> tuple[dict[str, int], bytes]:
-        names, arguments = self.layout.numbers, self.layout.decode(b"", b"", expected)
-        return {name: getattr(arguments, name) for name in names}, expected[8 * len(names) :]
-
-
-def encode_numbers(*numbers: int) -> bytes:
-    return struct.pack(f"<{len(numbers)}q", *numbers)
-
 
 def _of_worker(name: str, signature: type[Any], returns: Returns, version: int) -> Row:
     """An operation of a client that holds a lock or a job with a lease, or wants to."""
@@ -160,7 +152,9 @@ OPERATIONS: Final[dict[int, Row]] = {
     Code.TAKE_ANY_JOB: _of_worker("TAKE-ANY-JOB", ops.TakeAnyJob, Returns.VALUE, version=9),
     Code.ACK_JOB: _of_worker("ACK-JOB", ops.AckJob, Returns.CONDITION, version=8),
     Code.RETURN_JOB: _of_worker("RETURN-JOB", ops.ReturnJob, Returns.CONDITION, version=8),
-    Code.INCREMENT_EXISTING: Row("INCRX", ops.IncrementExisting, Returns.NUMBER, Needs.READ_WRITE, version=9),
+    Code.INCREMENT_EXISTING: Row(
+        "INCRX", ops.IncrementExisting, Returns.NUMBER, Needs.READ_WRITE, version=9, limits_key=False
+    ),
     Code.COUNT_IN_WINDOW: Row("COUNT-IN-WINDOW", ops.CountInWindow, Returns.NUMBER, Needs.READ_WRITE, version=9),
 }
 _BY_SIGNATURE: Final = {row.signature: (Code(code), Layout(row.signature)) for code, row in OPERATIONS.items()}

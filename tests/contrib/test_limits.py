@@ -65,18 +65,28 @@ def test_fixed_window_ends_on_time_although_its_keys_are_still_there(url, option
     assert [limiter.hit(limit) for _ in range(2)] == [True, False]
     end = limiter.get_window_stats(limit).reset_time
     monkeypatch.setattr("raftkv.contrib.limits.time", SimpleNamespace(time=lambda: end))
+    monkeypatch.setattr("raftkv.client.client.time", SimpleNamespace(time=lambda: end, monotonic=time.monotonic))
     assert [limiter.test(limit), limiter.hit(limit), limiter.hit(limit)] == [True, True, False]
+
+
+def test_fixed_window_is_one_write_and_is_shared_with_processes_of_1_1_0(url, options, client):
+    storage, key, end = storage_from_string(url, **options), options["key_prefix"] + "old", str(time.time() + 600)
+    client.set(key, end, ttl=600)
+    client.incr(f"{key}#count/{end}", 3, ttl=600)
+    assert (storage.incr("old", 600), storage.incr("new", 600, 2)) == (4, 2)
+    window, counter = client.range(prefix=options["key_prefix"] + "new")
+    assert (counter.key, counter.revision) == (window.key + b"#count/" + window.value, window.revision)
 
 
 def test_moving_window_is_exact_for_hits_that_wait_longer_than_it_lasts(url, options, monkeypatch):
     limit, limiter = parse("2/hour"), strategies.MovingWindowRateLimiter(storage_from_string(url, **options))
-    all_sent, delay, transaction = Barrier(5, lambda: delay.append(3601)), [], Client.transaction
+    all_sent, delay, put = Barrier(5, lambda: delay.append(3601)), [], Client.put
 
-    def slow_transaction(*arguments, **options):
+    def slow_put(*arguments, **options):
         all_sent.wait(60)
-        return transaction(*arguments, **options)
+        return put(*arguments, **options)
 
-    monkeypatch.setattr(Client, "transaction", slow_transaction)
+    monkeypatch.setattr(Client, "put", slow_put)
     monkeypatch.setattr("raftkv.contrib.limits.time", SimpleNamespace(time=lambda: time.time() + sum(delay)))
     with ThreadPoolExecutor(5) as threads:
         assert sum(threads.map(limiter.hit, [limit] * 5)) == 2

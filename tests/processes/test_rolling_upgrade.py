@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from raftkv.protocol.versions import TOO_OLD
+from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Node, free_addresses, unexpected_in, wait_until
@@ -33,7 +33,9 @@ class Load:
     def _run(self):
         try:
             while not self._stopping.is_set():
-                self._client.set("count", str(self.acknowledged + 1))
+                self._client.set("count", str(self.acknowledged + 1), ttl=3600)
+                assert self._client.incr("calls", ttl=3600) == self.acknowledged + 1
+                self._client.set(f"short/{self.acknowledged}", "", ttl=1)
                 self.acknowledged += 1
         except Exception as error:
             self.error = error
@@ -52,7 +54,9 @@ def test_cluster_of_the_previous_release_is_upgraded_node_by_node_under_load(tmp
         now, cluster.program = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "released"))]
         cluster.start()
         with cluster.client(timeout=30.0) as client:
-            client.set("before", "kept")
+            client.set("before", "kept", ttl=3600)
+            client.queue("mails").put("later", delay=3600)
+            lease = client.entry("before").lease
             with Load(client) as load:
                 cluster.program = now
                 for node in cluster.nodes:
@@ -62,12 +66,21 @@ def test_cluster_of_the_previous_release_is_upgraded_node_by_node_under_load(tmp
                     node.start()
                     wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 30.0)
                     wait_until(lambda count=count: load.acknowledged > count + 10 or load.error, "writes go on")
+                wait_until(lambda: cluster.leader().status().state_version == STATE_VERSION, "the version has risen")
+                count = load.acknowledged
+                wait_until(lambda: load.acknowledged > count + 10 or load.error, "keys get deadlines")
             assert load.error is None
+            wait_until(lambda: not client.keys("short/"), "the keys of both versions have ended")
+            assert (client.entry("before").lease, client.queue("mails").stats().delayed) == (lease, 1)
+            assert all(3000 < client.ttl(key) < 3600 for key in ("before", "count", "calls"))
+            revision, hashes = client.put("last", ""), set()
             assert (client.get("before"), client.get("count")) == (b"kept", str(load.acknowledged).encode())
         for address in cluster.addresses:
             with Calls(address) as calls:
                 calls.KV.Put(key=b"after", value=address.encode())
                 assert calls.KV.Range(key=b"before").kvs[0].value == b"kept"
+                hashes.add(calls.Maintenance.HashKV(revision=revision).hash)
+        assert len(hashes) == 1
 
 
 def test_older_cluster_is_upgraded_with_all_members_stopped_and_serves_with_a_majority(older, tmp_path):

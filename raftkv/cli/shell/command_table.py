@@ -97,10 +97,18 @@ def _keys(client: Client, prefix: bytes = b"") -> list[bytes]:
     return client.keys_async(prefix).result()  # `keys` would log a hint about patterns, which `note` gives better
 
 
+def _amount(word: bytes, usage: str) -> int:
+    if not re.fullmatch(rb"[-+]?[0-9]{1,20}", word):
+        raise UsageError(f"expected {usage} [amount] with a whole number, not {shown(to_text(word))}")
+    return int(word)
+
+
 def _incr(client: Client, key: bytes, amount: bytes = b"1", ttl: int | None = None) -> int:
-    if not re.fullmatch(rb"[-+]?[0-9]{1,20}", amount):
-        raise UsageError(f"expected INCR key [amount] with a whole number, not {shown(to_text(amount))}")
-    return client.incr(key, int(amount), ttl)
+    return client.incr(key, _amount(amount, "INCR key"), ttl)
+
+
+def _incr_existing(client: Client, key: bytes, amount: bytes = b"1") -> int | None:
+    return client.incr_existing(key, _amount(amount, "INCRX key"))
 
 
 def _expire(client: Client, key: bytes, ttl: bytes) -> bool:
@@ -188,6 +196,7 @@ COMMANDS: Final = {
             options={"ttl": number},
             details="--ttl: a key without a time to live is deleted after so many seconds",
         ),
+        Command("INCRX key [amount]", "like INCR, if the key exists", _incr_existing, (1, 2), changes=True),
         Command("EXPIRE key seconds", "delete the key after so long; 1 if it exists", _expire, (2, 2), changes=True),
         Command("TTL key", "the seconds until the key is deleted, or (nil)", Client.ttl, (1, 1)),
         Command("KEYS [prefix]", "the keys that begin with the prefix", _keys, (0, 1)),

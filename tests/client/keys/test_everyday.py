@@ -142,3 +142,21 @@ def test_calls_that_were_transactions_in_earlier_releases_take_long_keys(client,
     long = key + "x" * 2000
     assert client.set_if_absent(long, "1", ttl=600)
     assert (client.incr(long, ttl=600), client.expire(long, None)) == (2, True)
+
+
+def test_incr_existing_creates_no_key_and_keeps_the_time_to_live_and_the_template(client, key):
+    assert (client.incr_existing(key), client.get(key)) == (None, None)
+    client.set(key, "I5\n.", ttl=600)
+    assert [client.incr_existing(key, -5, template="I%d\n.") for _ in range(2)] == [0, -5]
+    for template, code in [("%d", "FAILED_PRECONDITION"), ("I%d\n.", "OUT_OF_RANGE")]:
+        with pytest.raises(NotApplied) as failure:
+            client.incr_existing(key, -(2**63), template=template)
+        assert failure.value.code == code
+    assert (client.get(key), client.ttl(key) > 500) == (b"I-5\n.", True)
+
+
+def test_incr_window_counts_until_the_end_that_the_key_holds(client, key):
+    assert [client.incr_window(key, 600, 2) for _ in range(2)] == [2, 4]
+    assert all(client.ttl(each) > 500 for each in client.keys(key))
+    client.set(key, "1.5")
+    assert client.incr_window(key, 900) == 1
