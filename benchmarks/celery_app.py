@@ -1,4 +1,7 @@
-"""The application of benchmarks/celery_tasks.py. Each run of its task appends a line to a file."""
+"""The application of benchmarks/celery_tasks.py. Each run of a task appends its number to a file.
+
+The environment has the URLs BROKER and BACKEND, the file RUNS, and for a run with faults the time of a LEASE.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +10,16 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from celery import Celery
+from celery import Celery, Task, chain, chord
 
-import raftkv.contrib.celery  # noqa: F401
+from raftkv.contrib.celery.calls import StoreFull
 
-app = Celery("benchmark", broker=os.environ["BROKER"])
+app = Celery("benchmark", broker=os.environ["BROKER"], backend=os.environ.get("BACKEND"))
 app.conf.task_acks_late = True
+if os.environ["BROKER"].startswith("amqp"):
+    app.conf.update(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
+if _LEASE_S := int(os.environ.get("LEASE", 0)):
+    app.conf.update(task_track_started=True, broker_transport_options={"ttl": _LEASE_S})
 _RUNS = os.open(os.environ["RUNS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 
@@ -21,16 +28,41 @@ def note(number: int) -> None:
     os.write(_RUNS, f"{number} {os.getpgrp()} {time.monotonic()}\n".encode())
 
 
+@app.task(name="note_and_retry", bind=True)
+def note_and_retry(self: Task, number: int) -> None:
+    note.run(number + self.request.retries)
+    if not self.request.retries:
+        raise self.retry(countdown=1)
+
+
+def send_mixed(start: int, end: int) -> None:
+    """Of each ten numbers, three are a chain, two a task and its retry, and two have a countdown."""
+    for first in range(start, end, 10):
+        tasks = [note.si(number).set(queue="abc"[number % 3]) for number in range(first, first + 10)]
+        delayed = tasks[5].set(countdown=1), tasks[6].set(countdown=2 * _LEASE_S)
+        for each in (chain(tasks[:3]), note_and_retry.si(first + 3).set(queue="a"), *delayed, *tasks[7:]):
+            while True:
+                try:
+                    each.delay()
+                    break
+                except StoreFull:
+                    time.sleep(0.2)
+
+
 def send(start: int, end: int, threads: int) -> None:
-    """Send the tasks, each thread one after the other, and print when that has begun and ended."""
-    with app.connection_for_write() as connection:
-        connection.ensure_connection()
-    began = time.monotonic()
+    """Each thread sends its tasks one after the other."""
     with ThreadPoolExecutor(threads) as pool:
         shares = [range(start + offset, end, threads) for offset in range(threads)]
         list(pool.map(lambda share: [note.delay(number) for number in share], shares))
+
+
+def run_chord(start: int, end: int) -> None:
+    chord([note.si(number) for number in range(start, end - 1)], note.si(end - 1))().get(600)
+
+
+if __name__ == "__main__":  # calls a function above, and prints when it has begun and ended
+    with app.connection_for_write() as connection:
+        app.amqp.default_queue(connection.ensure_connection().default_channel).declare()
+    began = time.monotonic()
+    globals()[sys.argv[1]](*map(int, sys.argv[2:]))
     print(began, time.monotonic())
-
-
-if __name__ == "__main__":
-    send(*map(int, sys.argv[1:]))

@@ -1,8 +1,10 @@
-"""Celery on three nodes: its rate beside Redis as the broker, or its tasks while workers and the leader are killed.
+"""Celery on three nodes: its rate beside RabbitMQ and Redis, or its tasks during faults.
 
-python -m benchmarks.celery_tasks [--tasks N] [--rounds N]    needs redis-server, and the package redis
+python -m benchmarks.celery_tasks [--tasks N] [--rounds N]    needs rabbitmq-server, redis-server, and the package redis
+python -m benchmarks.celery_tasks --chord [--tasks N]         the time of a chord beside Redis
 python -m benchmarks.celery_tasks --kills [--tasks N]         exits with 1 if a task is lost or wrongly repeated
 
+--kills kills and pauses workers, kills the leader, and fills the store, with countdowns, retries and chains.
 The tasks do nothing, and are acknowledged late. A worker has two processes, and Celery's defaults otherwise.
 """
 
@@ -19,13 +21,19 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import pairwise
 from pathlib import Path
+from uuid import uuid4
 
+from benchmarks.rabbitmq import kill, rabbitmq
+from raftkv import Client, NotApplied, Put
 from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 
 Process = subprocess.Popen[str]
-_KILLS = 8
+_KILLS = 4
+_LEASE_S = 4
+_ACK_S = 2.0
+"""A task counts as running for so long after its start, since it is acknowledged a little later."""
+_PROCESSES = 2
 _THREADS = 10
 """As many as Celery's pool has connections."""
 
@@ -33,10 +41,10 @@ _THREADS = 10
 class Application(ExitStack):
     """Senders and workers, which are killed at the end of the `with` block."""
 
-    def __init__(self, broker: str) -> None:
+    def __init__(self, broker: str, **variables: str) -> None:
         super().__init__()
         self._directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self._env = {**os.environ, "BROKER": broker, "RUNS": str(self._directory / "runs")}
+        self._env = {**os.environ, "BROKER": broker, "RUNS": str(self._directory / "runs"), **variables}
         (self._directory / "runs").touch()
         self._file = self.enter_context((self._directory / "runs").open())
         self._rest = ""
@@ -50,13 +58,19 @@ class Application(ExitStack):
         self.callback(kill, process)
         return process
 
-    def sender(self, count: int, threads: int = 1) -> Process:
+    def sender(self, function: str, count: int, *arguments: int) -> Process:
         self.sent += count
-        return self._start("benchmarks.celery_app", *map(str, (self.sent - count, self.sent, threads)))
+        return self._start("benchmarks.celery_app", function, *map(str, (self.sent - count, self.sent, *arguments)))
 
-    def worker(self) -> Process:
+    def count_in_logs(self, text: str) -> int:
+        return sum(log.read_text().count(text) for log in self._directory.glob("*/log"))
+
+    def answers_ping(self) -> bool:
+        return self._start("celery", "--app", "benchmarks.celery_app", "inspect", "ping", "--timeout=2").wait() == 0
+
+    def worker(self, *options: str) -> Process:
         log = Path(tempfile.mkdtemp(dir=self._directory)) / "log"
-        options = "--concurrency", "2", "--hostname", log.parent.name, "--logfile", str(log)
+        options = *options, f"--concurrency={_PROCESSES}", "--hostname", log.parent.name, "--logfile", str(log)
         return self._start("celery", "--app", "benchmarks.celery_app", "worker", *options)
 
     def read_runs(self) -> bool:
@@ -76,14 +90,9 @@ class Application(ExitStack):
         return sorted(runs[0][1] for runs in self.runs.values())
 
 
-def kill(process: Process) -> None:
-    with suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-
-
 @contextmanager
-def raftkv() -> Iterator[tuple[str, Cluster]]:
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
+def raftkv(**settings: str) -> Iterator[tuple[str, Cluster]]:
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3, settings) as cluster:
         cluster.start()
         cluster.leader()
         yield f"raftkv://{','.join(cluster.addresses)}", cluster
@@ -108,14 +117,14 @@ def rates(broker: str, count: int) -> list[float]:
     """Tasks a second: sent without a worker, by one thread and by several; run from a full queue; and sent and run at
     the same time, likewise."""
     with Application(broker) as app:
-        sendings = [app.sender(count, threads).communicate()[0].split() for threads in (1, _THREADS)]
+        sendings = [app.sender("send", count, threads).communicate()[0].split() for threads in (1, _THREADS)]
         found = [count / (float(ended) - float(began)) for began, ended in sendings]
         app.worker()
         app.wait_for(app.sent)
         times = app.times()
         found.append(len(times) / (times[-1] - times[0]))
         for threads in (1, _THREADS):
-            began = app.sender(count, threads).communicate()[0].split()[0]
+            began = app.sender("send", count, threads).communicate()[0].split()[0]
             app.wait_for(app.sent)
             found.append(count / (app.times()[-1] - float(began)))
         return found
@@ -124,6 +133,7 @@ def rates(broker: str, count: int) -> list[float]:
 def compare(count: int, rounds: int) -> None:
     brokers = {
         "raftkv, three nodes": raftkv,
+        "RabbitMQ, three nodes, quorum queue": rabbitmq,
         "one Redis that syncs each write": lambda: redis("--appendonly", "yes", "--appendfsync", "always"),
         "one Redis with its defaults": redis,
     }
@@ -140,44 +150,93 @@ def compare(count: int, rounds: int) -> None:
         print(f"| {name} |", *(f"{statistics.median(column):,.0f} |" for column in zip(*rows, strict=True)))
 
 
+def compare_chords(count: int) -> None:
+    for name, running in {"raftkv, three nodes": raftkv, "one Redis with its defaults": redis}.items():
+        with running() as (url, _), Application(url, BACKEND=url) as app:
+            app.worker()
+            app.sender("run_chord", 3).wait()
+            for size in (count // 4, count):
+                began, ended = map(float, app.sender("run_chord", size + 1).communicate()[0].split())
+                print(f"{name}: a chord of {size:,} takes {ended - began:.1f} s")
+
+
+def fill(client: Client, reserve: int) -> None:
+    """Write keys under `filler/` until the store has no space left."""
+    for size in (1 << 18, 1 << 15, 1 << 12, 1 << 9, 1):
+        with suppress(NotApplied):
+            while True:
+                client.transaction(then=Put(f"filler/{uuid4().hex[:12]}", "x" * size), reserve=reserve)
+
+
+def fill_until_workers_wait(app: Application, client: Client) -> None:
+    before = app.count_in_logs("waits for space")
+    wait_until(lambda: fill(client, reserve=1) or app.count_in_logs("waits for space") > before, "a worker waits")
+    wait_until(app.answers_ping, "workers answer on a full store")
+    client.delete_prefix("filler/")
+
+
 def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
-    """Return the tasks that ran again while their first worker lived. Raises AssertionError if a task is lost."""
-    killed_at: dict[int, float] = {}
-    with raftkv() as (url, cluster), Application(url) as app, cluster.client() as client:
-        workers, sender = [app.worker(), app.worker()], app.sender(count)
-        for step in range(1, 2 * kills + 1):
-            app.wait_for(step * count // (2 * kills + 2))
-            if step % 2:
-                killed_at[workers[0].pid] = time.monotonic()
+    """Cause each kind of fault `kills` times. Return the tasks that ran again although they were not running on a
+    killed or paused worker. Raises AssertionError if a task is lost."""
+    stops: list[tuple[int, float, float]] = []  # the worker, and from when until when it stood still
+    share = max(count // (40 * kills), 1) * 10
+    with (
+        raftkv(MAX_STATE_BYTES=f"{2048 + 2 * count} KiB") as (url, cluster),
+        Application(url, BACKEND=url, LEASE=str(_LEASE_S)) as app,
+        cluster.client() as client,
+    ):
+        workers = [app.worker("--queues=a,b,c") for _ in range(2)]
+        for fault in ["kill", "full store", "pause", "leader"] * kills:
+            sender = app.sender("send_mixed", share)
+            app.wait_for(app.sent - share * 3 // 4)
+            began, victim = time.monotonic(), workers[0].pid
+            if fault == "kill":
                 kill(workers.pop(0))
-                workers.append(app.worker())
-            else:
+                stops.append((victim, began, time.monotonic()))
+                workers.append(app.worker("--queues=a,b,c"))
+            elif fault == "pause":
+                os.killpg(victim, signal.SIGSTOP)
+                time.sleep(_LEASE_S + 2)
+                stops.append((victim, began, time.monotonic()))
+                os.killpg(victim, signal.SIGCONT)
+            elif fault == "leader":
                 (leader := cluster.leader()).kill()
                 leader.start()
-        app.wait_for(count)
-        assert sender.wait() == 0
-        wait_until(lambda: not client.queue("celery/queues/celery").count(), "all tasks are acknowledged")
+            else:
+                fill_until_workers_wait(app, client)
+            assert sender.wait() == 0
+        app.wait_for(app.sent)
+        wait_until(lambda: not any(client.queue(f"celery/queues/{name}").count() for name in "abc"), "all is done")
         app.read_runs()
+        results = client.view("celery/results/celery-task-meta-").values()
+        assert [each["status"] for each in results] == ["SUCCESS"] * (app.sent * 9 // 10), "results are missing"
     repeated = {number: runs for number, runs in app.runs.items() if len(runs) > 1}
-    wrong = [
-        number
-        for number, runs in repeated.items()
-        if any(killed_at.get(worker, again) >= again for (worker, _), (_, again) in pairwise(runs))
-    ]
-    print(f"{len(app.runs)} of {count} tasks ran while {kills} workers and {kills} leaders were killed")
-    print(f"{len(repeated)} ran again, {len(wrong)} of them while their worker lived")
+    running = {run for stop in stops for run in running_at(app, *stop)}
+    wrong = [number for number, runs in repeated.items() if len({*runs} - running) > 1]
+    print(f"{len(app.runs)} of {app.sent} tasks ran, and all results are stored, after {kills} faults of each kind")
+    print(f"{len(repeated)} ran again; {len(wrong)} of them were not running on a killed or paused worker")
     return wrong
+
+
+def running_at(app: Application, worker: int, began: float, ended: float) -> list[tuple[int, float]]:
+    """The runs that a worker had begun when it stopped. Each of its processes may note one only after the pause."""
+    own = sorted(run for runs in app.runs.values() for run in runs if run[0] == worker and run[1] > began - _ACK_S)
+    return own[: sum(at < ended for _, at in own) + _PROCESSES]
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--kills", action="store_true")
-    parser.add_argument("--tasks", type=int, help="default: 3000, or 20000 with --kills")
+    parser.add_argument("--chord", action="store_true")
+    parser.add_argument("--tasks", type=int, help="default: 3000; 4000 with --kills; 1000 with --chord")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     if arguments.kills:
-        return int(bool(run_with_kills(arguments.tasks or 20000)))
-    compare(arguments.tasks or 3000, arguments.rounds)
+        return int(bool(run_with_kills(arguments.tasks or 4000)))
+    if arguments.chord:
+        compare_chords(arguments.tasks or 1000)
+    else:
+        compare(arguments.tasks or 3000, arguments.rounds)
     return 0
 
 

@@ -9,7 +9,7 @@ import pytest
 import raftkv
 from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
-from tests.support.processes import ROOT, wait_until
+from tests.support.processes import ROOT, free_addresses, wait_until
 from tests.test_imports import MODULES, folder_of, imported_names
 
 PAGES = {name: ROOT / f"docs/programming/{name}.md" for name in ("celery", "django", "rate-limits")}
@@ -38,9 +38,13 @@ def last_line(program):
 
 
 @slow_test
-def test_celery_example_adds(command):
-    command(CELERY)
+def test_celery_example_adds_and_its_probe_fails_only_without_the_worker(command, start):
+    worker = command(CELERY)
     assert last_line(command(DELAY)) == "3"
+    assert start("probe.py").process.wait(90) == 0
+    worker.kill()
+    probes = start("probe.py"), start("probe.py", RAFTKV_URL=f"raftkv://{free_addresses(1)[0]}")
+    assert [probe.process.wait(90) for probe in probes] == [1, 0]
 
 
 @slow_test

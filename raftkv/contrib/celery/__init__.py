@@ -12,13 +12,16 @@ TRANSPORT_ALIASES["raftkv"] = "raftkv.contrib.celery.transport:Transport"
 BACKEND_ALIASES["raftkv"] = "raftkv.contrib.celery.results:Backend"
 
 
-def _enable_mingle(**_: object) -> None:
-    """Let a new worker ask the others which tasks are revoked. Celery does so only for brokers that it knows."""
-    from celery.worker.consumer import Mingle  # here, because only workers need it
+def _prepare_worker(**_: object) -> None:
+    from celery.worker.consumer import Mingle  # here, because only workers need these
 
+    from raftkv.contrib.celery.guard import guard
+
+    signals.task_received.connect(guard)
+    # A new worker asks the others which tasks are revoked, but only with the brokers that Celery knows.
     if "raftkv" not in Mingle.compatible_transports:
         Mingle.compatible_transports.add("raftkv")
         Mingle.sync = unless_full("asking the others")(Mingle.sync)  # only workers can empty a full store
 
 
-signals.worker_init.connect(_enable_mingle)
+signals.worker_init.connect(_prepare_worker)

@@ -1,39 +1,86 @@
-"""What a blocking call of the broker or the result backend does when it fails."""
+"""What a blocking call of the broker or the result backend does in an outage, and when the store is full."""
 
 from __future__ import annotations
 
+import threading
+import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from enum import Enum, auto
+from functools import partial, wraps
 from typing import Any, Final, TypeVar
 
-from celery import current_task
+from celery import current_app, current_task
 from kombu.exceptions import OperationalError
 
 from raftkv import Error
-from raftkv.contrib.common import LOG, outlast
+from raftkv.contrib.common import LOG, PAUSE_S, outlast
 
 T = TypeVar("T")
 
-_IS_PATIENT: Final = ContextVar("is_patient", default=False)
+WORK_RESERVE: Final = 1
+CONTROL_RESERVE: Final = 2
+"""Levels of a transaction's `reserve`. The second is larger, so a worker that waits for space still answers `ping`."""
+_LONGEST_PAUSE_S: Final = 3.0
+_ENDS_TASK: Final = ContextVar("ends_task", default=False)
 
 
 class StoreFull(OperationalError):
     """Not an `Error`, which kombu takes for a lost connection: a worker would retry for ever, and run no task."""
 
 
+class Purpose(Enum):
+    """Decides what becomes of a write that a full store or a quota refuses."""
+
+    WORK = auto()
+    """A task or a result. A worker uses the reserve, and then waits. Other programs get StoreFull."""
+    CONTROL = auto()
+    """A command, a reply or a binding. It uses the larger reserve, and then raises StoreFull."""
+    PROGRESS = auto()
+    """An event, or a state like STARTED. It is skipped."""
+
+
 def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     """Make an idempotent call. Within a task it outlasts an outage, since Celery would drop the task's result, its
     retry or the rest of its chain. Elsewhere it raises, and Celery's settings decide whether it is repeated."""
-    is_patient = current_task or _IS_PATIENT.get()
+    attempt = partial(function, *arguments, **options)
     try:
-        return outlast(lambda: function(*arguments, **options)) if is_patient else function(*arguments, **options)
+        return outlast(attempt) if current_task or _ENDS_TASK.get() else attempt()
     except Error as error:
         if error.code == "INVALID_ARGUMENT":  # kombu would take an `Error` for a lost connection, and retry for ever
             raise ValueError(str(error)) from None
         if error.code == "RESOURCE_EXHAUSTED":
             raise StoreFull(str(error)) from None
         raise
+
+
+def write(purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
+    """Make an idempotent write. `attempt` gets the level of the reserve that it may use."""
+    try:
+        return call(attempt, 0)
+    except StoreFull:
+        if purpose is Purpose.PROGRESS:
+            return None
+        if purpose is Purpose.CONTROL:
+            return call(attempt, CONTROL_RESERVE)
+        if current_app.current_worker_task:
+            return _wait_for_space(partial(call, attempt, WORK_RESERVE))
+        if _ENDS_TASK.get():
+            return call(attempt, WORK_RESERVE)
+        raise
+
+
+def _wait_for_space(attempt: Callable[[], T]) -> T:
+    pause = 0.0
+    while True:
+        try:
+            return attempt()
+        except StoreFull as error:
+            if not pause:
+                LOG.warning("raftkv: the worker keeps its task, and waits for space in the store: %s", error)
+        time.sleep(pause := min(pause + PAUSE_S, _LONGEST_PAUSE_S))
 
 
 @contextmanager
@@ -44,16 +91,64 @@ def unless_full(what: str) -> Iterator[None]:
         LOG.error("raftkv: the store is full, so the worker goes on without %s: %s", what, error)
 
 
-@contextmanager
-def patiently() -> Iterator[None]:
-    """Let calls outlast an outage, as within a task."""
-    token = _IS_PATIENT.set(True)
-    try:
-        with unless_full("storing a task's state"):
-            yield
-    except ValueError as error:  # it would end the worker, and then each other one that gets this message
-        if current_task:  # Celery then stores this error instead
-            raise
-        LOG.error("raftkv: the worker goes on without storing a task's state: %s", error)
-    finally:
-        _IS_PATIENT.reset(token)
+class _Unstored:
+    """Final states for which a worker's main process found no space. That process has to answer commands, so a thread
+    repeats the writes. The receiver acknowledges no task that is among `task_ids`."""
+
+    def __init__(self) -> None:
+        self.task_ids: dict[str, int] = {}
+        """The number of writes that wait, for each task."""
+        self._writes: deque[tuple[str, Callable[[], None]]] = deque()
+        self._lock = threading.Lock()
+
+    def add(self, task_id: str, attempt: Callable[[], None]) -> None:
+        with self._lock:
+            self.task_ids[task_id] = self.task_ids.get(task_id, 0) + 1
+            self._writes.append((task_id, attempt))
+            if len(self._writes) == 1:
+                threading.Thread(target=self._store, name="raftkv-celery-states", daemon=True).start()
+
+    def _store(self) -> None:
+        while True:
+            task_id, attempt = self._writes[0]
+            try:
+                _wait_for_space(attempt)
+            except Exception as error:
+                LOG.error("raftkv: the worker goes on without storing a task's state: %r", error)
+            with self._lock:
+                self._writes.popleft()
+                self.task_ids[task_id] -= 1
+                if not self.task_ids[task_id]:
+                    del self.task_ids[task_id]
+                if not self._writes:
+                    return
+
+
+UNSTORED: Final = _Unstored()
+
+
+def ends_task(method: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a method of the backend that a worker's main process calls too. After an error, that process would
+    reconnect, and give back the tasks that it runs."""
+
+    @wraps(method)
+    def wrapper(backend: Any, task_id: str, *arguments: Any, **options: Any) -> None:
+        def attempt() -> None:
+            token = _ENDS_TASK.set(True)
+            try:
+                method(backend, task_id, *arguments, **options)
+            finally:
+                _ENDS_TASK.reset(token)
+
+        try:
+            attempt()
+        except StoreFull:
+            if _ENDS_TASK.get():  # the outer call is repeated as a whole
+                raise
+            UNSTORED.add(task_id, attempt)
+        except ValueError as error:  # it would end the worker, and then each other one that gets this message
+            if current_task:  # Celery then stores this error instead
+                raise
+            LOG.error("raftkv: the worker goes on without storing a task's state: %s", error)
+
+    return wrapper

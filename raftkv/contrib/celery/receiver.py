@@ -5,19 +5,24 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from kombu.utils import json
 
-from raftkv import AsyncClient, AsyncJob, AsyncQueue, AsyncWatch, Error
+from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Delete, Error
+from raftkv.contrib.celery import pieces
+from raftkv.contrib.celery.broker import LARGE, RAW, Broker
+from raftkv.contrib.celery.calls import UNSTORED
+from raftkv.contrib.celery.loop_thread import LoopThread
 from raftkv.contrib.common import LOG, PAUSE_S, is_outage
+from raftkv.contrib.settings import client_settings
 
 T = TypeVar("T")
 
@@ -25,7 +30,7 @@ _MOST_TAKES: Final = 32
 _LINGER_S: Final = 0.01
 """The acknowledgements of tasks that end more often than this are sent together. Each commit costs more than a task."""
 _MOST_HELD: Final = 256
-"""Celery takes all tasks with a countdown, but can't renew thousands of leases in time. Further ones are put off."""
+"""Celery takes all tasks with a countdown, and each has a lease to renew. Further ones wait in the queue."""
 _SETTLE_S: Final = 10.0
 """The longest wait for acknowledgements that are under way."""
 
@@ -34,13 +39,18 @@ _SETTLE_S: Final = 10.0
 class Delivery:
     queue: str
     payload: dict[str, Any]
-    job: AsyncJob[str] | None = None
+    job: AsyncJob[bytes] | None = None
     """None for a broadcast."""
     arrived_at: float = field(default_factory=time.monotonic)
 
     @property
     def tag(self) -> str:
         return str(self.payload["properties"]["delivery_tag"])
+
+    @property
+    def task_id(self) -> str | None:
+        headers = self.payload.get("headers")
+        return str(headers.get("id")) if isinstance(headers, dict) else None
 
     @property
     def countdown(self) -> float:
@@ -52,9 +62,8 @@ class Delivery:
 class Receiver:
     """The connection's thread calls the plain methods, and hands the coroutines to `run` or `start`."""
 
-    def __init__(self, client: AsyncClient, prefix: str, ttl: float) -> None:
-        self._client, self._prefix, self._ttl = client, prefix, ttl
-        self._queues: dict[str, AsyncQueue[str]] = {}
+    def __init__(self, broker: Broker, ttl: float) -> None:
+        self._broker, self._ttl = broker, ttl
         self._held: dict[str, Delivery] = {}
         self._settling: set[asyncio.Task[None]] = set()
         self._ended_tasks: deque[tuple[str, bool, bool, float]] = deque()
@@ -70,9 +79,13 @@ class Receiver:
         """Becomes readable when a delivery or a failure arrives."""
         self._ringer.setblocking(False)
         self._has_rung = False
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="raftkv-celery", daemon=True)
-        self._thread.start()
+        self._thread = LoopThread()
+        self._loop = self._thread.loop
+        self._client = self.run(self._connect())
+
+    async def _connect(self) -> AsyncClient:
+        url, options = client_settings(self._broker.url, {"password": self._broker.password})
+        return AsyncClient(url, **options)
 
     @property
     def is_inherited(self) -> bool:
@@ -85,7 +98,7 @@ class Receiver:
         return self._ahead if time.monotonic() < self._flushed_at + 10 * _LINGER_S else 0
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+        return self._thread.run(coroutine)
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], None]:
         """Run a consumer. Returns a function that stops it; afterwards it delivers nothing."""
@@ -110,6 +123,10 @@ class Receiver:
             linger = self._flushed_at + _LINGER_S - time.monotonic()
             self._loop.call_soon_threadsafe(self._loop.call_later, linger, self._flush)
 
+    def holds(self, tag: str) -> bool:
+        """Whether it is certain that no other worker has the job."""
+        return bool((delivery := self._held.get(tag)) and delivery.job and delivery.job.remaining)
+
     def made_room(self) -> None:
         self._loop.call_soon_threadsafe(self._wake)
 
@@ -133,50 +150,62 @@ class Receiver:
                 await asyncio.wait(tasks)
 
         self.run(finish())
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        for each in (self._loop, self.bell, self._ringer):
-            each.close()
+        self._thread.stop()
+        self.bell.close()
+        self._ringer.close()
 
-    async def take(self, name: str, timeout: float | None) -> Delivery | None:
-        if name not in self._queues:
-            self._queues[name] = self._client.queue(f"{self._prefix}queues/{name}", "text", self._ttl)
-        while job := await self._queues[name].take(timeout, through_outages=True):
+    def _group(self, names: list[str], ordered: bool = False) -> AsyncQueueGroup[bytes]:
+        return self._client.queue_group([*map(self._broker.queue_key, names)], RAW, self._ttl, ordered=ordered)
+
+    async def _take(self, queues: AsyncQueueGroup[bytes], timeout: float | None) -> Delivery | None:
+        while job := await queues.take(timeout, through_outages=True):
+            name = job.queue.decode().removeprefix(self._broker.queue_key(""))
             tag = f"{name}/{job.id}"
+            try:
+                value = await self._whole(name, job.value)
+            except BaseException:
+                self._finish(Delivery(name, {}, job), False, False)
+                raise
             if tag in self._held:  # its lease was lost, but this worker still has the task
                 self._held[tag].job = job
-                continue
-            try:
-                payload = json.loads(job.value)
-                payload["properties"]["delivery_tag"] = tag
-                payload["properties"]["delivery_info"]["redelivered"] = job.attempts > 1
-            except (ValueError, LookupError, TypeError) as error:
-                LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %r", tag, error)
-                await job.release(3600)
-                continue
-            self._held[tag] = Delivery(name, payload, job)
-            return self._held[tag]
+            elif value is None:
+                LOG.warning("raftkv: the large message %s is dropped: it is done, expired, or was not fully sent", tag)
+                self._finish(Delivery(name, {}, job), True)
+            else:
+                try:
+                    payload = json.loads(value)
+                    payload["properties"]["delivery_tag"] = tag
+                    payload["properties"]["delivery_info"]["redelivered"] = job.attempts > 1
+                    return self._held.setdefault(tag, Delivery(name, payload, job))
+                except (ValueError, LookupError, TypeError) as error:
+                    LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %s", tag, error)
+                    self._finish(Delivery(name, {}, job), False, delay=3600)
         return None
+
+    async def _whole(self, queue: str, value: bytes) -> bytes | None:
+        keys = pieces.keys(self._broker.pieces_of(queue), value)
+        return pieces.join([await _outlast(partial(self._client.get, key)) for key in keys]) if keys else value
 
     async def get(self, name: str) -> Delivery | None:
         """Take a job without waiting. One that was just requeued is found."""
         await self._await_settled()
-        return await self.take(name, 0)
+        return await self._take(self._group([name]), 0)
 
-    async def consume(self, name: str, inbox: deque[Delivery], room: Callable[[], float]) -> None:
+    async def consume(self, names: list[str], ordered: bool, inbox: deque[Delivery], room: Callable[[], float]) -> None:
         """Only one call waits at an empty queue, so that idle workers get jobs in turn. While there are jobs, more and
         more are taken at once."""
+        queues = self._group(names, ordered)
 
         async def fetch(timeout: float | None) -> bool:
             try:
-                delivery = await self.take(name, timeout)
+                delivery = await self._take(queues, timeout)
             except Error:
                 if timeout is None:  # this call outlasts outages
                     raise
                 return False
             if delivery is None:
                 return False
-            if len(self._held) > _MOST_HELD and (delay := delivery.countdown // 2) > 0:  # half: delays may end late
+            if len(self._held) > _MOST_HELD and (delay := int(delivery.countdown) - 1) > 0:
                 self.settle(delivery.tag, False, False, delay)
             else:
                 inbox.append(delivery)
@@ -192,14 +221,15 @@ class Receiver:
             most = min(2 * most or 1, _MOST_TAKES) if all(await asyncio.gather(*fetches)) else 0
 
     async def watch(self, exchange: str) -> AsyncWatch:
-        return await self._client.watch(f"{self._prefix}broadcasts/{exchange}")
+        return await self._client.watch(prefix=self._broker.broadcast_key(exchange))
 
     async def listen(self, name: str, inbox: deque[Delivery], exchange: str, watch: AsyncWatch) -> None:
+        keys = [(self._broker.broadcast_key(exchange) + end).encode() for end in ("", LARGE)]
         while True:
             try:
                 async for event in watch:
-                    if event.value:
-                        inbox.append(Delivery(name, json.loads(event.value)))
+                    if event.key in keys and event.value and (value := await self._whole("", event.value)):
+                        inbox.append(Delivery(name, json.loads(value)))
                         self.ring()
             except Error as error:  # the worker was cut off for long, or the cluster was restored
                 if not is_outage(error):
@@ -208,13 +238,7 @@ class Receiver:
             finally:
                 await watch.close()
             await asyncio.sleep(PAUSE_S)
-            watch = self._client.watch(f"{self._prefix}broadcasts/{exchange}")
-
-    async def repeat(self, call: Callable[[AsyncClient], Coroutine[Any, Any, object]], seconds: float) -> None:
-        while True:
-            await asyncio.sleep(seconds)
-            with suppress(Error):
-                await call(self._client)
+            watch = self._client.watch(prefix=self._broker.broadcast_key(exchange))
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
@@ -230,10 +254,8 @@ class Receiver:
         self._is_flush_due, self._flushed_at, done = False, time.monotonic(), 0
         while self._ended_tasks:
             tag, is_done, count_attempt, delay = self._ended_tasks.popleft()
-            if (delivery := self._held.pop(tag, None)) and delivery.job:
-                task = asyncio.create_task(self._send(delivery.job, is_done, count_attempt, delay))
-                self._settling.add(task)
-                task.add_done_callback(self._settling.discard)
+            if delivery := self._held.pop(tag, None):
+                self._finish(delivery, is_done, count_attempt, delay)
                 done += is_done
         self._ahead = 3 * max(done - 1, 0)
         self._wake()
@@ -243,9 +265,33 @@ class Receiver:
         if self._settling:
             await asyncio.wait(self._settling, timeout=_SETTLE_S)
 
-    async def _send(self, job: AsyncJob[str], is_done: bool, count_attempt: bool, delay: float) -> None:
+    def _finish(self, delivery: Delivery, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
+        async def send(job: AsyncJob[bytes]) -> None:
+            try:
+                await (self._ack(delivery, job) if is_done else job.release(delay, count_attempt=count_attempt))
+            except Error as error:
+                if is_done:
+                    LOG.warning("raftkv: a task that is done may run again: %s", error)
+
+        if delivery.job:
+            self._settling.add(task := asyncio.create_task(send(delivery.job)))
+            task.add_done_callback(self._settling.discard)
+
+    async def _ack(self, delivery: Delivery, job: AsyncJob[bytes]) -> None:
+        while delivery.task_id in UNSTORED.task_ids:
+            await asyncio.sleep(PAUSE_S)
+        if name := pieces.name_of(job.value):  # first, since nothing would delete pieces that have no job
+            prefix = self._broker.pieces_of(delivery.queue) + name.encode()
+            await _outlast(lambda: self._client.transaction(then=Delete(prefix=prefix)))
+        await job.ack()
+
+
+async def _outlast(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """Repeat an idempotent call that needs no space, while the cluster is down or overloaded."""
+    while True:
         try:
-            await (job.ack() if is_done else job.release(delay, count_attempt=count_attempt))
+            return await call()
         except Error as error:
-            if is_done:
-                LOG.warning("raftkv: a task that is done may run again: %s", error)
+            if not is_outage(error) and error.code != "RESOURCE_EXHAUSTED":
+                raise
+        await asyncio.sleep(PAUSE_S)

@@ -4,39 +4,47 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Sequence
+from collections import UserList
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from celery import exceptions, states
 from celery.backends.base import KeyValueStoreBackend
+from kombu.utils.encoding import ensure_bytes
 
-from raftkv import Absent, Client, Delete, Get, Put, Unchanged
-from raftkv.contrib.celery.calls import call, patiently
+from raftkv import Absent, Client, Delete, Put, Unchanged
+from raftkv.contrib.celery import pieces
+from raftkv.contrib.celery.calls import Purpose, call, ends_task, write
+from raftkv.contrib.celery.chords import Chord
 from raftkv.contrib.common import is_outage, shared_client
 
 _POLL_S: Final = 0.05
 """How often `result.get()` reads a result that is not ready, at first."""
+_READ_AT_ONCE: Final = 64
+"""So many results of the largest size fit into a response."""
 
 
 class Backend(KeyValueStoreBackend):
-    supports_autoexpire = supports_native_join = supports_result_compression = implements_incr = True
+    supports_autoexpire = supports_native_join = supports_result_compression = True
 
-    # A worker's main process calls these too. After an error it would reconnect, and give back the tasks that it runs.
-    mark_as_failure = patiently()(KeyValueStoreBackend.mark_as_failure)
-    mark_as_revoked = patiently()(KeyValueStoreBackend.mark_as_revoked)
+    mark_as_failure = ends_task(KeyValueStoreBackend.mark_as_failure)
+    mark_as_retry = ends_task(KeyValueStoreBackend.mark_as_retry)
+    mark_as_revoked = ends_task(KeyValueStoreBackend.mark_as_revoked)
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         if re.search(r"://.*[/?#].*@", self.url or ""):  # `celery report` and `inspect conf` would show the password
             raise ValueError("in the user and password of the URL, write / as %2F, ? as %3F, and # as %23")
-        self._prefix: bytes = self.app.conf.result_backend_transport_options.get("key_prefix", "celery/").encode()
-        self._prefix += b"results/"
+        self.prefix: bytes = self.app.conf.result_backend_transport_options.get("key_prefix", "celery/").encode()
+        self.prefix += b"results/"
+        self.pieces: bytes = self.prefix + b"pieces/"
+        self._lazy_headers: dict[str, Any] = {}
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
         return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
 
     @property
-    def _client(self) -> Client:
+    def client(self) -> Client:
         return shared_client(self.url)
 
     def as_uri(self, include_password: bool = False) -> str:
@@ -45,41 +53,95 @@ class Backend(KeyValueStoreBackend):
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return is_outage(exc)
 
+    # ---- values ------------------------------------------------------------------------------------------------------
+
     def get(self, key: bytes) -> bytes | None:
-        return call(lambda: self._client.get(self._prefix + key))
+        return self._whole(key, call(lambda: self.client.get(self.prefix + key)))
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        return call(self._client.get_many, [self._prefix + key for key in keys])
+        values = []
+        for start in range(0, len(keys), _READ_AT_ONCE):
+            values += call(self.client.get_many, [self.prefix + key for key in keys[start : start + _READ_AT_ONCE]])
+        return [*map(self._whole, keys, values)]
+
+    def _whole(self, key: bytes, value: bytes | None) -> bytes | None:
+        """Follow a pointer. If pieces are missing, the value may just have been replaced."""
+        while names := pieces.keys(self._pieces_of(key), value):
+            if whole := pieces.join([call(self.client.get, name) for name in names]):
+                return whole
+            again = call(self.client.get, self.prefix + key)
+            value = None if again == value else again
+        return value
+
+    def _pieces_of(self, key: bytes) -> bytes:
+        return self.pieces + key + b"/."
+
+    def write(
+        self, purpose: Purpose, key: bytes, value: str | bytes, ttl: float | None, put: Callable[[bytes, int], Any]
+    ) -> Any:
+        """`put` gets the value or the pointer to its pieces, and the level of the reserve."""
+        data, prefix = ensure_bytes(value), self._pieces_of(key)
+
+        def attempt(reserve: int) -> Any:
+            return pieces.store(self.client, prefix, data, len(data), ttl, reserve, lambda data: put(data, reserve))
+
+        return write(purpose, attempt)
+
+    def put(self, key: bytes, value: str | bytes, ttl: float | None) -> None:
+        def put(data: bytes, reserve: int) -> None:
+            if reserve:
+                self.client.transaction(then=Put(self.prefix + key, data, ttl=ttl), reserve=reserve)
+            else:
+                self.client.set(self.prefix + key, data, ttl)
+
+        self.write(Purpose.WORK, key, value, ttl, put)
 
     def set(self, key: bytes, value: str | bytes) -> None:
-        call(self._client.set, self._prefix + key, value, self.expires or None)
+        self.put(key, value, self.expires or None)
 
     def _set_with_state(self, key: bytes, value: str | bytes, state: str) -> None:
-        """A success is final, but Celery's check of that is not atomic. And it sends a retry before it stores RETRY."""
+        """Only SUCCESS replaces a final state. Celery sends a retry before it stores RETRY, so the next attempt may
+        have ended by then."""
+        name, ttl = self.prefix + key, self.expires or None
+
+        def put_unless_final(data: bytes, reserve: int) -> bool:
+            while True:
+                old = self.client.entry(name)
+                if old and (meta := self._whole(key, old.value)) and self.decode(meta)["status"] in states.READY_STATES:
+                    return False
+                then: list[Put | Delete] = [Put(name, data, ttl=ttl)]
+                then += map(Delete, pieces.keys(self._pieces_of(key), old.value) if old else ())
+                if self.client.transaction(Unchanged(old) if old else Absent(name), then, reserve=reserve):
+                    return True
+
         if state == states.SUCCESS:
             self.set(key, value)
-            return
-        key = self._prefix + key
-        while (old := call(self._client.entry, key)) is None or self.decode(old.value)["status"] != states.SUCCESS:
-            condition = Absent(key) if old is None else Unchanged(old)
-            if call(self._client.transaction, condition, Put(key, value, ttl=self.expires or None)):
-                return
+        else:
+            purpose = Purpose.WORK if state in states.EXCEPTION_STATES else Purpose.PROGRESS
+            self.write(purpose, key, value, ttl, put_unless_final)
 
     def delete(self, key: bytes) -> None:
-        call(self._client.delete, self._prefix + key)
+        call(self.client.transaction, then=[Delete(self.prefix + key), Delete(prefix=self._pieces_of(key))])
 
     def expire(self, key: bytes, value: float | None) -> None:
-        call(self._client.expire, self._prefix + key, value or None)
+        def prolong(_: int) -> None:
+            for name in pieces.keys(self._pieces_of(key), self.client.get(self.prefix + key)):
+                self.client.expire(name, value + pieces.MARGIN_S if value else None)
+            self.client.expire(self.prefix + key, value or None)
+
+        write(Purpose.WORK, prolong)
 
     def wait_for(
         self, task_id: str, timeout: Any = None, interval: float = 0.5, no_ack: bool = True, on_interval: Any = None
     ) -> Any:
-        """Celery's own loop counts only its pauses, although `on_interval` reads each parent, and a chord has many."""
-        began = time.monotonic()
+        """`on_interval` reads each parent, and a chord has many. So it gets a tenth of the time at most, and this time
+        counts for the timeout."""
+        began, next_call = time.monotonic(), 0.0
         while (meta := self.get_task_meta(task_id))["status"] not in states.READY_STATES:
             waited = time.monotonic() - began
-            if on_interval:
+            if on_interval and waited >= next_call:
                 on_interval()
+                next_call = waited + 10 * (time.monotonic() - began - waited)
             if timeout is not None and waited >= timeout:
                 raise exceptions.TimeoutError("The operation timed out.")
             time.sleep(min(interval, max(_POLL_S, waited / 10), interval if timeout is None else timeout - waited))
@@ -87,52 +149,25 @@ class Backend(KeyValueStoreBackend):
             on_interval()  # raises the error of a failed parent, as with Redis, and not the ChordError that follows
         return meta
 
-    # Celery's own counter would count a part of a chord twice if its worker dies before the acknowledgement. Here each
-    # part has a key, and the first write of this key also writes the counter, whose version is the count. Its
-    # value is the id of that part, so that only the last one sends the body.
+    # ---- chords ------------------------------------------------------------------------------------------------------
 
-    @property
-    def _chord_ttl(self) -> float | None:
-        return getattr(self, "_chord_result_expires", self.expires) or None  # older releases of Celery lack it
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+        group_id, results = header_result_args
+        if isinstance(results, UserList):  # wraps a generator, whose tasks are sent as it yields them
+            self._lazy_headers[group_id] = results
+        else:
+            Chord(self, group_id).save_header(self.app.GroupResult(group_id, results))
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Celery calls this before it sends the last part."""
-        size = self._prefix + self.get_key_for_chord(group_id) + b"/size"
-        call(self._client.set, size, str(chord_size), self._chord_ttl)
+        chord = Chord(self, group_id)
+        if (results := self._lazy_headers.pop(group_id, None)) is not None:
+            chord.save_header(self.app.GroupResult(group_id, list(results)))
+        chord.set_size(chord_size)
 
-    def on_chord_part_return(self, request: Any, state: str, result: Any, **options: Any) -> None:
-        if not request.group:
-            return
-        chord, ttl = self._prefix + self.get_key_for_chord(request.group), self._chord_ttl
-        id = str(request.id).encode()
-        part, count, size = chord + b"/part/" + id, chord + b"/count", chord + b"/size"
-        if ttl != (self.expires or None):
-            self.expire(self.get_key_for_task(request.id), ttl)
-        reads = [Get(count), Get(size)]
-        writes = [Put(part, "", ttl=ttl), Put(count, id, ttl=ttl)]
-        counts, sizes = call(self._client.transaction, Absent(part), [*writes, *reads], reads).reads
-        if counts and sizes and counts[0].version == int(sizes[0].value) and counts[0].value == id:
-            request.chord["chord_size"] = counts[0].version
-            super().on_chord_part_return(request, state, result, **options)
-        elif ttl and (left := call(self._client.ttl, size)) is not None and left < ttl / 2:
-            self._prolong_chord(request.group, ttl)
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        Chord(self, chord_id).add(result.id)
 
-    def _prolong_chord(self, group_id: str, ttl: float) -> None:
-        """As with Redis, a chord whose parts keep ending does not expire. The size comes last: it shows the need."""
-        chord = self.get_key_for_chord(group_id)
-        parts = self._prefix + chord + b"/part/"
-        for id in (key.removeprefix(parts) for key in call(self._client.keys, parts)):
-            self.expire(self.get_key_for_task(id), ttl)
-            self.expire(chord + b"/part/" + id, ttl)
-        for key in (self.get_key_for_group(group_id), chord + b"/size"):
-            self.expire(key, ttl)
-
-    def _delete_group(self, group_id: str) -> None:
-        """The count goes in the same step. Else a last part that runs again would miss the group, and fail the body."""
-        group, chord = (self._prefix + key(group_id) for key in (self.get_key_for_group, self.get_key_for_chord))
-        call(self._client.transaction, then=[Delete(group), Delete(prefix=chord + b"/")])
-
-    def incr(self, key: bytes) -> int:
-        """Celery calls this only for a chord, whose part has been counted above."""
-        entry = call(self._client.entry, self._prefix + key + b"/count")
-        return entry.version if entry else 0
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        if request.group and request.id:
+            Chord(self, request.group).end_part(request, state, result)

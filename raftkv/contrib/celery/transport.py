@@ -1,10 +1,4 @@
-"""Celery's broker: a transport of kombu.
-
-Under the prefix `celery/`, a queue is the work queue `queues/<name>`, and an unacknowledged message is a held job. A
-fanout exchange is the key `broadcasts/<name>`, which its consumers watch. The other exchanges have a key for each
-binding under `bindings/<name>/`. A queue that expires (replies, events) also has a key with a time to live there, which
-its consumer renews; a publisher that misses this key deletes the queue.
-"""
+"""Celery's broker as a transport of kombu. broker.py sends the messages, and receiver.py takes them."""
 
 from __future__ import annotations
 
@@ -16,110 +10,98 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 from urllib.parse import quote, unquote
-from uuid import uuid4
 
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
-from kombu.utils import json
 
-from raftkv import Absent, AsyncClient, Client, Delete, Error, Put, Queue, __version__
+from raftkv import Error, __version__
+from raftkv.contrib.celery.bindings import Bindings
+from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import call
 from raftkv.contrib.celery.receiver import Delivery, Receiver
-from raftkv.contrib.common import shared_client
 
-_ALIVE: Final = b"/alive"
 _MOST_UNDELIVERED: Final = 64
 _UNDELIVERED_S: Final = 1.0
-"""A worker with several queues or quick tasks may get more jobs than it has room for. It gives them back after this
-time."""
+"""A worker with quick tasks gets more jobs than its prefetch count. It gives them back after this time."""
 
 
 class Channel(virtual.Channel):
     supports_fanout = True
     do_restore = False  # a job stays in its queue until it is acknowledged
 
+    # These options mean what they mean with Redis, and have its defaults.
+    from_transport_options = (*virtual.Channel.from_transport_options, "priority_steps", "queue_order_strategy")
+    priority_steps = (0, 3, 6, 9)
+    queue_order_strategy = "round_robin"
+
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
-        self._transport = connection
+        self._transport, self._broker, self._bindings = connection, connection.broker, connection.bindings
         self._inbox: deque[Delivery] = deque()
         self._unacked: set[str] = set()
         self._no_ack: dict[str, bool] = {}
         self._stops: dict[str, list[Callable[[], None]]] = {}
+        self._stop_taking: list[Callable[[], None]] = []
         self._prefetch = 0
 
     # ---- queues and bindings -----------------------------------------------------------------------------------------
 
-    def _queue(self, name: str) -> Queue[str]:
-        return self._transport.store.queue(f"{self._transport.prefix}queues/{name}", "text")
-
     def _size(self, queue: str) -> int:
-        return call(self._queue(queue).stats).waiting
+        return call(self._broker.queue(queue).stats).waiting
 
     def _purge(self, queue: str) -> int:
-        return call(self._queue(queue).clear)
+        return self._broker.purge(queue)
 
     def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
         return to_rabbitmq_queue_arguments(arguments, **options)
 
-    def _new_queue(self, queue: str, arguments: Any = None, **_: Any) -> None:
-        if expires_ms := (arguments or {}).get("x-expires"):
-            self._transport.expiries[queue] = expires_ms / 1000
+    def queue_declare(self, queue: Any = None, passive: bool = False, **options: Any) -> Any:
+        return super().queue_declare(queue, passive, only_asks=passive, **options)
 
-    def _bindings(self, exchange: str) -> str:
-        return f"{self._transport.prefix}bindings/{quote(exchange, safe='')}/"
-
-    def _binding(self, queue: str, exchange: str, routing_key: str) -> bytes:
-        return f"{self._bindings(exchange)}{quote(queue, safe='')}/{quote(routing_key or '', safe='')}".encode()
-
-    def _binding_puts(self, queue: str) -> list[Put]:
-        puts, ttl = [], self._transport.expiries.get(queue)
-        for exchange, routing_key, arguments in list(self.state.queue_bindings(queue)):
-            if (kind := self.typeof(exchange)).type != "fanout":
-                key = self._binding(queue, exchange, routing_key)
-                puts.append(Put(key, json.dumps([*kind.prepare_bind(queue, exchange, routing_key, arguments), ttl])))
-                puts += [Put(key + _ALIVE, "", ttl=ttl)] if ttl else []
-        return puts
+    def _new_queue(self, queue: str, arguments: Any = None, only_asks: bool = False, **_: Any) -> None:
+        if not only_asks:
+            self._bindings.declare(queue, arguments or {})
 
     def queue_bind(
         self, queue: str, exchange: Any = None, routing_key: str = "", arguments: Any = None, **_: Any
     ) -> None:
-        self.state.binding_declare(queue, exchange or "amq.direct", routing_key, arguments)
-        if puts := self._binding_puts(queue):
-            call(self._transport.store.transaction, then=puts)
+        self.state.binding_declare(queue, exchange := exchange or "amq.direct", routing_key, arguments)
+        if (kind := self.typeof(exchange)).type != "fanout":
+            row = kind.prepare_bind(queue, exchange, routing_key, arguments)
+            self._bindings.bind(queue, exchange, routing_key, row)
 
     def queue_unbind(self, queue: str, exchange: Any = None, routing_key: str = "", *_: Any, **__: Any) -> None:
         self.state.binding_delete(queue, exchange or "amq.direct", routing_key)
-        call(self._transport.store.delete, self._binding(queue, exchange or "amq.direct", routing_key))
+        self._bindings.unbind(queue, exchange or "amq.direct", routing_key)
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         if not (if_empty and self._size(queue)):
-            for exchange, routing_key, _arguments in list(self.state.queue_bindings(queue)):
-                self.queue_unbind(queue, exchange, routing_key)
             self.state.queue_bindings_delete(queue)
-            self._transport.expiries.pop(queue, None)
+            self._bindings.forget(queue)
             self._purge(queue)
 
-    def get_table(self, exchange: str) -> list[tuple[str, str, str]]:
-        table, store = [], self._transport.store
-        found = {entry.key: entry.value for entry in call(store.range, prefix=self._bindings(exchange))}
-        for key in filter(found.get, found):
-            routing_key, pattern, queue, ttl = json.loads(found[key])
-            if not ttl or key + _ALIVE in found:
-                table.append((routing_key, pattern, queue))
-            elif call(store.transaction, Absent(key + _ALIVE), Delete(key)):
-                self._purge(queue)
-        return table
+    def get_table(self, exchange: str) -> list[tuple[Any, ...]]:
+        return self._bindings.table(exchange)
 
     # ---- publishing --------------------------------------------------------------------------------------------------
 
     def _put(self, queue: str, message: dict[str, Any], **_: Any) -> None:
-        # kombu passes the same properties again when it retries, so a put with an unknown outcome is not doubled.
-        properties = dict(message["properties"])
-        id = message["properties"]["raftkv_id"] = properties.pop("raftkv_id", None) or uuid4().hex
-        call(self._queue(queue).put, json.dumps({**message, "properties": properties}), id=id)
+        declared = self._bindings.arguments(queue)
+        # A task with `expires` stays, as with Redis: a worker has to mark it as revoked, or its caller waits for ever.
+        own_ttl = None if "task" in message["headers"] else message["properties"].get("expiration")
+        ttls = [max(float(ms) / 1000, 1) for ms in (own_ttl, declared.get("x-message-ttl")) if ms is not None]
+        priority = self._priority(message, declared.get("x-max-priority"))
+        self._broker.put(queue, message, priority=priority, expires=min(ttls, default=None))
+
+    def _priority(self, message: dict[str, Any], highest: int | None) -> int:
+        """A queue hands out high numbers first, as RabbitMQ does. Redis begins with 0."""
+        if highest:
+            return max(0, min(int(message["properties"].get("priority") or 0), int(highest), 255))
+        wanted = self._get_message_priority(message)
+        return -max((step for step in self.priority_steps if step <= wanted), default=0)
 
     def _put_fanout(self, exchange: str, message: dict[str, Any], routing_key: str, **_: Any) -> None:
-        call(self._transport.store.set, f"{self._transport.prefix}broadcasts/{exchange}", json.dumps(message))
+        self._broker.broadcast(exchange, message)
 
     # ---- consuming ---------------------------------------------------------------------------------------------------
 
@@ -132,9 +114,23 @@ class Channel(virtual.Channel):
         for exchange in fanouts:
             watch = receiver.run(receiver.watch(exchange))
             stops.append(receiver.start(receiver.listen(queue, self._inbox, exchange, watch)))
-        stops.append(receiver.start(receiver.consume(queue, self._inbox, partial(self._room_to_take, queue))))
-        if (ttl := self._transport.expiries.get(queue)) and (puts := self._binding_puts(queue)):
-            stops.append(receiver.start(receiver.repeat(lambda client: client.transaction(then=puts), ttl / 3)))
+        stops.append(self._bindings.keep(queue))
+        self._queues_changed()
+
+    def _queues_changed(self) -> None:
+        """Taking begins again at the next look for messages, since kombu adds and removes the queues one by one."""
+        while self._stop_taking:
+            self._stop_taking.pop()()
+        self._transport.receiver.ring()
+
+    def _begin_taking(self) -> None:
+        receiver, strategy = self._transport.receiver, self.queue_order_strategy
+        queues = dict.fromkeys(sorted(self._active_queues) if strategy == "sorted" else self._active_queues)
+        for no_ack in (False, True):
+            if names := [name for name in queues if bool(self._no_ack[name]) == no_ack]:
+                room = partial(self._room_to_take, names[0])
+                taking = receiver.consume(names, strategy in ("priority", "sorted"), self._inbox, room)
+                self._stop_taking.append(receiver.start(taking))
 
     def basic_cancel(self, consumer_tag: str) -> None:
         queue = self._tag_to_queue.get(consumer_tag)
@@ -142,10 +138,12 @@ class Channel(virtual.Channel):
         if self._transport.is_receiving:
             for stop in self._stops.pop(consumer_tag, []):
                 stop()
+            self._queues_changed()
             self._give_back([delivery for delivery in self._inbox.copy() if delivery.queue == queue])
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         receiver = self._transport.receiver
+        self._bindings.renew(queue)
         if (delivery := receiver.run(receiver.get(queue))) is None:
             return None
         self._hand_over(delivery, no_ack)
@@ -161,9 +159,21 @@ class Channel(virtual.Channel):
         self.basic_reject(delivery_tag)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
-        if delivery_tag in self._unacked and self._transport.is_receiving:
-            self._unacked.discard(delivery_tag)
-            self._transport.receiver.settle(delivery_tag, is_done=not requeue)
+        self._settle(delivery_tag, is_done=not requeue)
+
+    def confirm(self, delivery_tag: str) -> bool:
+        """Whether the message is certain to be still this consumer's. If not, it goes back to its queue."""
+        if "/" not in delivery_tag:  # a broadcast has no job
+            return True
+        if delivery_tag in self._unacked and self._transport.receiver.holds(delivery_tag):
+            return True
+        self._settle(delivery_tag, is_done=False, count_attempt=False)
+        return False
+
+    def _settle(self, tag: str, is_done: bool, count_attempt: bool = True) -> None:
+        if tag in self._unacked and self._transport.is_receiving:
+            self._unacked.discard(tag)
+            self._transport.receiver.settle(tag, is_done, count_attempt)
             if self._inbox:
                 self._transport.receiver.ring()
 
@@ -194,6 +204,10 @@ class Channel(virtual.Channel):
 
     def deliver_one(self) -> bool:
         """Call the consumer of the oldest message that has arrived, if there is room for it."""
+        if self._active_queues and not self._stop_taking:
+            self._begin_taking()
+        while self._inbox and self._inbox[0].job and not self._transport.receiver.holds(self._inbox[0].tag):
+            self._give_back([self._inbox[0]])
         if not self._inbox:
             return False
         delivery = self._inbox[0]
@@ -226,17 +240,11 @@ class Transport(virtual.Transport):
         if login.count(":") > 1:  # `celery inspect stats` shows the host name, but not the password
             scheme, user, password = login.split(":", 2)
             client.hostname, client.password = f"{scheme}:{user}@{rest}", unquote(password)
-        self._url, self._password = client.hostname, client.password
-        self.prefix: str = client.transport_options.get("key_prefix", "celery/")
+        self.broker = Broker(client.hostname, client.password, client.transport_options.get("key_prefix", "celery/"))
+        self.bindings = Bindings(self.broker)
         self._ttl = client.transport_options.get("ttl", 10)
-        self.expiries: dict[str, float] = {}
-        """After how many seconds without a consumer a queue is deleted."""
         self._receiver: Receiver | None = None
         self._leave_loop: Callable[[], object] = lambda: None
-
-    @property
-    def store(self) -> Client:
-        return shared_client(self._url, password=self._password)
 
     @property
     def is_receiving(self) -> bool:
@@ -245,19 +253,19 @@ class Transport(virtual.Transport):
     @property
     def receiver(self) -> Receiver:
         if self._receiver is None or self._receiver.is_inherited:
-            self._receiver = Receiver(AsyncClient(self._url, password=self._password), self.prefix, self._ttl)
+            self._receiver = Receiver(self.broker, self._ttl)
         return self._receiver
 
     def driver_version(self) -> str:
         return __version__
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
-        if not self._password:
+        if not self.broker.password:
             return uri
-        return uri.replace("@", f":{quote(self._password, safe='') if include_password else mask}@", 1)
+        return uri.replace("@", f":{quote(self.broker.password, safe='') if include_password else mask}@", 1)
 
     def establish_connection(self) -> Any:
-        call(lambda: self.store.exists(self.prefix))
+        call(lambda: self.broker.client.exists(self.broker.prefix))
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:
@@ -289,7 +297,8 @@ class Transport(virtual.Transport):
 
         def deliver() -> None:
             receiver.silence()
-            for _ in range(_MOST_UNDELIVERED):
+            until = time.monotonic() + 0.01  # the pool `solo` runs the task here, and the loop then acknowledges it
+            while time.monotonic() < until:
                 if not self._deliver_one():
                     return
             receiver.ring()  # the rest follows after the loop's other work

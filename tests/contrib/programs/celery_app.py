@@ -12,9 +12,9 @@ TTL = 3
 
 def make_app(url, prefix):
     app = Celery("tests", broker=url, backend=url, set_as_current=False)
-    app.conf.broker_transport_options = {"key_prefix": prefix, "ttl": TTL}
+    app.conf.broker_transport_options = {"key_prefix": prefix, "ttl": int(os.environ.get("TTL", TTL))}
     app.conf.result_backend_transport_options = {"key_prefix": prefix}
-    app.conf.task_acks_late = True
+    app.conf.task_acks_late = app.conf.task_track_started = True
     return app
 
 
@@ -37,3 +37,14 @@ def retry(self):
     if self.request.retries < 2:
         raise self.retry(countdown=0.1)
     return self.request.retries
+
+
+@shared_task(name="echo")
+def echo(value):
+    return value
+
+
+@shared_task(name="add_part", bind=True)
+def add_part(self, number):
+    self.add_to_chord(self.app.tasks["echo"].s(10 * number))
+    return number

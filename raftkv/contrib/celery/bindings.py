@@ -1,0 +1,145 @@
+"""Stores bindings and the arguments of queues, and deletes the queues that have expired.
+
+A binding is the key `bindings/<exchange>/<queue>/<routing key>`. If its queue expires, a second key with a time to live
+stands beside it, which the consumers renew. The arguments of a queue are in its binding to the default exchange.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final
+from urllib.parse import quote
+
+from kombu.utils import json
+
+from raftkv import Delete, Entry, Error, Put, Unchanged
+from raftkv.contrib.celery.broker import Broker
+from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
+
+_ALIVE: Final = b"/alive"
+_ARGUMENTS: Final = "x-expires", "x-message-ttl", "x-max-priority"
+_CACHE_S: Final = 10
+"""For how long a publisher remembers the arguments of a queue that it has not declared itself."""
+_RENEWAL_S: Final = 5.0
+_AT_ONCE: Final = 64
+"""Conditions or operations in a transaction."""
+
+
+class Bindings:
+    """What one connection has declared."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker, self._prefix = broker, f"{broker.prefix}bindings/"
+        self._arguments: dict[str, dict[str, Any]] = {}
+        self._rows: dict[str, dict[bytes, tuple[Any, ...]]] = defaultdict(dict)
+        """For each queue and key of a binding: routing key, pattern and queue."""
+        self._cached_arguments = lru_cache(1024)(lambda queue, _period: self._stored_arguments(queue))
+
+    def declare(self, queue: str, arguments: dict[str, Any]) -> None:
+        arguments = self._arguments[queue] = {name: arguments[name] for name in _ARGUMENTS if name in arguments}
+        if arguments:
+            self._living(self._key(queue, "", ""))  # the queue may have expired since its last use
+            with unless_full("storing the arguments of a queue"):
+                self.bind(queue, "", "", ("", arguments, queue))
+        elif self._stored_arguments(queue):
+            self.unbind(queue, "", "")
+
+    def arguments(self, queue: str) -> dict[str, Any]:
+        own = self._arguments.get(queue)
+        return self._cached_arguments(queue, time.monotonic() // _CACHE_S) if own is None else own
+
+    def bind(self, queue: str, exchange: str, routing_key: str, row: tuple[Any, ...]) -> None:
+        self._rows[queue][key := self._key(queue, exchange, routing_key)] = row
+        self._write(queue, key, row)
+
+    def unbind(self, queue: str, exchange: str, routing_key: str) -> None:
+        self._rows[queue].pop(key := self._key(queue, exchange, routing_key), None)
+        self._delete(key)
+
+    def forget(self, queue: str) -> None:
+        self._arguments.pop(queue, None)
+        for key in {*self._rows.pop(queue, ()), self._key(queue, "", "")}:
+            self._delete(key)
+
+    def table(self, exchange: str) -> list[tuple[Any, ...]]:
+        return self._living(f"{self._prefix}{quote(exchange, safe='')}/")
+
+    def renew(self, queue: str) -> None:
+        if self._expires(queue):
+            for key, row in self._rows[queue].copy().items():
+                with suppress(StoreFull):  # a consumer has to go on, since it makes space
+                    self._write(queue, key, row)
+
+    def keep(self, queue: str) -> Callable[[], None]:
+        """Keep a queue from expiring, and delete others that have expired. Returns a function that ends this. Every
+        worker consumes such a queue, for its commands."""
+        stop, interval = threading.Event(), _renewal_interval(self._expires(queue))
+
+        def repeat() -> None:
+            search_at = 0.0
+            while not stop.wait(interval):
+                with suppress(Error, StoreFull):
+                    self.renew(queue)
+                    if time.monotonic() >= search_at:  # the more workers there are, the less often each one looks
+                        search_at = time.monotonic() + self._delete_expired()
+
+        if interval:
+            threading.Thread(target=repeat, name="raftkv-celery-bindings", daemon=True).start()
+        return stop.set
+
+    def _key(self, *names: str) -> bytes:
+        queue, exchange, routing_key = (quote(name or "", safe="") for name in names)
+        return f"{self._prefix}{exchange}/{queue}/{routing_key}".encode()
+
+    def _expires(self, queue: str) -> float:
+        return float(self._arguments.get(queue, {}).get("x-expires") or 0) / 1000
+
+    def _stored_arguments(self, queue: str) -> dict[str, Any]:
+        value = call(self._broker.client.get, self._key(queue, "", ""))
+        return json.loads(value)[1] if value else {}
+
+    def _write(self, queue: str, key: bytes, row: tuple[Any, ...]) -> None:
+        expires = self._expires(queue)
+        puts = [Put(key, json.dumps([*row, expires or None]))]
+        puts += [Put(key + _ALIVE, "", ttl=expires + _renewal_interval(expires))] if expires else []
+        write(Purpose.CONTROL, lambda reserve: self._broker.client.transaction(then=puts, reserve=reserve))
+
+    def _delete(self, key: bytes) -> None:
+        call(self._broker.client.transaction, then=[Delete(key), Delete(key + _ALIVE)])
+
+    def _read(self, prefix: str | bytes) -> list[tuple[Entry, list[Any], bool]]:
+        """Each binding with its row, and whether it is in use."""
+        found = {entry.key: entry for entry in call(self._broker.client.range, prefix=prefix)}
+        rows = [(entry, json.loads(entry.value)) for entry in found.values() if entry.value]
+        return [(entry, row[:3], not row[3] or entry.key + _ALIVE in found) for entry, row in rows]
+
+    def _living(self, prefix: str | bytes) -> list[tuple[Any, ...]]:
+        found = self._read(prefix)
+        if not all(is_used for *_, is_used in found):
+            self._delete_expired()
+            found = self._read(prefix)
+        return [tuple(row) for _, row, _ in found]
+
+    def _delete_expired(self) -> int:
+        """Returns the number of bindings."""
+        broker, found = self._broker, self._read(self._prefix)
+        for queue in {row[2] for _, row, _ in found} - {row[2] for _, row, is_used in found if is_used}:
+            if call(broker.queue(queue).stats).running:  # it has a consumer, which could not renew during an outage
+                continue
+            bindings = [entry for entry, row, _ in found if row[2] == queue]
+            keys = call(broker.client.keys, broker.queue_key(queue) + "/.")
+            keys += call(broker.client.keys, broker.pieces_of(queue)) + [entry.key for entry in bindings]
+            unused = [*map(Unchanged, bindings[:_AT_ONCE])]  # a declaration or a renewal ends the deletion
+            for start in range(0, len(keys), _AT_ONCE):
+                if not call(broker.client.transaction, unused, [*map(Delete, keys[start : start + _AT_ONCE])]):
+                    break
+        return len(found)
+
+
+def _renewal_interval(expires: float) -> float:
+    return min(expires / 3, _RENEWAL_S)

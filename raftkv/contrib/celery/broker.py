@@ -1,0 +1,135 @@
+"""The broker's keys, and how a message gets there. Under the prefix `celery/`:
+
+queues/<name>               a work queue; an unacknowledged message is a held job
+broadcasts/<exchange>       the last message of a fanout exchange, which its consumers watch
+bindings/...                see bindings.py
+pieces/<queue>/<job id>/    a large message (pieces.py); a broadcast has no queue
+sent/<hash>                 shows that a task has sent its retry or its successor
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+from urllib.parse import quote
+from uuid import uuid4
+
+from celery import current_app
+from kombu.utils import json
+
+from raftkv import Absent, Client, Delete, OutcomeUnknown, Put, Queue
+from raftkv.contrib.celery import pieces
+from raftkv.contrib.celery.calls import Purpose, call, write
+from raftkv.contrib.common import shared_client
+
+LARGE: Final = "/large"
+"""The pointer to a large broadcast has a key of its own, since it would end a worker of 1.1.0."""
+RAW: Final = bytes, bytes
+"""The codec of jobs."""
+_UNCLAIMED_S: Final = 3600
+"""If a sender dies before it has put the job, the pieces of its message expire after this time."""
+_SENT_S: Final = 300
+"""A task that runs again within this time does not send its retry or its successor again."""
+
+
+@dataclass(frozen=True)
+class Broker:
+    url: str
+    password: str | None = field(repr=False)
+    prefix: str
+
+    @property
+    def client(self) -> Client:
+        return shared_client(self.url, password=self.password)
+
+    def queue_key(self, name: str) -> str:
+        return f"{self.prefix}queues/{name}"
+
+    def broadcast_key(self, exchange: str) -> str:
+        return f"{self.prefix}broadcasts/{exchange}"
+
+    def pieces_of(self, queue: str) -> bytes:
+        return f"{self.prefix}pieces/{quote(queue, safe='')}/".encode()
+
+    def queue(self, name: str) -> Queue[bytes]:
+        return self.client.queue(self.queue_key(name), RAW)
+
+    def put(self, name: str, message: dict[str, Any], **options: Any) -> None:
+        """`options` are `priority` and `expires` of the job."""
+        # kombu passes the same properties again when it retries, so a put with an unknown outcome is not doubled.
+        properties = dict(message["properties"])
+        id = message["properties"]["raftkv_id"] = properties.pop("raftkv_id", None) or uuid4().hex
+        value = json.dumps({**message, "properties": properties}).encode()
+        client, queue, prefix, sent = self.client, self.queue(name), self.pieces_of(name), self._sent_key(name, message)
+
+        def put(reserve: int, began: float, data: bytes) -> None:
+            if piece_name := pieces.name_of(data):
+                client.transaction(then=queue.putting(data, id=piece_name, **options), reserve=reserve)
+                if not options["expires"]:
+                    for key in pieces.keys(prefix, data):
+                        client.expire(key, None)
+                    if time.time() - began > _UNCLAIMED_S:
+                        raise OutcomeUnknown("a large message may have expired while it was sent", "DEADLINE_EXCEEDED")
+            elif sent and len(data) <= 1 << 20:  # a higher MAX_VALUE_BYTES does not apply to transactions
+                job = queue.putting(data, id=id, **options)
+                client.transaction(Absent(sent), [Put(sent, "", ttl=_SENT_S), job], reserve=reserve)
+            elif reserve:
+                client.transaction(then=queue.putting(data, id=id, **options), reserve=reserve)
+            else:
+                queue.put(data, id=id, **options)
+
+        def attempt(reserve: int) -> None:
+            ttl = options["expires"] or _UNCLAIMED_S
+            pieces.store(client, prefix, value, _size(message), ttl, reserve, partial(put, reserve, time.time()))
+
+        write(_purpose(message), attempt)
+
+    def broadcast(self, exchange: str, message: dict[str, Any]) -> None:
+        client, key, value = self.client, self.broadcast_key(exchange), json.dumps(message).encode()
+
+        def put(reserve: int, data: bytes) -> None:
+            client.transaction(then=Put(key + LARGE if pieces.name_of(data) else key, data), reserve=reserve)
+
+        def attempt(reserve: int) -> None:
+            pieces.store(client, self.pieces_of(""), value, _size(message), 60, reserve, partial(put, reserve))
+
+        write(_purpose(message), attempt)
+
+    def purge(self, name: str) -> int:
+        queue, prefix, count = self.queue(name), self.pieces_of(name), 0
+        for id in {key.removeprefix(prefix).partition(b"/")[0] for key in call(self.client.keys, prefix)}:
+            if call(queue.cancel, id.decode()):
+                call(self.client.transaction, then=Delete(prefix=prefix + id))
+                count += 1
+        return count + call(queue.clear)
+
+    def _sent_key(self, queue: str, message: dict[str, Any]) -> str | None:
+        """A task that runs again, because its worker has died, would send its retry or its successor again, and so the
+        whole rest of its chain would run twice. For such a message, return a key that is the same in both runs."""
+        if not (task := current_app.current_worker_task):
+            return None
+        request, headers = task.request, message["headers"]
+        with suppress(AttributeError, LookupError, TypeError):  # the task has no job, or the message is no task
+            successors = filter(None, [*(request.chain or [])[-1:], *(request.callbacks or []), request.chord])
+            is_retry = (headers["id"], headers["retries"]) == (request.id, request.retries + 1)
+            if is_retry or headers["id"] in [each["options"].get("task_id") for each in successors]:
+                identity = repr((request.properties["delivery_tag"], headers["id"], queue))
+                return f"{self.prefix}sent/{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
+        return None
+
+
+def _size(message: dict[str, Any]) -> int:
+    """The size of the body before kombu has encoded it."""
+    size = len(message["body"])
+    return size * 3 // 4 if message["properties"].get("body_encoding") == "base64" else size
+
+
+def _purpose(message: dict[str, Any]) -> Purpose:
+    if (message["properties"]["delivery_info"].get("exchange") or "").endswith(".pidbox"):
+        return Purpose.CONTROL
+    is_event = message["headers"].keys() == {"hostname"} and message["properties"].get("delivery_mode") == 1
+    return Purpose.PROGRESS if is_event else Purpose.WORK

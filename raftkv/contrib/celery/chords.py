@@ -1,0 +1,118 @@
+"""Counts the parts of a chord, keeps their results, and sends its body after the last one.
+
+A part runs again if its worker dies before the acknowledgement, and must not count twice. So each part has a key
+`part/<id>` with its result, and only the first write of this key also writes `count`, whose version is the count. The
+value of `count` is the id of that part, so that only the last one sends the body. `add_to_chord` raises `added`.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from celery import states
+from celery.canvas import maybe_signature
+from celery.exceptions import ChordError
+from celery.result import GroupResult, allow_join_result
+
+from raftkv import Absent, Client, Delete, Get, Put, Unchanged
+from raftkv.contrib.celery.calls import Purpose, StoreFull, call, write
+from raftkv.contrib.common import LOG
+
+
+class Chord:
+    def __init__(self, backend: Any, group_id: str) -> None:
+        """`backend` is that of results.py."""
+        self._backend, self._id = backend, group_id
+        self._client: Client = backend.client
+        self._name: bytes = backend.get_key_for_chord(group_id) + b"/"
+        """What the backend's methods take as the beginning of the keys."""
+        self._prefix = backend.prefix + self._name
+        self._ttl = getattr(backend, "_chord_result_expires", backend.expires) or None  # older Celery lacks it
+
+    def save_header(self, header: Any) -> None:
+        value = self._backend.encode({"result": header.as_tuple()})
+        self._backend.put(self._backend.get_key_for_group(self._id), value, self._ttl)
+
+    def set_size(self, size: int) -> None:
+        self._backend.put(self._name + b"size", str(size), self._ttl)
+
+    def add(self, task_id: str) -> None:
+        marker, added = self._prefix + f"added/{task_id}".encode(), self._prefix + b"added"
+
+        def count(reserve: int) -> None:
+            while not self._client.exists(marker):
+                old = self._client.entry(added)
+                puts = [
+                    Put(marker, "", ttl=self._ttl),
+                    Put(added, str(int(old.value if old else 0) + 1), ttl=self._ttl),
+                ]
+                when: list[Any] = [Absent(marker), Unchanged(old) if old else Absent(added)]
+                self._client.transaction(when, puts, reserve=reserve)
+
+        write(Purpose.WORK, count)
+
+    def end_part(self, request: Any, state: str, result: Any) -> None:
+        backend, ttl, id = self._backend, self._ttl, str(request.id).encode()
+        if ttl != (backend.expires or None):
+            backend.expire(backend.get_key_for_task(request.id), ttl)
+        part, reads = self._prefix + b"part/" + id, [Get(self._prefix + key) for key in (b"count", b"size", b"added")]
+
+        def count(value: bytes, reserve: int) -> Any:
+            puts = [Put(part, value, ttl=ttl), Put(self._prefix + b"count", id, ttl=ttl)]
+            return self._client.transaction(Absent(part), [*puts, *reads], reads, reserve=reserve).reads
+
+        value = backend.encode([request.group_index, str(request.id), state, backend.encode_result(result, state)])
+        try:
+            counts, sizes, added = backend.write(Purpose.WORK, self._name + b"part/" + id, value, ttl, count)
+        except ValueError:  # with a high MAX_VALUE_BYTES, the task's own key may hold what is too large here
+            counts, sizes, added = backend.write(Purpose.WORK, self._name + b"part/" + id, b"", ttl, count)
+        size = sum(int(each.value) for each in sizes + added) if sizes else None
+        if counts and (counts[0].version, counts[0].value) == (size, id):
+            self._finish(maybe_signature(request.chord, app=backend.app), counts[0].version)
+        elif ttl and (left := call(self._client.ttl, self._prefix + b"size")) is not None and left < ttl / 2:
+            self._prolong()
+
+    def _keys(self, below: bytes) -> list[bytes]:
+        return [key.removeprefix(self._backend.prefix) for key in call(self._client.keys, self._prefix + below)]
+
+    def _finish(self, body: Any, size: int) -> None:
+        backend = self._backend
+        parts = [value for value in backend.mget(self._keys(b"part/")) if value is not None]
+        if not call(self._client.exists, self._prefix + b"size"):  # another run of the last part has finished the chord
+            return
+        try:
+            if len(parts) < size:
+                raise ChordError("results of the header have expired: raise result_expires")
+            body.delay(self._results(parts))
+        except StoreFull:  # the caller repeats the end of this part
+            raise
+        except Exception as error:
+            LOG.error("Chord %r raised: %r", self._id, error)
+            failure = error if isinstance(error, ChordError) else ChordError(f"Callback error: {error!r}")
+            backend.chord_error_from_stack(body, failure)
+        call(self._client.transaction, then=[Delete(prefix=self._prefix), Delete(prefix=backend.pieces + self._name)])
+
+    def _results(self, values: list[bytes]) -> Any:
+        backend = self._backend
+        parts = sorted(map(backend.decode, filter(None, values)), key=lambda p: math.inf if p[0] is None else p[0])
+        for _, id, state, result in parts:
+            if state in states.PROPAGATE_STATES:
+                cause = backend.exception_to_python(result)
+                raise ChordError(f"Dependency {id} raised {cause!r}") from cause
+        header = backend.restore_group(self._id, cache=False)
+        # Only the header knows how groups are nested. And a worker of 1.1.0 leaves the key of its part empty.
+        if len(parts) < len(values) or (header and any(isinstance(each, GroupResult) for each in header.results)):
+            try:
+                with allow_join_result():
+                    return header.join_native(timeout=backend.app.conf.result_chord_join_timeout)
+            except Exception as error:
+                raise ChordError(f"Join error: {error!r}") from error
+        return [result for *_, result in parts]
+
+    def _prolong(self) -> None:
+        """As with Redis, a chord whose parts keep ending does not expire. The size comes last: it shows the need."""
+        backend, parts = self._backend, self._keys(b"part/")
+        results = [backend.get_key_for_task(key.removeprefix(self._name + b"part/")) for key in parts]
+        for key in (*parts, *results, *self._keys(b"added"), backend.get_key_for_group(self._id), self._name + b"size"):
+            backend.expire(key, self._ttl)

@@ -1,0 +1,74 @@
+"""Keeps a worker from beginning a task that it no longer holds.
+
+A task waits in the worker for its countdown, for a rate limit, or for a free place in the pool. Meanwhile the worker
+may be paused or cut off, and another one gets the task. Celery has no hook for dropping a task silently, so the request
+gets a check at the last moment at which its pool allows one.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import lru_cache
+from typing import Any
+
+from celery.exceptions import TaskRevokedError
+from celery.worker import state
+
+from raftkv.contrib.celery.transport import Channel
+from raftkv.contrib.common import LOG
+
+
+def guard(sender: Any, request: Any, **_: object) -> None:
+    """The handler of the signal `task_received`."""
+    if isinstance(request.message.channel, Channel):
+        request.__class__, request.raftkv_consumer = _guarded(request.__class__), sender
+
+
+@lru_cache(4096)
+def _guarded(base: Any) -> type:
+    class Request(base):
+        def execute_using_pool(self, pool: Any, **options: Any) -> Any:
+            if _drop_if_lost(self):
+                return None
+            job = super().execute_using_pool(pool, **options)
+            if job is not None and _is_prefork(pool) and self.raftkv_consumer.hub:
+                job._accepted = _AcceptedIfLost(job, self)
+            return job
+
+        def on_accepted(self, *arguments: Any, **options: Any) -> None:
+            """A thread or greenlet calls this before it runs the task; prefork only when the task has begun."""
+            pool = self.raftkv_consumer.pool
+            if not _is_prefork(pool) and _drop_if_lost(self):
+                raise sys.modules["greenlet"].GreenletExit if pool.is_green else TaskRevokedError(self.id)
+            super().on_accepted(*arguments, **options)
+
+    return Request
+
+
+def _is_prefork(pool: Any) -> bool:
+    return bool(pool.uses_semaphore)
+
+
+def _drop_if_lost(request: Any) -> bool:
+    if request.message.channel.confirm(request.message.delivery_tag):
+        return False
+    LOG.info("raftkv: task %s stays in its queue, since this worker's lease on it may have ended", request.id)
+    state.task_ready(request)
+    if _is_prefork((consumer := request.raftkv_consumer).pool) and consumer.hub:
+        consumer.call_soon(consumer.controller.semaphore.release)
+    return True
+
+
+class _AcceptedIfLost:
+    """Once prefork has replaced a process, tasks also wait inside the pool. It sends such a task to the next free
+    process unless the task's flag `_accepted` is true. This object stands in for the flag until then."""
+
+    def __init__(self, job: Any, request: Any) -> None:
+        self._job, self._request = job, request
+
+    def __bool__(self) -> bool:
+        if self._job._scheduled_for is not None or not _drop_if_lost(self._request):
+            return False
+        self._job._accepted = True
+        self._job.discard()
+        return True

@@ -1,0 +1,77 @@
+"""Stores a message or a result that is too large for one value. Its pieces are keys, and a pointer takes its place.
+
+The pieces are written before the pointer, under a random name, so a reader never sees parts of two values.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+from uuid import uuid4
+
+from raftkv import Client, Delete, Error, OutcomeUnknown, Put
+
+T = TypeVar("T")
+
+_LIMIT_MIB: Final = 16
+_FRAMING_BYTES: Final = 256 << 10
+"""What Celery may add to an argument or a result of the largest size."""
+_PIECE_BYTES: Final = 512 << 10
+_POINTER: Final = re.compile(rb"\0raftkv pieces ([0-9a-f]{32}) (\d{1,4})")
+MARGIN_S: Final = 60
+"""Pieces expire so much later than their pointer."""
+
+
+def store(
+    client: Client, prefix: bytes, value: bytes, size: int, ttl: float | None, reserve: int, put: Callable[[bytes], T]
+) -> T:
+    """Call `put` with the value. If the nodes refuse its size, store it under `prefix`, and call `put` with the
+    pointer. `size` is what counts for the limit. The pieces are deleted again if `put` returns False."""
+    try:
+        return put(value)
+    except Error as error:
+        if error.code != "INVALID_ARGUMENT":
+            raise
+    if size > (_LIMIT_MIB << 20) + _FRAMING_BYTES:
+        raise ValueError(
+            f"a message or result of {size:,} bytes is above raftkv's limit of {_LIMIT_MIB} MiB: "
+            "store the data elsewhere, and pass its name"
+        )
+    starts = range(0, len(value), _PIECE_BYTES)
+    pointer = f"\0raftkv pieces {uuid4().hex} {len(starts)}".encode()
+    try:
+        for key, start in zip(keys(prefix, pointer), starts, strict=True):
+            piece = Put(key, value[start : start + _PIECE_BYTES], ttl=ttl and ttl + MARGIN_S)
+            client.transaction(then=piece, reserve=reserve)
+        result = put(pointer)
+    except Error as error:
+        if not isinstance(error, OutcomeUnknown):  # halves of values would keep each other out of a full store
+            with suppress(Error):
+                discard(client, prefix, pointer)
+        raise
+    if result is False:
+        discard(client, prefix, pointer)
+    return result
+
+
+def name_of(value: bytes | None) -> str | None:
+    """The random name in a pointer; None for any other value."""
+    return match[1].decode() if (match := _POINTER.fullmatch(value or b"")) else None
+
+
+def keys(prefix: bytes, value: bytes | None) -> list[bytes]:
+    """The keys of a pointer's pieces; none for any other value."""
+    match = _POINTER.fullmatch(value or b"")
+    return [b"%s%s/%d" % (prefix, match[1], number) for number in range(int(match[2]))] if match else []
+
+
+def join(found: Sequence[bytes | None]) -> bytes | None:
+    """Returns None if a piece is missing."""
+    return None if None in found else b"".join(filter(None, found))
+
+
+def discard(client: Client, prefix: bytes, value: bytes | None) -> None:
+    if name := name_of(value):
+        client.transaction(then=Delete(prefix=prefix + name.encode()))
