@@ -583,7 +583,8 @@ class Client(BaseClient):
         saving: Progress = lambda done, size: None,
     ) -> BackupInfo:
         """Write the state of the cluster to a new file at `path`. `python -m raftkv.admin restore` creates a new
-        cluster from it. The file has every write that was acknowledged before the call.
+        cluster from it. The file has every write that was acknowledged before the call. If `path` is a directory, the
+        file gets a name with the time, which `BackupInfo.path` has.
 
         The cluster serves requests meanwhile. The timeout does not limit the whole backup, only the search for the
         leader and each wait for its next message. Such a wait may take 3 s even if the timeout is shorter. `progress`
