@@ -102,6 +102,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
         *("faults of programs: jump of the wall clock", "faults of programs: lose the network"),
     ),
     "jobs and times to live": (
+        "jobs expired",
         *("jobs put", "jobs taken", "jobs returned", "jobs acknowledged", "permits taken", "increments with a ttl"),
         *("writes with a ttl", "runs with users"),
     ),

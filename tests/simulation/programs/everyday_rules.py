@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,7 +12,7 @@ from typing import Any
 from raftkv.client.coordination.holding import AsyncHolding
 from raftkv.client.coordination.queues import AsyncJob
 from raftkv.protocol.lock_keys import HOLDERS, key_of
-from raftkv.protocol.queue_keys import FAILED, JOBS, TAKEN
+from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, split_key
 from raftkv.raft.types import Entry
 from tests.simulation.etcd.committed import REWRITTEN, CommittedChanges, State
 from tests.simulation.etcd.service import LOOK_S
@@ -22,7 +23,7 @@ from tests.simulation.programs.surroundings import inside
 from tests.simulation.world import Violation, World
 from tests.support.machines import Record
 
-QUEUE, MAX_ATTEMPTS = REWRITTEN + b"queue", 4
+QUEUES, MAX_ATTEMPTS = (REWRITTEN + b"queue", REWRITTEN + b"other-queue"), 4
 SEMAPHORE, PERMITS = REWRITTEN + b"semaphore", 2
 COUNTER, PROLONGED, EXPIRING = REWRITTEN + b"counter", REWRITTEN + b"prolonged", b"expiring/"
 """Keys that always have a time to live. The values under EXPIRING begin with it, and with the time of the call."""
@@ -44,6 +45,8 @@ class EverydayRules:
         self.acknowledging: set[tuple[bytes, int]] = set()
         """The id and the token of each job whose worker has called `ack`."""
         self.cancelling: set[bytes] = set()
+        self.expiries: dict[bytes, tuple[int, float]] = {}
+        """The id of each job that expires -> after how many seconds, and the time of the call."""
         self.increments = Counter[str]()
         """How many are "possible", "confirmed" and "applied"."""
         self._world, self._committed, self._plan = world, committed, plan
@@ -70,20 +73,24 @@ class EverydayRules:
         if not is_applied:
             self._refused.add(id)
 
-    def taken(self, job: AsyncJob[Any]) -> None:
-        id, token = job.id.encode(), job.token
+    def taken(self, job: AsyncJob[Any], rivals: tuple[bytes, ...]) -> None:
+        """No job of the queues `rivals` may have had a higher priority."""
+        queue, id, token = job.queue, job.id.encode(), job.token
         if token in self._tokens:
             raise Violation(f"job {job.id} is given to two workers with the token {token}")
         self._tokens.add(token)
-        free = _free_jobs(self._committed.states[token - 2])
+        free = _free_jobs(before := self._committed.states[token - 2], queue)
         if free[:1] != [id]:
             raise Violation(f"job {job.id} is taken at revision {token}, and the free ones were {free}")
-        record = self._committed.states[token - 1][QUEUE + JOBS + id]
+        for rival in rivals:
+            if any(_priority(before, rival, each) > _priority(before, queue, id) for each in _free_jobs(before, rival)):
+                raise Violation(f"job {job.id} is taken before one of {rival.decode()} with a higher priority")
+        record = self._committed.states[token - 1][queue + JOBS + id]
         if (job.value, job.attempts) != (record.value, record.version - 1) or job.attempts > MAX_ATTEMPTS:
             raise Violation(f"job {job.id} is taken with {job.value!r} in attempt {job.attempts}, and it is {record}")
 
     def removed(self, id: bytes) -> None:
-        if QUEUE + JOBS + id in self._committed.states[-1]:
+        if any(queue + JOBS + id in self._committed.states[-1] for queue in QUEUES):
             raise Violation(f"job {id.decode()} is acknowledged or cancelled, and still in the queue")
 
     def incremented(self) -> None:
@@ -95,7 +102,7 @@ class EverydayRules:
     def holding(self, process: Process, held: AsyncHolding) -> Iterator[None]:
         """In this block the process relies on a job or a permit."""
         is_job = isinstance(held, AsyncJob)
-        key = QUEUE + TAKEN + held.id.encode() if is_job else key_of(SEMAPHORE + HOLDERS, held.holder().lease.id)
+        key = held.queue + TAKEN + held.id.encode() if is_job else key_of(SEMAPHORE + HOLDERS, held.holder().lease.id)
         self._held[held] = process, key
         try:
             self._check_beliefs()
@@ -108,27 +115,33 @@ class EverydayRules:
     def _check(self) -> None:
         before, state = self._committed.states[-2:]
         for key, record in self._committed.changes[-1].items():
-            if key.startswith(QUEUE + JOBS):
-                self._check_job(key.removeprefix(QUEUE + JOBS), before, state)
+            queue, part, id = split_key(key)
+            if queue in QUEUES and part == JOBS:
+                self._check_job(queue, id, before, state)
             elif key.startswith((COUNTER, PROLONGED, EXPIRING)):
                 self._check_timed(key, before.get(key), record)
         if len(holders := places_in(state, SEMAPHORE + HOLDERS)) > PERMITS:
             raise Violation(f"a semaphore of {PERMITS} has {len(holders)} holders")
         self._check_beliefs()
 
-    def _check_job(self, id: bytes, before: State, state: State) -> None:
-        old, new, holder = before.get(QUEUE + JOBS + id), state.get(QUEUE + JOBS + id), before.get(QUEUE + TAKEN + id)
+    def _check_job(self, queue: bytes, id: bytes, before: State, state: State) -> None:
+        old, new, holder = before.get(queue + JOBS + id), state.get(queue + JOBS + id), before.get(queue + TAKEN + id)
         if old is None:
             if id in self._created or id in self._refused:
                 raise Violation(f"job {id.decode()} is put twice, or after its put was refused")
             self._created.add(id)
         elif new is None:
-            is_set_aside = QUEUE + FAILED + id in state and old.version > MAX_ATTEMPTS
+            is_set_aside = queue + FAILED + id in state and old.version > MAX_ATTEMPTS
             is_acknowledged = holder is not None and (id, token_of(holder)) in self.acknowledging
-            if not (is_set_aside or is_acknowledged or id in self.cancelling):
+            ttl, asked_at = self.expiries.get(id, (math.inf, 0.0))
+            if old.lease and (self._world.now - asked_at) * max(1.0, *self._plan.clock_rates.values()) >= ttl:
+                self._world.count("jobs and times to live", "jobs expired")
+            elif not (is_set_aside or is_acknowledged or id in self.cancelling):
                 raise Violation(f"job {id.decode()} is lost: its holder has not acknowledged it")
         elif new.version > old.version and holder is not None:
             raise Violation(f"job {id.decode()} is taken while it is held or delayed")
+        elif new.lease or ((priority := state.get(queue + PRIORITY + id)) and priority.lease):
+            raise Violation(f"job {id.decode()} is taken, and still expires")
 
     def _check_timed(self, key: bytes, old: Record | None, new: Record | None) -> None:
         if new is None:
@@ -172,7 +185,12 @@ class EverydayRules:
                 raise Violation(f"{keys} with a time to live of {life.ttl} s is there after {life.served:.1f} s")
 
 
-def _free_jobs(state: State) -> list[bytes]:
-    """Their ids, the oldest first."""
-    jobs = {key.removeprefix(QUEUE + JOBS): job for key, job in state.items() if key.startswith(QUEUE + JOBS)}
-    return sorted((id for id in jobs if QUEUE + TAKEN + id not in state), key=lambda id: jobs[id].create_revision)
+def _priority(state: State, queue: bytes, id: bytes) -> int:
+    return int(record.value) if (record := state.get(queue + PRIORITY + id)) else 0
+
+
+def _free_jobs(state: State, queue: bytes) -> list[bytes]:
+    """Their ids, in the order in which they have to be taken."""
+    jobs = {key.removeprefix(queue + JOBS): job for key, job in state.items() if key.startswith(queue + JOBS)}
+    free = [id for id in jobs if queue + TAKEN + id not in state]
+    return sorted(free, key=lambda id: (-_priority(state, queue, id), jobs[id].create_revision))

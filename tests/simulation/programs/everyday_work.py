@@ -15,7 +15,7 @@ from tests.simulation.programs.everyday_rules import (
     MAX_ATTEMPTS,
     PERMITS,
     PROLONGED,
-    QUEUE,
+    QUEUES,
     SEMAPHORE,
     EverydayRules,
 )
@@ -35,7 +35,9 @@ class EverydayWork:
     ) -> None:
         self._world, self._rules, self._rng, self._process, self._client = world, rules, rng, process, client
         self._new_value = new_value
-        self._queue = client.queue(QUEUE, (bytes, bytes), self._ttl(), max_attempts=MAX_ATTEMPTS)
+        options = (bytes, bytes), self._ttl(), MAX_ATTEMPTS
+        self._queues = [client.queue(name, *options) for name in QUEUES]
+        self._fair, self._ordered = (client.queue_group(QUEUES, *options, ordered=each) for each in (False, True))
 
     async def produce(self, is_finishing: Callable[[], bool]) -> None:
         calls = self._put, self._put, self._increment, self._write, self._prolong, self._use_permit
@@ -49,8 +51,11 @@ class EverydayWork:
     async def consume(self, is_finishing: Callable[[], bool]) -> None:
         """Never ends. Finally it waits without a timeout, so the queue gets empty only if each job wakes a worker."""
         while True:
+            timeout = None if is_finishing() else self._rng.choice([0, 0.1, 2.0, None])
+            source = self._rng.choice([self._fair, self._ordered, *([] if timeout is None else self._queues)])
             try:
-                if job := await self._queue.take(None if is_finishing() else self._rng.choice([0, 0.1, 2.0, None])):
+                if job := await source.take(timeout):
+                    self._rules.taken(job, QUEUES if source is self._fair else ())
                     await self._do(job)
                 else:
                     await self._pause()
@@ -59,9 +64,12 @@ class EverydayWork:
                 await self._pause()
 
     async def _put(self) -> None:
-        id = self._new_value()
+        id, queue = self._new_value(), self._rng.choice(self._queues)
+        delay, priority = self._rng.choice([0, 0, 0, 2]), self._rng.choice([0, 0, -1, 7])
+        if expires := self._rng.choice([None, None, delay + 1]):
+            self._rules.expiries[id] = expires, self._world.now
         try:
-            await self._queue.put(b"job " + id, self._rng.choice([0, 0, 0, 2]), id=id.decode())
+            await queue.put(b"job " + id, delay, id=id.decode(), priority=priority, expires=expires)
         except NotApplied:
             self._rules.put(id, is_applied=False)
             raise
@@ -69,14 +77,13 @@ class EverydayWork:
         self._note("jobs put", id)
         if self._rng.random() < 0.1:
             self._rules.cancelling.add(id)
-            if await self._queue.cancel(id.decode()):
+            if await queue.cancel(id.decode()):
                 self._rules.removed(id)
             self._rules.cancelling.remove(id)
 
     async def _do(self, job: AsyncJob[bytes]) -> None:
         id, token = job.id.encode(), job.token
         self._note("jobs taken", id)
-        self._rules.taken(job)
         with self._rules.holding(self._process, job):
             await self._pause()
         if self._rng.random() < 0.3:
