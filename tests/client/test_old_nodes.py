@@ -5,7 +5,7 @@ from uuid import uuid4
 
 import pytest
 
-from raftkv import NotApplied, QueueStats
+from raftkv import NotApplied, Put, QueueStats
 from raftkv.cli.client import main
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.operations import Code
@@ -127,3 +127,12 @@ def test_idle_client_uses_the_new_operations_once_all_members_have_them(tmp_path
             wait_until(lambda: cluster.leader().status().state_version, "the version is recorded", 60)
             idle.set_async("after", "", ttl=600).result()
             assert idle.ttl("after")
+
+
+def test_prefix_is_deleted_and_quotas_ask_for_the_upgrade(client, name):  # noqa: F811
+    assert client.transaction(then=[Put(name + "a", ""), Put(name + "b", "")], reserve=1)
+    assert client.delete_prefix(name) == 2
+    for call in client.usage, client.quotas, lambda: client.set_quota(name, 5000):
+        with pytest.raises(NotApplied, match="upgrade") as refused:
+            call()
+        assert refused.value.code == "FAILED_PRECONDITION"

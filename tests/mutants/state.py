@@ -7,8 +7,21 @@ from tests.mutants.mutant import Mutant, Patch, one_change
 _MACHINE = "state/machine.py"
 _SESSION = "StateMachine._apply_in_session"
 _TESTS = "tests/state"
+_QUOTAS = "tests/state/test_quotas.py"
 
 STATE = [
+    # Quotas
+    one_change(
+        "keys of one revision are evicted in the order in which a member has found them",
+        *("state/quotas/eviction_order.py", "EvictionOrder.pop", "reverse=True", "key=lambda each: -each[0]"),
+        _QUOTAS,
+    ),
+    one_change(
+        "a key that changes before its quota has counted it counts twice",
+        *("state/quotas/table.py", "Quotas.update", "part_of(key) < quota.uncounted_parts", "False"),
+        _QUOTAS,
+    ),
+    one_change("a job is evicted", "state/quotas/quota.py", "_is_dispensable", "split_key(key)[1]", "False", _QUOTAS),
     # Sessions, and batches that are applied at once
     one_change(
         "a session keeps one result more than its limit",

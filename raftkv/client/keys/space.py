@@ -8,7 +8,7 @@ from raftkv.client.arguments import as_bytes
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.store import RemoteStore
 from raftkv.protocol.key_ranges import prefix_range
-from raftkv.protocol.operations import OUTDATED, encode_arguments
+from raftkv.protocol.operations import OUTDATED, Code, encode_arguments
 from raftkv.protocol.signatures import SetQuota
 from raftkv.protocol.units import parse_bytes
 from raftkv.wire import raft_pb2 as wire
@@ -93,16 +93,25 @@ async def read_usage(store: RemoteStore, prefix: bytes, only_quotas: bool = Fals
 
 
 async def delete_in_steps(store: RemoteStore, prefix: bytes) -> int:
+    """Each key is deleted by its name. For a range, a follower might first have to search all its unsorted keys."""
+
+    async def delete(key: bytes) -> bool | Error:
+        try:
+            return bool(await store.apply(Code.DELETE, key, b"", b""))
+        except Error as error:  # the others of its step may still be applied
+            return error
+
     (start, end), deleted = prefix_range(prefix), 0
     try:
         while True:
             page = await store.range(rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_STEP_KEYS))
-            if page.kvs:
-                step = rpc.DeleteRangeRequest(key=start, range_end=page.kvs[-1].key + b"\0")
-                done = await store.transact(rpc.TxnRequest(success=[rpc.RequestOp(request_delete_range=step)]))
-                start, deleted = step.range_end, deleted + done.responses[0].response_delete_range.deleted
+            outcomes = await store.gather(delete(each.key) for each in page.kvs)
+            deleted += outcomes.count(True)
+            if failures := [each for each in outcomes if isinstance(each, Error)]:
+                raise max(failures, key=lambda each: isinstance(each, OutcomeUnknown))
             if not page.more:
                 return deleted
+            start = page.kvs[-1].key + b"\0"
     except Error as error:
         if not deleted:
             raise

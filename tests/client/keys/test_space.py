@@ -5,7 +5,7 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied, Put, Quota, Usage, WrongType, WrongValue
+from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown, Put, Quota, Usage, WrongType, WrongValue
 from raftkv.cli.restore import read_backup
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.state.machine import StateMachine
@@ -45,9 +45,9 @@ def test_idle_cluster_evicts_the_excess_of_a_new_quota_and_a_watch_sees_deletion
         first = next(changes)
     assert (first.key, first.value) == (b"many/00000", None)
     wait_until(lambda: Quota(b"many/", 2500, 2500 * 170, 2500 * 170, True) in client.quotas(), "the excess is gone")
-    before = client.put("many0", "stays")
+    client.set("many0", "stays")
     assert client.delete_prefix("many/") == 2500
-    assert (client.keys("many"), client.put("many0", "") - before) == ([b"many0"], 4), "in three steps"
+    assert client.keys("many") == [b"many0"]
 
 
 async def test_usage_adds_up_the_next_parts_largest_first(addresses):
@@ -57,6 +57,7 @@ async def test_usage_adds_up_the_next_parts_largest_first(addresses):
         await client.set_quota("u/a/b", 2000)
         parts = [(b"u/\xff:", 1, 1000), (b"u/a/", 2, 335), (b"u/a", 1, 163)]
         assert await client.usage("u/") == Usage(4, 1498, parts, [Quota(b"u/a/b", 1, 170, 2000, False)])
+        assert await client.delete_prefix("u/") == 4
 
 
 def test_both_kinds_of_backup_keep_a_quota_and_its_order(tmp_path):
@@ -116,6 +117,10 @@ def test_user_neither_lifts_a_quota_of_root_nor_evicts_or_sees_the_keys_of_other
             ann.set("ann/own/a", "1")
             ann.set_quota("ann/own/", None)
             assert ann.usage() == Usage(1, 170, [(b"ann/", 1, 170)], [Quota(b"ann/limited/", 0, 0, 5000, False)])
+            root.users.allow("ann", "read", prefix="a")
+            root.set("a", "1")
+            with pytest.raises(OutcomeUnknown, match="at least 1 keys are deleted"):
+                ann.delete_prefix("a")
             root.set_quota("secret/", 5000)
             root.set("secret/a", bytes(4500))
             assert "a prefix takes 93%" in diagnose(ann).text()
