@@ -152,6 +152,8 @@ def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str],
 
 
 def as_seconds(name: str, time: Seconds) -> float:
+    if type(time) is int:
+        return time
     if isinstance(time, timedelta):
         return time.total_seconds()
     if not isinstance(time, int | float):
@@ -170,6 +172,8 @@ def checked_duration(name: str, time: Seconds) -> float:
 
 def checked_ttl(ttl: Seconds, name: str = "ttl") -> int:
     """Leases last whole seconds. A fraction is rounded up, since a lease may end late but never early."""
+    if type(ttl) is int and 0 < ttl <= MAX_TTL_S:
+        return ttl
     return min(math.ceil(checked_duration(name, ttl)), MAX_TTL_S + 1)  # the cluster refuses that
 
 

@@ -44,6 +44,7 @@ from raftkv.client.coordination.schedule import Schedule
 from raftkv.client.coordination.semaphores import AsyncSemaphore, shared_lock
 from raftkv.client.coordination.tickets import Stop
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import read_at_one_revision
@@ -597,6 +598,8 @@ class AsyncClient(BaseClient):
         if self._cluster.worker.loss() is None and self._used_renewer:
             await self._used_renewer.close()
         await in_thread(self._driver.close)
+        if self._cluster.worker.loss() is None and self._used_store:
+            await self._used_store.end_tasks()
 
     async def _wait_for_calls(self) -> None:
         self._renew()
@@ -614,14 +617,18 @@ class AsyncClient(BaseClient):
         return await self._send(PendingCall(code, key, value, expected, time.monotonic() + self._timeout))
 
     async def _send(self, call: PendingCall) -> Any:
-        self._renew()
-        loop = asyncio.get_running_loop()
-        self._loop = self._loop or loop
-        if self._loop is not loop:
-            raise call.error(*self._cluster.worker.refusal() or _OTHER_LOOP)
+        if self._loop is not (loop := asyncio.get_running_loop()) or TEST_ADDRESSES:
+            self._renew()
+            self._loop = self._loop or loop
+            if self._loop is not loop:
+                raise call.error(*self._cluster.worker.refusal() or _OTHER_LOOP)
+        driver = self._driver
         try:
-            return await self._driver.finish(call)
+            return await driver.finish(call)
         except NotApplied as error:
+            self._renew()  # an inherited driver refuses all calls, so the others need not pay for this check
+            if self._driver is not driver and not call.is_submitted:
+                return await self._send(call)
             if not old_nodes.replaces(call, error):
                 raise
         return await old_nodes.carry_out(self._store, call)

@@ -54,8 +54,10 @@ class Portal:
                 return
 
     def _check(self) -> None:
-        self.store.renew()
-        self.store.cluster.check(NOT_DONE)
+        worker = self.store.cluster.worker
+        if worker.refusal() or worker.is_own_thread():
+            self.store.renew()
+            self.store.cluster.check(NOT_DONE)
 
 
 class Blocking(Generic[T]):

@@ -7,6 +7,7 @@ of time.monotonic; without one, a call may take the client's timeout.
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import os
 import random
@@ -351,6 +352,15 @@ class RemoteStore:
         self._home = self.background or home()
         self._home.spawn(coroutine, task)
         return task
+
+    async def end_tasks(self) -> None:
+        """Cancel the tasks of a closed `AsyncClient`, whose loop may stop next. One of them may be the caller."""
+        if self._home is not None and not self._home.is_closed():
+            own = getattr(asyncio.current_task(), "cancel", None)
+            for task in self._tasks.copy():
+                if task.cancel != own:
+                    task.cancel()
+            await asyncio.sleep(0)
 
     async def gather(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> list[Any]:
         """Run the coroutines at once, so that their calls share requests, and return their results."""

@@ -29,6 +29,7 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "limits/", **options: Any) -> None:
         """`options` are arguments of `Client`."""
+        options = {"fail_fast": True, **options}
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
         self._uri, self._options, self._prefix = uri, options, key_prefix
         shared_client(uri, **options)  # refuses a wrong URL now

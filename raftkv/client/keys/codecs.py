@@ -16,7 +16,7 @@ Choice = Literal["json", "text"] | Functions[Any]
 
 _NAMED: Final[dict[str, Functions[Any]]] = {
     "text": (str.encode, bytes.decode),
-    "json": (lambda value: json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")), json.loads),
+    "json": (json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode, json.loads),
 }
 """There is no codec for pickle: with it, every client that may write a key could run code in all readers."""
 
@@ -24,7 +24,7 @@ _NAMED: Final[dict[str, Functions[Any]]] = {
 class Codec(Generic[V]):
     def __init__(self, choice: Choice) -> None:
         functions: Any = _NAMED.get(choice) if isinstance(choice, str) else choice
-        if not (isinstance(functions, tuple | list) and len(functions) == 2 and all(map(callable, functions))):
+        if not (isinstance(functions, (tuple, list)) and len(functions) == 2 and all(map(callable, functions))):
             raise WrongValue(f'codec must be "json", "text" or a pair of functions (encode, decode), not {choice!r}')
         self._encode: Callable[[V], str | bytes] = functions[0]
         self._decode: Callable[[bytes], V] = functions[1]

@@ -24,14 +24,13 @@ class LoopDriver(Driver):
         """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
 
     async def finish(self, call: PendingCall) -> Any:
-        loop = asyncio.get_running_loop()
         try:
-            call.future = loop.create_future()
-            self._begin(call, loop)
             if call.outcome is PENDING:
-                await call.future
-            else:
-                await asyncio.sleep(0)  # a task that repeats a failing call must not starve the others
+                loop = asyncio.get_running_loop()
+                call.future = loop.create_future()
+                self._begin(call, loop)
+                # A task that repeats a call which fails at once must not starve the others.
+                await (call.future if call.outcome is PENDING else asyncio.sleep(0))
         except BaseException:  # the task was cancelled
             self.abandon(call)
             raise
@@ -41,6 +40,8 @@ class LoopDriver(Driver):
 
     async def wait_for(self, call: PendingCall, seconds: float) -> bool:
         self._begin(call, asyncio.get_running_loop())
+        if call.outcome is not PENDING:
+            await asyncio.sleep(0)
         return await call.ended(seconds)
 
     def _begin(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> None:

@@ -31,6 +31,7 @@ from raftkv.client.worker import Worker
 _GRACE_S: Final = (0.1,) * 4
 """How long after its deadline a caller still waits for a turn that ends the call. A pause of the whole process uses up
 only one of these waits."""
+_FEW_CALLERS: Final = 3
 
 
 class BlockingDriver(Driver):
@@ -96,6 +97,10 @@ class BlockingDriver(Driver):
         try:
             self._callers[call] = None
             if self._enqueue(call):
+                if len(self._callers) > _FEW_CALLERS and not self._is_busy:
+                    # The last response has woken the others too. Let their next calls join this one.
+                    self._responses_due = (call.kind,)
+                    time.sleep(0)
                 self.take_turn(False)
             until, tick_s = time.monotonic() + seconds, TICK_S
             while call.outcome is PENDING and seconds > 0:

@@ -30,8 +30,8 @@ class CallFuture(Future[Any]):
     """It can be cancelled until its call is sent. A cancelled call is never carried out."""
 
     def __init__(self, call: PendingCall, futures: Futures) -> None:
-        super().__init__()
-        self._call, self._futures = call, futures
+        Future.__init__(self)
+        self._call, self._futures, self._has_result = call, futures, False
 
     def cancel(self) -> bool:
         if not self._call.withdraw():
@@ -42,9 +42,11 @@ class CallFuture(Future[Any]):
         return is_cancelled
 
     def result(self, timeout: float | None = None) -> Any:
+        if self._has_result:
+            return self._call.outcome  # without the lock, which takes longer than the rest
         self._futures.prepare_wait(self._call)
         try:
-            return super().result(timeout)
+            return Future.result(self, timeout)
         finally:
             del self  # the traceback refers to this frame
 
@@ -88,6 +90,7 @@ class Futures:
             future.set_exception(call.outcome)
         else:
             future.set_result(call.outcome)
+            future._has_result = True
 
     def call_back(self, callback: Callable[[CallFuture], object], future: Any) -> None:
         self._runs_callback |= id(future._call) == self._current
