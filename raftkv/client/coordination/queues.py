@@ -122,7 +122,7 @@ class Jobs(Generic[V]):
         self.renewer, self.ttl, self.max_attempts = renewer, ttl, max_attempts or 0
         self.names, self.name = names, join_names(names)
         self.turns: Iterator[int] = itertools.repeat(0) if ordered else itertools.count(1)
-        self.codec = Codec[V](codec)
+        self.codec: Codec[V] = Codec(codec)
         self.seems_empty = False
         """Then a worker asks the leader before it tries to take a job, so that an idle one adds nothing to the log."""
 
@@ -363,7 +363,7 @@ class AsyncQueue(Generic[V]):
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, codec: Choice, ttl: int, max_attempts: int | None) -> None:
         self._store = renewer.store
-        self._jobs = Jobs[V](renewer, [name], codec, ttl, max_attempts)
+        self._jobs: Jobs[V] = Jobs(renewer, [name], codec, ttl, max_attempts)
 
     def __repr__(self) -> str:
         return f"<AsyncQueue {self._jobs.name!r}>"
