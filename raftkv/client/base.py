@@ -95,6 +95,10 @@ class BaseClient:
                 keep(self)
                 self._open(access, old)
 
+    def _send(self, call: Any) -> Any:
+        """Send a call in the session, and return its result; an `AsyncClient` returns a coroutine."""
+        raise NotImplementedError
+
     def __getstate__(self) -> tuple[list[str], float, dict[str, Any]]:
         """A copy, as for a spawned process, has only the arguments, including the password."""
         options = {"fail_fast": True} if self._fails_fast else {}  # so that earlier releases can load other clients

@@ -36,6 +36,8 @@ class Inheritable(Protocol):
 
     def _renew(self) -> None: ...
 
+    def _send(self, call: Any) -> Any: ...
+
 
 def forks() -> int:
     """The number of forks that have led to this process. uWSGI forks without telling Python, so this goes by the

@@ -37,6 +37,7 @@ from raftkv.client.keys.views import AsyncView, View
 from raftkv.client.pipeline.calls import CALL
 from raftkv.client.portal import Blocking
 from raftkv.client.search import Backoff
+from raftkv.client.store import StoreCall
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import encode_arguments
@@ -372,27 +373,36 @@ class AsyncQueue(Generic[V]):
         self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
     ) -> str:
         """As `Queue.put`."""
-        job = self.putting(value, delay, id=id, priority=priority, expires=expires)
-        operation: tuple[Any, ...] = ops.PutJob(job.name, job.value, job.delay or 0, job.id.encode())
-        if priority or job.expires:
-            operation = ops.PutJobWithOptions(
-                job.name, job.value, job.delay or 0, priority, job.expires or 0, job.id.encode()
-            )
-        await self._store.apply(*encode_arguments(operation))
-        self._jobs.seems_empty &= job.delay is not None
-        return job.id
+        id, call = self._prepare_put(value, delay, id, priority, expires)
+        await self._store.finish(call)
+        return id
+
+    def _prepare_put(
+        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
+    ) -> tuple[str, StoreCall]:
+        name, id, data, seconds, priority, ttl = self._checked_job(value, delay, id, priority, expires)
+        operation: tuple[Any, ...] = ops.PutJob(name, data, seconds or 0, id.encode())
+        if priority or ttl:
+            operation = ops.PutJobWithOptions(name, data, seconds or 0, priority, ttl or 0, id.encode())
+        self._jobs.seems_empty &= seconds is not None
+        return id, self._store.new_call(*encode_arguments(operation))
 
     def putting(
         self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
     ) -> PutJob:
         """As `Queue.putting`."""
+        return PutJob(*self._checked_job(value, delay, id, priority, expires))
+
+    def _checked_job(
+        self, value: V, delay: Seconds, id: str | None, priority: int, expires: Seconds | None
+    ) -> tuple[bytes, str, bytes, int | None, int, int | None]:
         check_type("priority", priority, int)
         if abs(priority) > MAX_PRIORITY:
             raise WrongValue(f"priority must be from -{MAX_PRIORITY} to {MAX_PRIORITY}, not {priority}; {NOT_DONE}")
         seconds, ttl = _checked_delay(delay), None if expires is None else checked_ttl(expires, "expires")
         if seconds and ttl and ttl <= seconds:
             raise WrongValue(f"the job would expire before its delay ends: expires counts from the put; {NOT_DONE}")
-        return PutJob(self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl)
+        return self._jobs.name, _checked_id(id), self._jobs.codec.encode(value), seconds, priority, ttl
 
     async def take(
         self,
@@ -491,7 +501,9 @@ class Queue(Blocking[AsyncQueue[V]]):
 
         Jobs with a higher `priority`, from -255 to 255, are taken first. A job that no worker has taken after `expires`
         seconds is deleted."""
-        return self._portal.call(self._twin.put(value, delay, id=id, priority=priority, expires=expires))
+        id, call = self._twin._prepare_put(value, delay, id, priority, expires)
+        self._portal.store.client._send(call)
+        return id
 
     def putting(
         self, value: V, delay: Seconds = 0, *, id: str | None = None, priority: int = 0, expires: Seconds | None = None
