@@ -198,8 +198,8 @@ def check_clock_times(view: ExaminedCluster) -> Iterator[Finding]:
                 NOTICE,
                 "clock_time",
                 f"the clock of {member.name} is {abs(difference):.0f} s {where} that of {usual.name}",
-                "Let all machines synchronize their clocks (NTP). Data are safe, but the times in the logs can't be "
-                "compared, and certificates may seem to have expired.",
+                "Let all machines synchronize their clocks (NTP). Otherwise keys may expire at the wrong time after "
+                "an outage, the times in the logs can't be compared, and certificates may seem to have expired.",
                 [member.id],
             )
 
