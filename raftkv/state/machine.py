@@ -36,7 +36,7 @@ from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
 from raftkv.state.deadlines.clock import NEW_CLOCK, Clock, decode_tick
-from raftkv.state.deadlines.expiry import apply_tick
+from raftkv.state.deadlines.expiry import apply_tick, sweep
 from raftkv.state.entries import UNCHECKED, decode_writes, parts_of
 from raftkv.state.etcd.leases import LeaseRecord, Leases, decode_renewals
 from raftkv.state.history import History
@@ -342,11 +342,18 @@ class StateMachine(Store):
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
         if not self.has_renewals and has_any(codes, GUARDED):
             self._renew_leases(b"")  # without renewals, a snapshot would not say which leases end with their keys
+        self._delete_overdue(operations)
         before, self.is_checked = self.auth, is_checked
         results = execute_batch(self, codes, operations)
         if self.auth is not before:
             self._auth_changed()
         return results
+
+    def _delete_overdue(self, operations: list[Fields]) -> None:
+        if self.may_have_overdue:
+            sweep(self, len(operations))  # so keys are deleted as fast as they are written, however slow the ticks are
+            for operation in operations if self.may_have_overdue else ():
+                self.reap(operation[1])
 
     def _refuse(self, result: Result, _: bytes, operations: list[Fields]) -> list[Result]:
         return [result] * len(operations)

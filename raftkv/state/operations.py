@@ -21,7 +21,6 @@ from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.rpc.errors import RpcError
 from raftkv.state import effects
 from raftkv.state.coordination import locks, queues
-from raftkv.state.deadlines.expiry import sweep
 from raftkv.state.etcd import requests
 from raftkv.state.quotas.admission import surely_fit
 from raftkv.state.store import MALFORMED, Store
@@ -73,10 +72,6 @@ _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in 
 
 
 def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[Result]:
-    if store.may_have_overdue:
-        sweep(store, len(operations))  # so keys are deleted as fast as they are written, however slow the ticks are
-        for operation in operations if store.may_have_overdue else ():
-            store.reap(operation[1])
     ttls = None if codes.strip(_SETS) else _ttls_of_sets(store, codes, operations)
     if ttls is not None and store.quotas.all and not surely_fit(store, operations):
         ttls = None

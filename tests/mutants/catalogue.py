@@ -15,6 +15,7 @@ from tests.mutants.algorithm import ALGORITHM
 from tests.mutants.checks import CHECKS
 from tests.mutants.clients import CLIENTS
 from tests.mutants.damage import DAMAGE
+from tests.mutants.deadlines import DEADLINES
 from tests.mutants.durability import DURABILITY
 from tests.mutants.etcd import ETCD
 from tests.mutants.everyday_data import EVERYDAY_DATA
@@ -57,6 +58,7 @@ MUTANTS: Final = (
     *SESSION,
     *EVERYDAY_DATA,
     *OPERATIONS,
+    *DEADLINES,
     *SHARED,
     *ETCD,
     *USERS,

@@ -54,7 +54,7 @@ _STATE = [
     ),
     _mutant(
         "a key's lease does not count towards the limit on the state",
-        *(_WRITES, "_written_size", "(LEASE_BYTES if lease else 0)", "0"),
+        *(_WRITES, "_written_size", "store.lease_bytes(lease)", "0"),
         _TEST_TRANSACTIONS,
     ),
     _mutant(

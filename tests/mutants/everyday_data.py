@@ -9,7 +9,7 @@ _TEST_DATA = ("tests/client/keys/test_everyday_data.py",)
 
 _QUEUES, _LOCKS = "state/coordination/queues.py", "state/coordination/locks.py"
 _TEST_WORKERS = ("tests/state/coordination",)
-_QUEUES, _OPERATIONS = "state/coordination/queues.py", "state/operations.py"
+_EFFECTS = "state/effects.py"
 
 
 def _simulated(name: str, module: str, place: str, old: str, new: str) -> Mutant:
@@ -17,25 +17,25 @@ def _simulated(name: str, module: str, place: str, old: str, new: str) -> Mutant
 
 
 EVERYDAY_DATA = [
-    _simulated("a returned job is deleted", _QUEUES, "return_job", "job and sets_aside:", "job:"),
+    _simulated("a returned job is deleted", _QUEUES, "return_job", "job and op.sets_aside:", "job:"),
     _simulated(
         "a taken job stays free",
         _QUEUES,
-        "take_job",
-        'store.put(name + TAKEN + id, b"", lease, store.revision)',
+        "_take",
+        'store.put(name + TAKEN + id, b"", op.lease, store.revision)',
         "pass",
     ),
     _simulated(
         "each waiter gets the lock",
         "state/coordination/locks.py",
         "lock",
-        "store.tickets.of(name)[0][1] == key",
+        "store.tickets.of(op.name)[0][1] == key",
         "True",
     ),
     _simulated("a semaphore has a permit too many", "protocol/lock_keys.py", "Claim", "count < self", "count <= self"),
-    _simulated("a new counter gets no time to live", _OPERATIONS, "_increment", "store.lease_for_key(ttl)", "0"),
-    _simulated("a key lives too long", _OPERATIONS, "_set", "lease_for_key(ttl)", "lease_for_key(ttl and ttl + 5)"),
-    _simulated("a key expires early", _OPERATIONS, "_set", "lease_for_key(ttl)", "lease_for_key(min(ttl, 1))"),
+    _simulated("a new counter gets no time to live", _EFFECTS, "_count", "key, value, ttl)", "key, value)"),
+    _simulated("a key lives too long", _EFFECTS, "_write", "value, ttl,", "value, ttl and ttl + 5,"),
+    _simulated("a key expires early", _EFFECTS, "_write", "value, ttl,", "value, min(ttl, 1),"),
     Mutant(
         "a repeated operation loses its value",
         (
@@ -52,12 +52,12 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "a job with a known id is queued again",
-        (Patch(_QUEUES, "put_job", "if store.find(key) is not None:", "if False:"),),
+        (Patch(_QUEUES, "put_job_with_options", "if store.find(key) is not None:", "if False:"),),
         _TEST_WORKERS,
     ),
     Mutant(
         "a reader passes a waiting writer",
-        (Patch(_LOCKS, "lock_shared", "name + HOLDERS, name + QUEUE)", "name + HOLDERS)"),),
+        (Patch(_LOCKS, "lock_shared", "name + HOLDERS, op.name + QUEUE)", "name + HOLDERS)"),),
         _TEST_WORKERS,
     ),
     Mutant(
@@ -72,7 +72,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "an increment removes the time to live",
-        (Patch("state/store.py", "Store.execute", "OPERATIONS[code].keeps_lease", "False"),),
+        (Patch(_EFFECTS, "_count", "key, value, lease,", "key, value, 0,"),),
         _TEST_DATA,
     ),
     Mutant(

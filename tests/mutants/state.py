@@ -146,23 +146,23 @@ STATE = [
     # Keys, and the limit on the state
     one_change(
         "a compare-and-set writes although the value differs",
-        *("state/effects.py", "_compare_and_set", "old == expected", "old is not None"),
+        *("state/effects.py", "compare_and_set", "== op.expected", "is not None"),
         _TESTS,
     ),
     one_change(
         "a write that changes nothing takes a revision",
-        *("state/store.py", "Store.execute", "if result.status is not _DONE"),
-        "revision += result.status is Status.NOT_DONE\nif result.status is not _DONE",
+        *("state/effects.py", "delete", "return NOT_DONE"),
+        "store.revision += 1\nreturn NOT_DONE",
         _TESTS,
     ),
     one_change(
         "the limit on the state is one byte too high",
-        *("state/store.py", "Store.execute", "growth > limit", "growth > limit + (old is None)"),
+        *("state/store.py", "Store.set_all", "growth > limit", "growth > limit + (old is None)"),
         _TESTS,
     ),
     one_change(
         "the limit on the state is one byte too high for an existing key",
-        *("state/store.py", "Store.execute", "growth > limit", "growth > limit + (old is not None)"),
+        *("state/store.py", "Store.set_all", "growth > limit", "growth > limit + (old is not None)"),
         _TESTS,
     ),
     one_change(
@@ -172,17 +172,17 @@ STATE = [
     ),
     one_change(
         "a write that makes a value smaller is refused at the limit on the state",
-        *("state/store.py", "Store.execute", "growth > 0 and ", ""),
+        *("state/store.py", "Store.set_all", "growth > 0 and ", ""),
         _TESTS,
     ),
     one_change(
         "only the last write of a batch counts towards the limit on the state",
-        *("state/store.py", "Store.execute", "state_bytes += growth", "pass"),
+        *("state/store.py", "Store.set_all", "state_bytes += growth", "pass"),
         _TESTS,
     ),
     one_change(
         "a deleted key still counts towards the limit on the state",
-        *("state/store.py", "Store.execute", "-_size(key, old)", "0"),
+        *("state/store.py", "Store.delete", "self.state_bytes -= size_of(key, old)", "pass"),
         _TESTS,
     ),
     one_change(

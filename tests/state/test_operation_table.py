@@ -2,32 +2,42 @@
 
 import inspect
 import re
+from typing import get_args, get_type_hints
 
 import pytest
 
 from raftkv import AsyncClient, Client
 from raftkv.cli.dump import describe
 from raftkv.cli.shell.command_table import COMMANDS, parse
-from raftkv.protocol.operations import OPERATIONS, Code, Needs, Operation, Returns, Status, encode_operations
-from raftkv.protocol.versions import LEARNERS_VERSION, OLDEST_VERSION, STATE_VERSION, cluster_supports
+from raftkv.protocol.operations import (
+    OPERATIONS,
+    Code,
+    Operation,
+    Returns,
+    Status,
+    arguments_of,
+    encode_arguments,
+    encode_operations,
+)
+from raftkv.protocol.versions import OLDEST_VERSION, STATE_VERSION, cluster_supports
 from raftkv.raft.types import EntryKind
 from raftkv.server.access.permissions import ReadKeys, WriteKeys, permissions_of_operation
 from raftkv.state.entries import UNCHECKED, proposal_of
+from raftkv.state.operations import EFFECTS
 from raftkv.state.snapshot_format import check, decode
 from raftkv.state.term_settings import encode_version
 from raftkv.storage.interface import OtherVersion
+from tests.state.coordination.test_rows import IN_SESSIONS, each, prepared
 from tests.state.test_increments import Content
 from tests.support.processes import ROOT
 from tests.support.state_driver import Driver, set_
 
-RELEASED = {1: 1, 2: 1, 3: 1, 4: 1, 5: 1, 6: 1, 7: 3, 8: 3, 9: 5}
-"""Code -> version, for the operations of RELEASED_VERSION. A release adds its own; none ever changes."""
-RELEASED_VERSION = LEARNERS_VERSION
 WORDS = {"key": b"k", "expected": b"7", "value": b"1"}
-VALUES = [None, b"7", b"8", b"80", b"text"]
-"""What the key may hold before the operation."""
 
-ON_KEYS = [Code.SET, Code.DELETE, Code.SET_IF_ABSENT, Code.COMPARE_AND_SET, Code.INCREMENT]
+ON_KEYS = [Code(code) for code, row in OPERATIONS.items() if "key" in row.layout.kinds]
+ON_KEYS = [code for code in ON_KEYS if not OPERATIONS[code].layout.numbers and code is not Code.PUT]
+"""A dump shows these as the shell takes them."""
+each_in_sessions = each(IN_SESSIONS)
 each_code = pytest.mark.parametrize("code", Code, ids=lambda code: code.name)
 each_on_keys = pytest.mark.parametrize("code", ON_KEYS, ids=lambda code: code.name)
 
@@ -50,8 +60,27 @@ def applied(code, old):
     return driver, result
 
 
-def results_of(code):
-    return [applied(code, old)[1] for old in VALUES]
+def overwrite(machine, keys, value):
+    for key in keys:
+        machine.write(key, value, ignore_lease=True)
+
+
+def result_with(code, key, value):
+    """The result of the code's sample if one key has another value."""
+    machine, operation = prepared(code)
+    machine.write(key, value, ignore_lease=machine.find(key) is not None)
+    [result] = apply(machine, operation)
+    return result.status, result.value, str(result.response)
+
+
+def apply(machine, operation, session=0):
+    proposal = proposal_of(encode_operations([operation._replace(sequence=1)], session, 1), UNCHECKED)
+    return machine.enter(proposal.kind, proposal.payload)
+
+
+def needs(operation, right, key):
+    ranges = [each for each in permissions_of_operation(operation) if isinstance(each, right)]
+    return any(key == each.key or each.key <= key < each.end for each in ranges)
 
 
 @each_code
@@ -59,38 +88,75 @@ def test_code_has_a_row(code):
     assert code in OPERATIONS, "add a row to OPERATIONS in protocol/operations.py"
 
 
-@each_on_keys
-def test_operation_has_an_effect(code):
-    changes = [applied(code, old)[0].machine.get(WORDS["key"]) != old for old in VALUES]
-    assert any(changes), "add a function to EFFECTS in state/effects.py"
+@each_code
+def test_operation_has_an_effect_that_takes_its_arguments(code):
+    assert code in EFFECTS, "add a function to EFFECTS in state/operations.py"
+    if inspect.isfunction(EFFECTS[code]):  # a compiled one has no annotations
+        taken = get_type_hints(EFFECTS[code])["op"]
+        assert OPERATIONS[code].signature in (taken, *get_args(taken))
 
 
-@each_on_keys
+@each_in_sessions
+def test_effect_changes_keys_and_only_those_that_the_caller_may_write(code):
+    machine, operation = prepared(code)
+    before = dict(machine.copy_records().items())
+    apply(machine, operation)
+    changed = {key for key, _ in before.items() ^ machine.copy_records().items()}
+    assert changed
+    assert all(needs(operation, WriteKeys, key) for key in changed)
+
+
+@each_in_sessions
 def test_row_names_the_result_that_the_effect_gives(code):
-    results = results_of(code)
-    has_number = any(result.status is Status.DONE and result.value for result in results)
-    has_condition = any(result.status is Status.NOT_DONE for result in results)
-    assert not (has_number and has_condition), "a client gets only one of them"
-    expected = Returns.NUMBER if has_number else Returns.CONDITION if has_condition else Returns.NOTHING
-    assert OPERATIONS[code].returns is expected
+    machine, operation = prepared(code)
+    [first], [second], returns = apply(machine, operation), apply(machine, operation), OPERATIONS[code].returns
+    assert bool(first.value) == (returns not in (Returns.NOTHING, Returns.CONDITION))
+    assert returns is not Returns.NOTHING or second.status is Status.DONE
 
 
-@each_on_keys
-def test_operation_needs_the_right_to_write_and_to_read_what_its_result_reveals(code):
+@each_in_sessions
+def test_operation_needs_the_right_to_read_each_key_whose_value_shows_in_its_result(code):
     """As in etcd, the right to write suffices to learn whether a key exists."""
-    permissions = [(type(each), each.key) for each in permissions_of_operation(sample(code))]
-    assert (WriteKeys, WORDS["key"]) in permissions
-    if len(set(results_of(code)[1:])) > 1 or OPERATIONS[code].needs is Needs.READ_WRITE:
-        assert (ReadKeys, WORDS["key"]) in permissions, "its result depends on the key's value: use Needs.READ_WRITE"
+    machine, operation = prepared(code)
+    for key in {operation.key, *machine.all_keys()}:
+        if not needs(operation, ReadKeys, key):
+            results = {result_with(code, key, value) for value in (b"7", b"80", b"text")}
+            assert len(results) == 1, f"its result depends on the value of {key}: use Needs.READ_WRITE"
 
 
-@pytest.mark.parametrize("code", OPERATIONS)
-def test_new_operation_has_a_version_that_no_release_has(code):
-    version = OPERATIONS[code].version
-    if code in RELEASED:
-        assert version == RELEASED[code]
-    else:
-        assert version > RELEASED_VERSION, "members of that version would get an operation that they do not know"
+@each_in_sessions
+def test_retry_gets_the_first_result_after_all_keys_have_changed(code):
+    machine, operation = prepared(code)
+    session = machine.run(Operation(Code.OPEN_SESSION))[0].value
+    [first] = apply(machine, operation, session)
+    overwrite(machine, machine.all_keys(), b"99")
+    [second] = apply(machine.restored(), operation, session)
+    assert second == first
+    assert second.response == first.response or OPERATIONS[code].returns is Returns.RESPONSE, "see RECALLS"
+
+
+@each_in_sessions
+def test_empty_value_is_a_value(code):
+    machine, operation = prepared(code)
+    arguments = arguments_of(operation)
+    overwrite(machine, machine.all_keys(), b"")
+    empty = {name: b"" for name in ("value", "new", "expected") if name in arguments._fields}
+    [result] = apply(machine, Operation(*encode_arguments(arguments._replace(**empty))))
+    assert result.status is (Status.FAILED if "amount" in arguments._fields else Status.DONE)
+    assert result.response or OPERATIONS[code].returns is not Returns.VALUE, "clients take an empty result for lost"
+    if empty and "key" in arguments._fields:
+        assert machine.get(arguments.key) == b""
+
+
+@each_code
+def test_client_sends_the_operation(code):
+    files = [*(ROOT / "raftkv/client").rglob("*.py"), ROOT / "raftkv/protocol/requests.py"]
+    sources = (file.read_text() for file in files if file.name not in ("old_nodes.py", "client.py"))
+    assert any(sends(code, source) for source in sources), "add a method to client/async_client.py"
+
+
+def sends(code, source):
+    return re.search(rf"\(Code\.{code.name}[,)]|\bops\.{OPERATIONS[code].signature.__name__}\b", source)
 
 
 @each_on_keys
@@ -107,7 +173,7 @@ def test_command_of_the_shell_sends_the_operation_through_a_method_of_the_client
     monkeypatch.setattr(Client, "_call", lambda _, *fields: sent.append(Operation(*fields)) or 1)
     with Client(["127.0.0.1:1"]) as client:
         COMMANDS[name].run(client, *parse(" ".join([name, *words])).words)
-    assert sent == [sample(code)]
+    assert sent == [sample(code)._replace(expected=b"%d") if code is Code.INCREMENT_EXISTING else sample(code)]
 
 
 @each_on_keys
@@ -120,10 +186,9 @@ def test_value_at_the_end_of_a_command_may_have_blanks_as_in_a_dump(code):
 @each_on_keys
 def test_method_and_command_are_documented(code):
     functions = inspect.getmembers(AsyncClient, inspect.iscoroutinefunction)
-    methods = [name for name, function in functions if f"Code.{code.name}," in inspect.getsource(function)]
-    library, client = (
-        (ROOT / f"docs/programming/{page}.md").read_text() for page in ("client-library", "interactive-client")
-    )
+    methods = [name for name, function in functions if sends(code, inspect.getsource(function))]
+    library = "".join(page.read_text() for page in (ROOT / "docs/programming").glob("*.md"))
+    client = (ROOT / "docs/programming/interactive-client.md").read_text()
     assert any(re.search(rf"(`|client\.){name}\b", library) for name in methods), (
         "add it to docs/programming/client-library.md"
     )

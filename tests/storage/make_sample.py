@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from base64 import b64encode
 from pathlib import Path
 
@@ -41,6 +42,7 @@ def main(target):
                 pass  # until all members run
             write_by_etcd(addresses[0])
             write(client, data / "backup.raftkv")
+            write_together(addresses, nodes)
             keys = client.keys()
             state = {key: client.get(key) for key in keys}
             while len({node.applied_index for node in client.status()}) > 1:
@@ -84,6 +86,7 @@ def write(client, backup):
     for n in range(0, 60, 3):
         client.delete(f"key/{n:02}")
     client.incr("counter", 7)
+    client.set_quota("key/", 50_000, evict=True)
     client.put("expiring", "with a lease of its own", ttl=10**9)
     coordinate(client, "before")
     client.backup(backup)
@@ -100,6 +103,8 @@ def coordinate(client, name):
     client.set(f"{name}/ttl", "v", ttl=10**9)
     client.set_if_absent(f"{name}/absent", "v", ttl=10**9)
     client.incr(f"{name}/limit", ttl=10**9)
+    client.incr_existing(f"{name}/limit")
+    client.incr_window(f"{name}/window", 10**9)
     client.expire(f"{name}/ttl", 10**8)
     with client.lock(f"{name}/lock"), client.semaphore(f"{name}/semaphore", 2):
         pass
@@ -109,6 +114,24 @@ def coordinate(client, name):
         queue.put(id, delay, id=id)
     queue.take().ack()
     queue.take().release()
+    client.queue(f"{name}/urgent").put("job", priority=5, expires=10**9)
+    client.queue_group([f"{name}/empty", f"{name}/urgent"]).take().release()
+
+
+def write_together(addresses, nodes):
+    """The leader finds these writes when it goes on, and gives them one entry."""
+    clients = [raftkv.Client(addresses) for _ in range(3)]
+    for client in clients:
+        client.incr("together")
+    for node in nodes:
+        node.send_signal(signal.SIGSTOP)
+    writes = [client.incr_async("together") for client in clients]
+    time.sleep(0.1)
+    for node in nodes:
+        node.send_signal(signal.SIGCONT)
+    for client, write in zip(clients, writes, strict=True):
+        write.result()
+        client.close()
 
 
 def start(number, addresses, data, config):

@@ -180,6 +180,17 @@ def test_sample_of_state_machine_8_has_its_operations_and_the_times_of_revisions
         assert (machine.jobs.free(queue), machine.jobs.oldest(queue)[0]) == (1, b"returned")
 
 
+def test_sample_of_state_machine_9_has_deadlines_a_quota_and_a_group(tmp_path):
+    unpack(SAMPLES / "machine-9/data.tar.xz", tmp_path)
+    assert (tmp_path / "backup.raftkv").read_bytes()[8] == 5
+    with closing(Storage(tmp_path / "n1", member_id=1, members=read_identity(tmp_path / "n1").members)) as storage:
+        entries = storage.entries(storage.first_index(), storage.last_index(), 1 << 30)
+        machine = machine_of(storage, storage.last_index())
+    assert EntryKind.GROUP in {entry.kind for entry in entries}
+    assert (len(machine.quotas.all), machine.clock.origin_ms > 10**12) == (1, True)
+    assert 10**11 - 60_000 < machine.left_ms(machine.find(b"before/ttl"), machine.time_ms) <= 10**11
+
+
 # ---- before the first release ----------------------------------------------------------------------------------------
 
 MEMBERS = {1: "127.0.0.1:50051", 2: "127.0.0.1:50052", 3: "127.0.0.1:50053"}

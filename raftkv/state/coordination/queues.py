@@ -12,7 +12,7 @@ from typing import Final
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE, Result, Status
 from raftkv.protocol.queue_keys import FAILED, JOBS, MAX_PRIORITY, PRIORITY, TAKEN, TakenJob, split_names, with_revision
-from raftkv.protocol.revisions import to_etcd
+from raftkv.protocol.revisions import from_etcd, to_etcd
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
 from raftkv.state.record import KEY_OVERHEAD_BYTES, create_revision_of, lease_of, value_of, version_of
@@ -90,7 +90,7 @@ def _take(store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], tu
     store.put(name + JOBS + id, value_of(job), 0, store.revision)
     if lease_of(job) and (priority := _priority_record(store, name, id, job)):  # it no longer expires either
         store.put(name + PRIORITY + id, value_of(priority), 0, store.revision)
-    response = _encode_job(store, op, names, name, id) if store.needs_responses else None
+    response = _encode_job(store, op, names, name, id, store.revision) if store.needs_responses else None
     return Result(Status.DONE, to_etcd(store.revision), response)
 
 
@@ -113,7 +113,7 @@ def recall_job(store: Store, op: ops.TakeJob | ops.TakeAnyJob, revision: int) ->
     """Find the job that a lease has taken at this revision, if it still holds it."""
     names = split_names(op.name) if isinstance(op, ops.TakeAnyJob) else [op.name]
     held = ((name, id) for name in names for id, at in _jobs_of(store, name, op.lease) if at == revision)
-    return next((_encode_job(store, op, names, name, id) for name, id in held), None)
+    return next((_encode_job(store, op, names, name, id, from_etcd(revision)) for name, id in held), None)
 
 
 def ack_job(store: Store, op: ops.AckJob) -> Result:
@@ -186,7 +186,9 @@ def _label(op: ops.TakeJob | ops.TakeAnyJob, name: bytes, id: bytes) -> bytes:
 
 
 def _encode_job(
-    store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes
+    store: Store, op: ops.TakeJob | ops.TakeAnyJob, names: list[bytes], name: bytes, id: bytes, taken_at: int
 ) -> bytes | None:
     job, has_more = store.find(name + JOBS + id), any(store.jobs.free(each) > 0 for each in names)
+    if job and taken_at >= store.history.compacted:  # it may have been overwritten since
+        job = store.history.record_at(name + JOBS + id, taken_at, store.find)
     return job and TakenJob(_label(op, name, id), value_of(job), version_of(job) - 1, has_more).encode()

@@ -57,6 +57,7 @@ class CommittedChanges(StateMachine):
 
     def _execute(self, codes: bytes, operations: list[Fields], is_checked: bool = False) -> list[Result]:
         results = []
+        super()._delete_overdue(operations)
         for operation in operations:
             before = self.revision
             results += super()._execute(bytes([operation[0]]), [operation], is_checked)
@@ -64,6 +65,13 @@ class CommittedChanges(StateMachine):
             if self.revision > before and operation[0] == Code.REQUEST:
                 self.revisions_of.setdefault(operation[2], []).append(self.revision)
         return results
+
+    def _delete_overdue(self, operations: list[Fields]) -> None:
+        """`_execute` has done it for the whole batch."""
+
+    def reap(self, key: bytes) -> None:
+        super().reap(key)
+        self._compare()
 
     def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1, ttl: int = 0) -> None:
         if HOLDERS in key and revision == self.revision == len(self.states) + 1:
@@ -100,14 +108,14 @@ class CommittedChanges(StateMachine):
                 continue
             if record.mod_revision != self.revision:
                 raise Violation(f"{key!r} changes at revision {self.revision} to one of {record.mod_revision}")
-            if record.lease and record.lease not in self.leases:
+            if record.lease and not self.leases.is_in_use(record.lease):
                 raise Violation(f"{key!r} belongs to lease {record.lease}, which there is not")
             is_unique = record.value and not key.startswith(REWRITTEN)
             if is_unique and self._writes.setdefault((key, record.value), self.revision) != self.revision:
                 earlier = self._writes[key, record.value]
                 raise Violation(f"{record.value!r} is written at revision {earlier} and again at {self.revision}")
         for key, record in self.states[-1].items():
-            if record.lease and record.lease not in self.leases:
+            if record.lease and not self.leases.is_in_use(record.lease):
                 raise Violation(f"{key!r} has outlived its lease {record.lease}")
 
     def changes_in(self, first: int, last: int, keys: KeyRange) -> list[tuple[int, bytes, Record | None]]:
