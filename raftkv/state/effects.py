@@ -108,7 +108,8 @@ def increment_existing(store: Store, op: ops.IncrementExisting) -> Result:
 
 def count_in_window(store: Store, op: ops.CountInWindow) -> Result:
     """Begins a window unless one is open. The keys are those that clients without this operation write one by one."""
-    end = store.get(op.key) or b"0"
+    if (end := store.get(op.key)) is None:
+        end = b"0"
     if not _TIME.fullmatch(end):
         raise errors.NOT_A_NUMBER.new()
     if is_over := float(end) <= op.now_ms / 1000:

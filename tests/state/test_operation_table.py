@@ -156,7 +156,8 @@ def test_client_sends_the_operation(code):
 
 
 def sends(code, source):
-    return re.search(rf"\(Code\.{code.name}[,)]|\bops\.{OPERATIONS[code].signature.__name__}\b", source)
+    name = OPERATIONS[code].signature.__name__
+    return re.search(rf"\(Code\.{code.name}[,)]|(ops\.|signatures import .*\b){name}\b", source)
 
 
 @each_on_keys

@@ -22,7 +22,7 @@ from tests.support.etcd_calls import Calls
 
 CONFIG = """\
 [DEFAULT]
-SNAPSHOT_LOG_ENTRIES = 50
+SNAPSHOT_LOG_ENTRIES = 80
 SEGMENT_BYTES = 65536
 SNAPSHOT_LOG_BYTES = 65536
 KEPT_LOG_BYTES = 1024
@@ -120,9 +120,9 @@ def coordinate(client, name):
 
 def write_together(addresses, nodes):
     """The leader finds these writes when it goes on, and gives them one entry."""
-    clients = [raftkv.Client(addresses) for _ in range(3)]
+    clients = [raftkv.Client(addresses) for _ in range(6)]
     for client in clients:
-        client.incr("together")
+        client.incr_async("together").result()
     for node in nodes:
         node.send_signal(signal.SIGSTOP)
     writes = [client.incr_async("together") for client in clients]

@@ -23,6 +23,7 @@ from raftkv.api.native.service import NativeApi
 from raftkv.config import NodeConfig
 from raftkv.node.settings import service_limits
 from raftkv.peers.membership import Membership
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Input, Write
 from raftkv.replica.replica import ReplicaStatus
@@ -35,7 +36,7 @@ from raftkv.server.server import TICK_S, Server
 from raftkv.server.watches import hub
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
-from raftkv.state.term_settings import TermSettings, encode_settings
+from raftkv.state.term_settings import TermSettings, encode_settings, encode_version
 from tests.simulation.etcd.connections import Action, ClientCall, Connections, ServerCall
 from tests.simulation.world import Violation, World, replaced
 from tests.support.fake_host import offline_listener
@@ -297,5 +298,7 @@ class Service:
         """As NodeRuntime does."""
         settings, replica = self._settings, self._replica
         limits = settings.max_history_changes, settings.max_history_bytes
+        if replica.raft.is_serving and replica.machine.cluster_version < STATE_VERSION:
+            self.submit(Write(Proposal(EntryKind.SETTINGS, encode_version(STATE_VERSION)), BlockingCaller()))
         if replica.raft.is_serving and replica.machine.history_limits != limits:
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_settings(settings)), BlockingCaller()))

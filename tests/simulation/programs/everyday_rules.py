@@ -14,6 +14,7 @@ from raftkv.client.coordination.queues import AsyncJob
 from raftkv.protocol.lock_keys import HOLDERS, key_of
 from raftkv.protocol.queue_keys import FAILED, JOBS, PRIORITY, TAKEN, split_key
 from raftkv.raft.types import Entry
+from raftkv.state.record import ttl_of
 from tests.simulation.etcd.committed import REWRITTEN, CommittedChanges, State
 from tests.simulation.etcd.service import LOOK_S
 from tests.simulation.plan import Plan
@@ -27,6 +28,7 @@ QUEUES, MAX_ATTEMPTS = (REWRITTEN + b"queue", REWRITTEN + b"other-queue"), 4
 SEMAPHORE, PERMITS = REWRITTEN + b"semaphore", 2
 COUNTER, PROLONGED, EXPIRING = REWRITTEN + b"counter", REWRITTEN + b"prolonged", b"expiring/"
 """Keys that always have a time to live. The values under EXPIRING begin with it, and with the time of the call."""
+_ROUNDING_S = 0.001
 _USUALLY_LATE_S, _GRACE_S = 1.0, 1.0
 """As docs/programming/locks.md says under "How long a lease lasts"."""
 
@@ -147,12 +149,12 @@ class EverydayRules:
         if new is None:
             if old is not None and key.startswith(EXPIRING):
                 ttl, asked_at = map(float, old.value.split()[:2])
-                if (age := self._world.now - asked_at) * max(1.0, *self._plan.clock_rates.values()) < ttl:
+                if (age := self._world.now - asked_at) * max(1.0, *self._plan.clock_rates.values()) < ttl - _ROUNDING_S:
                     raise Violation(f"{key.decode()} with a time to live of {ttl:g} s is deleted after {age:.3f} s")
             return
         if not new.lease:
             raise Violation(f"{key.decode()} is left without a time to live")
-        ttl = int(new.value.split()[0]) if key.startswith(EXPIRING) else self._committed.leases[new.lease].ttl
+        ttl = int(new.value.split()[0]) if key.startswith(EXPIRING) else ttl_of(self._committed.find(key))
         self._lives.setdefault(new.lease, _Life(ttl))
         if key == COUNTER:
             self.increments["applied"] += 1
@@ -177,11 +179,11 @@ class EverydayRules:
         if entry.term != self._term or gap > 1.5 * LOOK_S:
             gap, self._term, self._steady_since = -LOOK_S, entry.term, now
         late = _USUALLY_LATE_S + 4 * self._plan.step
-        self._lives = {id: life for id, life in self._lives.items() if id in self._committed.leases}
+        self._lives = {id: life for id, life in self._lives.items() if self._committed.leases.is_in_use(id)}
         for id, life in self._lives.items():
             life.served += gap * min(1.0, *self._plan.clock_rates.values())
             if life.served > life.ttl + late and now > self._steady_since + _GRACE_S + late:
-                keys = sorted(self._committed.leases[id].keys)
+                keys = sorted(self._committed.leases.keys_of(id))
                 raise Violation(f"{keys} with a time to live of {life.ttl} s is there after {life.served:.1f} s")
 
 
