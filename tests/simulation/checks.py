@@ -27,7 +27,7 @@ from raftkv.raft.messages import (
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.state.entries import parts_of
 from raftkv.state.machine import StateMachine
-from raftkv.state.record import KEY_OVERHEAD_BYTES
+from raftkv.state.record import KEY_OVERHEAD_BYTES, ttl_of
 from raftkv.state.snapshot_format import decode
 from raftkv.state.text_commands import parse_text
 from raftkv.storage.interface import LogStorage
@@ -38,6 +38,7 @@ from tests.simulation.observed_members import UnfinishedAdoption, UnfinishedPers
 from tests.simulation.world import Violation
 from tests.support.machines import digest_of, record_of
 
+_DEADLINE_BYTES = 40
 _LEASE_BYTES: Final = 8
 """What the name of its lease adds to a key."""
 
@@ -312,6 +313,7 @@ class Checks(LeaderChecks):
             for key, record in records.items()
             if record
         )
+        size += sum(_DEADLINE_BYTES - _LEASE_BYTES for record in machine.copy_records().values() if ttl_of(record))
         if machine.state_bytes != size:
             raise Violation(f"n{member} counts {machine.state_bytes} bytes of state, and has {size}")
         if 0 < machine.max_state_bytes < size:  # the limit is the same from the beginning on

@@ -298,7 +298,7 @@ class Service:
         """As NodeRuntime does."""
         settings, replica = self._settings, self._replica
         limits = settings.max_history_changes, settings.max_history_bytes
-        if replica.raft.is_serving and replica.machine.cluster_version < STATE_VERSION:
+        if self._member._plan.programs and replica.raft.is_serving and replica.machine.cluster_version < STATE_VERSION:
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_version(STATE_VERSION)), BlockingCaller()))
         if replica.raft.is_serving and replica.machine.history_limits != limits:
             self.submit(Write(Proposal(EntryKind.SETTINGS, encode_settings(settings)), BlockingCaller()))

@@ -136,7 +136,8 @@ class EverydayRules:
             is_set_aside = queue + FAILED + id in state and old.version > MAX_ATTEMPTS
             is_acknowledged = holder is not None and (id, token_of(holder)) in self.acknowledging
             ttl, asked_at = self.expiries.get(id, (math.inf, 0.0))
-            if old.lease and (self._world.now - asked_at) * max(1.0, *self._plan.clock_rates.values()) >= ttl:
+            age = (self._world.now - asked_at) * max(1.0, *self._plan.clock_rates.values())
+            if old.lease and age >= ttl - _ROUNDING_S:
                 self._world.count("jobs and times to live", "jobs expired")
             elif not (is_set_aside or is_acknowledged or id in self.cancelling):
                 raise Violation(f"job {id.decode()} is lost: its holder has not acknowledged it")
