@@ -208,7 +208,15 @@ def test_wrong_option_in_upper_case_gets_only_a_warning(addresses, prefix, caplo
 
 @pytest.mark.parametrize("end", ["/7", "?ca=/missing", "?typo=1", "?timeout=0.05"])
 def test_error_report_shows_no_password(end):
-    location = f"raftkv://ann:hunter2@{free_addresses(1)[0]}{end}"
+    assert_report_has_no_password(f"raftkv://ann:hunter2@{free_addresses(1)[0]}{end}")
+
+
+def test_error_report_shows_no_password_that_the_cluster_has_refused():
+    with RaftCluster(size=1, users={"ann": "another"}) as cluster:
+        assert_report_has_no_password(f"raftkv://ann:hunter2@{cluster.addresses[0]}")
+
+
+def assert_report_has_no_password(location):
     setting = {"default": {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": location}}
     with override_settings(CACHES=setting), pytest.raises(Error) as caught:
         caches["default"].get("key")

@@ -150,6 +150,17 @@ class Cache(BaseCache):
 
     @_in_outage()
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        if _is_counter(delta):
+            try:
+                number = self._client.incr_existing(self._key(key, version), delta, template=_COUNTER)
+            except NotApplied as error:
+                if error.code not in ("FAILED_PRECONDITION", "OUT_OF_RANGE"):  # another pickle, or a huge sum
+                    raise
+            else:
+                if number is None:
+                    raise ValueError(f"Key '{key}' not found")
+                return number
+
         def add(data: bytes | None) -> bytes:
             if data is None:
                 raise ValueError(f"Key '{key}' not found")

@@ -5,7 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftkv import AsyncClient, Client, WrongType, WrongValue
+from raftkv import AsyncClient, Client, NotApplied, WrongType, WrongValue
+from raftkv.testing import RaftCluster
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
 
@@ -81,3 +83,25 @@ class TestThisRelease(AnyRelease):
         for names in ("ab", [], ["a", "b/.jobs"], map(str, range(1001))):
             with pytest.raises((WrongValue, WrongType), match=r"name|1 to 1000"):
                 client.queue_group(names)
+
+
+@slow_test
+def test_group_needs_a_workers_rights_for_each_queue_and_outlasts_the_leader():
+    with RaftCluster(tls=True, users={"root": "root's"}) as cluster, ThreadPoolExecutor() as threads:
+        root = cluster.client(user="root")
+        root.users.add("ann", "ann's")
+        root.users.add_role("worker")
+        root.users.grant("ann", "worker")
+        for prefix in ("a/.jobs/", "a/.taken/", "b/.jobs/", "b/.taken/"):
+            root.users.allow("worker", "readwrite", prefix=prefix)
+        with Client(cluster.addresses, 60, ca=cluster.ca, user="ann", password="ann's") as ann:
+            with pytest.raises(NotApplied, match="permission denied"):
+                ann.queue_group(["a", "secret"]).take(0)
+            group = ann.queue_group(["a", "b"])
+            assert group.take(0.05) is None
+            taking = threads.submit(group.take, 60)
+            cluster.leader().kill()
+            ann.queue("b").put("job", priority=1, expires=600)
+            with taking.result() as job:
+                assert job.value == "job"
+        assert root.keys("b/") == []
