@@ -18,7 +18,7 @@ DEADLINES = [
     one_change(
         "table: a released row has a new effect before the upgrade",
         *(_STORE, "Store.put_with_ttl", "ttl and self.cluster_version < DEADLINES_VERSION"),
-        *("False", _RELEASES),
+        *("False", _STATE),
     ),
     one_change(
         "table: a row reveals a value without the right to read",

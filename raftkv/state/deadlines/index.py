@@ -78,11 +78,12 @@ class DeadlineIndex:
         return found
 
     def add_new(self, key: bytes, deadline_ms: int, revision: int, taken: Container[int]) -> int:
-        """Add a key with a new id, and return that. The revision keeps it from inheriting the id of a deleted key."""
-        id = _MARK + ((deadline_ms if deadline_ms < _LATEST_MS else _LATEST_MS) << _SHIFT) + (revision & _SERIAL)
+        """Add a key with a new id, and return that. The revision keeps it from inheriting the id of a deleted key.
+        Each revision has a few ids, since a job takes up to three keys."""
+        id = _MARK + ((deadline_ms if deadline_ms < _LATEST_MS else _LATEST_MS) << _SHIFT) + (4 * revision & _SERIAL)
         step = 1
         while id in taken or not self.add(id, key):
-            id, step = id + step, step + 1  # the ids of a batch are consecutive, so single steps would take long
+            id, step = id + step, step + 1  # single steps would take long for the keys of a large transaction
         return id
 
     def add(self, id: int, key: bytes) -> bool:
