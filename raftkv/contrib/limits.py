@@ -18,7 +18,7 @@ from limits.aio import storage as aio
 from limits.storage import base
 
 from raftkv import Client, Delete, Entry, Error
-from raftkv.contrib.common import fitting, shared_client
+from raftkv.contrib.common import SharedClient, fitting
 
 __all__ = ["AsyncStorage", "Storage"]
 
@@ -29,14 +29,13 @@ class Storage(base.Storage, base.MovingWindowSupport, base.SlidingWindowCounterS
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "limits/", **options: Any) -> None:
         """`options` are arguments of `Client`."""
-        options = {"fail_fast": True, **options}
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
-        self._uri, self._options, self._prefix = uri, options, key_prefix
-        shared_client(uri, **options)  # refuses a wrong URL now
+        self._shared, self._prefix = SharedClient(uri, options, fail_fast=True), key_prefix
+        self._shared.get()  # refuses a wrong URL now
 
     @property
     def _client(self) -> Client:
-        return shared_client(self._uri, **self._options)
+        return self._shared.get()
 
     def _key(self, key: str) -> bytes:
         """Quoted, so that no key begins with another one and `#`."""

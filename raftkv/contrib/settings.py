@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv import Client, WrongValue
-from raftkv.client.url import is_url, parse_url
 
 Location = str | Iterable[str] | None
 LOG: Final = logging.getLogger("raftkv.contrib")
@@ -34,12 +33,14 @@ _ADVICE: Final = {
     **dict.fromkeys(["max_entries", "cull_frequency"], "the option MAX_BYTES limits the size of a cache"),
 }
 _BETWEEN_URLS: Final = re.compile(r"[,;]\s*(?=raftkv://)", re.IGNORECASE)
-_DATABASE: Final = re.compile(r"([^/?]*)/(\d+)/?(\?.*)?")
+_URL: Final = re.compile(r"(?:raftkv://)?(.*@)?([^?]*?)(?:/(\d+))?/*(\?.*)?", re.IGNORECASE | re.DOTALL)
+"""Login, addresses, database and options. `Client` checks these parts."""
 
 
 def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
-    """Return the addresses and the other arguments of a client. Raises WrongValue."""
-    addresses, arguments = _read_location(location)
+    """Return the addresses or the URL, and the other arguments of a client. Raises WrongValue."""
+    addresses, in_url = _read_location(location)
+    arguments: dict[str, Any] = {}
     for given in sorted(options, key=lambda name: not name.islower()):
         name, value = _NAMES_IN_REDIS.get(given.lower(), given.lower()), options[given]
         if (value is None and name != "timeout") or (name == "db" and str(value) == "0"):
@@ -52,34 +53,31 @@ def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str
             continue
         if name == "password_file":
             name, value = "password", Path(str(value))
-        if arguments.setdefault(name, value) != value:
+        if name in in_url or arguments.setdefault(name, value) != value:
             LOG.warning("raftkv: the option %s has no effect, since the URL or another option sets %s", given, name)
     return addresses, arguments
 
 
-def _read_location(location: Location) -> tuple[str | None, dict[str, Any]]:
+def _read_location(location: Location) -> tuple[str | None, set[str]]:
+    """Return a single URL or plain addresses, and the names of the arguments that the URL sets."""
     parts = _BETWEEN_URLS.split(location) if isinstance(location, str) else [*(location or ())]
     if any(re.match(r"\s*(rediss?|valkeys?|unix|sentinel)://", part) for part in parts):
         raise WrongValue("the URL is one of Redis: write raftkv://host:port, and add ?tls=true in place of rediss://")
-    if not any(map(is_url, parts)):
-        return ",".join(parts).replace(";", ",") or None, {}
-    addresses: list[str] = []
-    arguments: dict[str, Any] = {}
-    for part in parts:
-        places, found = parse_url(_without_database(part if is_url(part) else f"raftkv://{part}"))
-        addresses += places
-        for name, value in found.items():
-            if arguments.setdefault(name, value) != value:
-                raise WrongValue(f"the URLs differ in {name}: they must name members of one cluster, with one login")
-    if arguments.get("user") == "":
-        raise WrongValue("the URL has a password but no user: write raftkv://user:password@host:port")
-    return ",".join(addresses), arguments
-
-
-def _without_database(url: str) -> str:
-    url = url.strip()
-    if not (found := _DATABASE.fullmatch(url, max(url.rfind("@") + 1, len("raftkv://")))):
-        return url
-    if int(found[2]):
+    if not any(map(_is_url, parts)):
+        return ",".join(parts).replace(";", ",") or None, set()
+    urls = [found.groups("") for part in parts if (found := _URL.fullmatch(part.strip()))]
+    logins, places, databases, queries = zip(*urls, strict=True)
+    login, query = max(logins), max(queries)
+    if {*logins} - {login, ""} or {*queries} - {query, ""}:
+        raise WrongValue("the URLs must name members of one cluster: give all the same login and options")
+    if any(number.strip("0") for number in databases):
         raise WrongValue(f"remove the number at the end of the URL: {_NO_DATABASES}")
-    return url[: found.end(1)] + (found[3] or "")
+    if login.startswith(":"):
+        raise WrongValue("the URL has a password but no user: write raftkv://user:password@host:port")
+    names = {option.partition("=")[0].removesuffix("_file") for option in query[1:].split("&")}
+    names.update(["user", "password"] if ":" in login else ["user"] if login else [])
+    return f"raftkv://{login}{','.join(places)}{query}", names
+
+
+def _is_url(text: str) -> bool:
+    return text.lstrip().lower().startswith("raftkv://")

@@ -7,21 +7,20 @@ import pytest
 from raftkv import WrongValue
 from raftkv.contrib.settings import client_settings
 
-LOGIN = {"user": "ann", "password": "se/1,;cret"}
-
 
 @pytest.mark.parametrize(
-    ("location", "options", "arguments"),
+    ("location", "options", "addresses", "arguments"),
     [
-        (["raftkv://a:1/0", "raftkv://b:2/0"], {"db": 0}, {}),
-        ("raftkv://ann:se/1,;cret@a:1;raftkv://ann:se/1,;cret@b:2", {"password": None}, LOGIN),
-        ("raftkv://a:1,b:2/0?ca=/certs/1", {"SOCKET_TIMEOUT": 2}, {"ca": "/certs/1", "timeout": 2}),
-        (["a:1", "b:2"], {"USERNAME": "ann", "PASSWORD": "se/1,;cret"}, LOGIN),
-        ("a:1;b:2", {"password_file": "/run/secret"}, {"password": Path("/run/secret")}),
+        (["raftkv://a:1/0", "raftkv://b:2/0"], {"db": 0}, "raftkv://a:1,b:2", {}),
+        ("raftkv://u:p/1,;?@a:1;raftkv://u:p/1,;?@b:2", {"password": None}, "raftkv://u:p/1,;?@a:1,b:2", {}),
+        ("raftkv://a:1,b:2/0?ca=/certs/1", {"SOCKET_TIMEOUT": 2}, "raftkv://a:1,b:2?ca=/certs/1", {"timeout": 2}),
+        (["raftkv://u@a:1", "b:2?tls=1"], {"password": "p"}, "raftkv://u@a:1,b:2?tls=1", {"password": "p"}),
+        (["a:1", "b:2"], {"USERNAME": "u", "PASSWORD": "p"}, "a:1,b:2", {"user": "u", "password": "p"}),
+        ("a:1;b:2", {"password_file": "/run/secret"}, "a:1,b:2", {"password": Path("/run/secret")}),
     ],
 )
-def test_setting_becomes_the_clients_arguments(location, options, arguments, caplog):
-    assert (client_settings(location, options), caplog.text) == (("a:1,b:2", arguments), "")
+def test_setting_becomes_the_clients_arguments(location, options, addresses, arguments, caplog):
+    assert (client_settings(location, options), caplog.text) == ((addresses, arguments), "")
 
 
 @pytest.mark.parametrize(
@@ -30,7 +29,7 @@ def test_setting_becomes_the_clients_arguments(location, options, arguments, cap
         ("raftkv://ann:secret@a:1/1", {}, "KEY_PREFIX"),
         ("rediss://:secret@a:1/0", {}, "write raftkv://"),
         ("raftkv://:secret@a:1", {}, "user:password"),
-        (["raftkv://ann:secret@a:1", "raftkv://ann:secret2@b:2"], {}, "differ in password"),
+        (["raftkv://ann:secret@a:1", "raftkv://ann:secret2@b:2"], {}, "the same login"),
         ("a:1", {"pasword": "secret"}, "password_file"),
     ],
 )
@@ -42,5 +41,5 @@ def test_error_says_what_to_write_and_has_no_password(location, options, advice)
 
 @pytest.mark.parametrize("option", ["CLIENT_CLASS", "MAX_ENTRIES", "timeout"])
 def test_option_without_effect_gets_a_warning(option, caplog):
-    assert client_settings("raftkv://a:1?timeout=1", {option: 5}) == ("a:1", {"timeout": 1})
+    assert client_settings("raftkv://a:1?timeout=1", {option: 5}) == ("raftkv://a:1?timeout=1", {})
     assert f"option {option} has no effect" in caplog.text

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import pickle
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -14,7 +15,6 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, NotApplied
-from raftkv.client.arguments import checked_ttl
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage
 from raftkv.contrib.django.cache_quota import keep_quota
 
@@ -102,7 +102,7 @@ class Cache(BaseCache):
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return not self.has_key(key, version)
-        client, ttl = self._client, ttl and checked_ttl(ttl)
+        client, ttl = self._client, ttl and math.ceil(ttl)
         try:
             return client.set_if_absent(self._key(key, version), _pickled(value), ttl)
         except NotApplied as error:
@@ -121,7 +121,7 @@ class Cache(BaseCache):
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             self.delete(key, version)
             return
-        client, ttl = self._client, ttl and checked_ttl(ttl)  # their errors are no refusals
+        client, ttl = self._client, ttl and math.ceil(ttl)  # their errors are no refusals
         try:
             client.set(self._key(key, version), _pickled(value), ttl)
         except NotApplied as error:

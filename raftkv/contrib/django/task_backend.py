@@ -17,7 +17,7 @@ from copy import deepcopy
 from datetime import datetime
 from functools import partial
 from traceback import format_exception
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from uuid import uuid4
 
 import django
@@ -26,7 +26,6 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
-from raftkv.client.coordination.tickets import Stop
 from raftkv.contrib.common import LOG, PAUSE_S, SharedClient, fitting, is_outage, outlast
 
 if django.VERSION >= (6,):
@@ -46,6 +45,10 @@ _LONGEST_DELAY_S: Final = 3600
 """A queue's delay does not run while the cluster is down. So a worker checks `run_after` this often."""
 _PADDING: Final = " " * 512
 """Follows a new record. Recording the task's end then needs no further space, and so works on a full store."""
+
+
+class Stop(Protocol):
+    def is_set(self) -> bool: ...
 
 
 class TaskResult(base.TaskResult):

@@ -21,7 +21,8 @@ _PRIORITIES: Final = {b"%d" % number: number for number in range(-MAX_PRIORITY, 
 _OF_PRIORITY: Final = PRIORITY.removeprefix(TAKEN)
 _LARGE_BYTES: Final = 16 << 10
 _SLACK: Final = 64
-"""A queue's heaps are rebuilt when they have so many items more than twice the number of jobs and priorities."""
+"""A queue's heaps are rebuilt when they have so many items more than three for each job. A transaction adds two
+for a job with a priority, since it writes the job first."""
 
 
 @dataclass(slots=True)
@@ -146,7 +147,7 @@ class JobIndex:
             item = create_revision_of(job).to_bytes(_REVISION_BYTES, "big") + id
             heappush(queue.heaps.setdefault(self.priority(name, id, job), []), item)
             queue.items += 1
-        if queue.items > 2 * (queue.jobs + self._priority_keys) + _SLACK:
+        if queue.items > 3 * queue.jobs + _SLACK:
             self._rebuild(name, queue)
 
     def _rebuild(self, name: bytes, queue: QueueIndex) -> None:
