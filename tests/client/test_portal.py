@@ -17,7 +17,7 @@ import pytest
 
 from raftkv import Absent, Client, Error, Get, NotApplied, OutcomeUnknown, Put
 from raftkv.client.pipeline import driver
-from raftkv.client.tasks import Signal, sleep
+from raftkv.client.tasks import Signal
 from tests.client.pipeline.together import in_one_message
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
 from tests.support.fake_cluster import FakeCluster, hang
@@ -161,7 +161,7 @@ def test_ctrl_c_ends_a_call_that_waits(portal):
     signal.setitimer(signal.ITIMER_REAL, 0.2)
     try:
         with pytest.raises(Interrupted):
-            portal.run(sleep(3600))
+            portal.run(Signal().wait(3600))
     finally:
         signal.signal(signal.SIGALRM, former)
     wait_until(lambda: tasks_of(portal) == 0, "its coroutine has been cancelled")
@@ -173,7 +173,7 @@ def test_ctrl_c_that_comes_just_before_the_wait_ends_it(portal):
 
     async def wait():
         _thread.interrupt_main(signal.SIGALRM)
-        await sleep(10)
+        await Signal().wait(10)
         finished.append(True)
 
     former = signal.signal(signal.SIGALRM, lambda *_: interrupt())
@@ -215,8 +215,8 @@ def test_only_the_background_needs_a_thread(client, portal):
     with mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread")):
         assert client.transaction(then=Get("key"))
         with pytest.raises(NotApplied, match="can't start new thread; nothing was done"):
-            portal.run(sleep(0))
-    portal.run(sleep(0))
+            portal.run(Signal().wait(0))
+    portal.run(Signal().wait(0))
 
 
 def test_exit_in_a_coroutine_leaves_the_loop_to_the_others(client, portal):
@@ -314,7 +314,7 @@ def test_close_ends_a_thread_that_has_only_just_been_started(cluster, monkeypatc
 
     def call():
         try:
-            client._portal.run(sleep(3600))
+            client._portal.run(Signal().wait(3600))
         except NotApplied as error:
             outcomes.put(error.code)
 

@@ -11,7 +11,7 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
 from raftkv.client.pipeline.driver import IDLE_TICK_S, TICK_S, Driver
 from raftkv.client.tasks import wake_tasks
-from raftkv.client.waiting import call_soon
+from raftkv.client.waiting import NEVER, call_soon
 from raftkv.rpc.stream import Stream
 
 
@@ -49,11 +49,15 @@ class LoopDriver(Driver):
         if (reader := self._readers.get(loop)) is None:
             reader = self._readers[loop] = _LoopReader(self, loop)
             self._find_reader()
+        if reader.next_turn:
+            return
         if needs_turn and self._ended_together <= 1:
             reader.take_turn(False)
-        elif needs_turn and not reader.has_turn_soon:
-            loop.call_soon(reader.take_turn, False)
-            reader.has_turn_soon = True
+        elif needs_turn or (self._readable is not None and not reader.is_ticking()):
+            # Ctrl-C may strike any callback that is written in Python, so there is a second one.
+            for callback in reader.next_turn.clear, reader.send_inbox, reader.send_inbox:
+                loop.call_soon(callback)
+            reader.next_turn.append(None)
 
     def _notify(self, calls: list[PendingCall]) -> None:
         self._ended_together = len(calls)
@@ -71,7 +75,7 @@ class LoopDriver(Driver):
                 call_soon(loop, reader.take_turn, False)
 
     def _is_attended(self) -> bool:
-        return any(reader.is_ticking and loop.is_running() for loop, reader in self._readers.copy().items())
+        return any(reader.is_ticking() for reader in self._readers.copy().values())
 
 
 class _LoopReader:
@@ -79,31 +83,40 @@ class _LoopReader:
 
     def __init__(self, driver: LoopDriver, loop: asyncio.AbstractEventLoop) -> None:
         self.stream: Stream | None = None
-        self.has_turn_soon = self.is_ticking = False
+        self.next_turn: list[None] = []
+        """Has an item while a turn is scheduled for the next iteration of the loop."""
         self._driver, self._loop = driver, loop
         self._socket: socket.socket | None = None
         """A duplicate. Another thread may close the original, and the program could get its descriptor again."""
         self._timer: asyncio.TimerHandle | None = None
+        self._tick_at = NEVER
+
+    def send_inbox(self) -> None:
+        if self._driver._inbox:
+            self.take_turn(False)
 
     def take_turn(self, reads: bool) -> None:
-        self.has_turn_soon, driver = False, self._driver
+        driver = self._driver
         driver.take_turn(reads)
         if self.stream is not (stream := driver._readable):
             self.unwatch()
-            if stream is not None and (duplicate := stream.duplicate_socket()) is not None:
-                self._socket = duplicate
-                self._loop.add_reader(duplicate.fileno(), self.take_turn, True)
+            self._socket = None if stream is None else stream.duplicate_socket()
+            if self._socket is not None:
+                self._loop.add_reader(self._socket.fileno(), self.take_turn, True)
             self.stream = stream
-        if stream and not self.is_ticking and (driver._is_busy or (driver.waits and self._timer is None)):
-            if self._timer is not None:
-                self._timer.cancel()
-            is_busy = driver._is_busy
-            self._timer = self._loop.call_later(TICK_S if is_busy else IDLE_TICK_S, self._tick)
-            self.is_ticking = is_busy
+        if stream is not None and (driver._is_busy or driver.waits):
+            now, seconds = self._loop.time(), TICK_S if driver._is_busy else IDLE_TICK_S
+            if not now < self._tick_at <= now + seconds:
+                if self._timer is not None:
+                    self._timer.cancel()
+                self._timer, self._tick_at = self._loop.call_later(seconds, self._tick), now + seconds
 
     def _tick(self) -> None:
-        self._timer, self.is_ticking = None, False
+        self._tick_at = NEVER
         self.take_turn(True)
+
+    def is_ticking(self) -> bool:
+        return self._loop.is_running() and 0 < self._tick_at - self._loop.time() <= TICK_S
 
     def unwatch(self) -> None:
         if (duplicate := self._socket) is not None:

@@ -116,6 +116,10 @@ class Driver(ABC):
         """The threads that are in a turn, or wait for one."""
         self._is_in_turn = False
         """If it is set when a turn begins, the last one was interrupted."""
+        self._bug: BaseException | None = None
+        """An unexpected exception in a thread of the client, such as MemoryError. Another attempt would probably fail
+        too, so the next turn fails all calls, and begins a new session."""
+        self._last_bug: BaseException | None = None
         self._is_busy = False
         """After the last turn, the session had calls or awaited a response."""
         self._is_supervised = False
@@ -269,7 +273,9 @@ class Driver(ABC):
             else:
                 self._wake_worker()
             self.borrowers.discard(thread)
-        except BaseException:  # not `finally` or `with`, whose own lines may be interrupted
+        except BaseException as error:  # not `finally` or `with`, whose own lines may be interrupted
+            if self.worker.is_own_thread():
+                self._bug = self._last_bug = error
             with suppress(RuntimeError):  # this thread does not hold it
                 lock.release()
             self.borrowers.discard(thread)
@@ -283,7 +289,7 @@ class Driver(ABC):
         self._find_reader()
 
     def _turn(self, reads: bool, work: Callable[[], object] | None) -> None:
-        if self._is_in_turn:
+        if self._is_in_turn or self._bug is not None:
             self._repair()
         self._is_in_turn = True
         now = time.monotonic()
@@ -324,10 +330,14 @@ class Driver(ABC):
         return True
 
     def _repair(self) -> None:
+        self._is_in_turn = True
         self._session.repair(submitted := self._inbox.copy())
         for _ in submitted:
             self._inbox.popleft()
         self._disconnect()
+        if self._bug is not None:
+            self._session.fail_all("INTERNAL", f"the client has failed: {self._bug!r}")
+            self._session.id, self._bug = 0, None
 
     def _read_inbox(self) -> None:
         inbox, session = self._inbox, self._session
@@ -484,14 +494,9 @@ class Driver(ABC):
         return NEVER
 
     def _recover(self, bug: BaseException) -> None:
-        """After an unexpected exception in one of the client's threads, such as MemoryError, another attempt would
-        probably fail too. So fail all calls, and begin a new session."""
-
-        def start_anew() -> None:
-            self._fail_all("INTERNAL", f"the client has failed: {bug!r}")
-            self._session.id = 0
-
-        self._own_turn(start_anew)
+        if bug is not self._last_bug:  # else `take_turn` has seen it
+            self._bug = bug
+        self.take_turn(False)
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
@@ -499,9 +504,6 @@ class Driver(ABC):
         self.worker.threads.add(threading.get_ident())
         try:
             self._own_turn(partial(self._receive, connection, data))
-        except BaseException as bug:
-            self.worker.post(partial(self._recover, bug))
-            raise
         finally:
             self.worker.threads.discard(threading.get_ident())
         stream: Any = getattr(connection.stream, "opened", connection.stream)  # a login wraps it
