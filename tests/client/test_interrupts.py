@@ -135,6 +135,9 @@ def test_asyncio_client_works_after_exceptions_at_random_lines(cluster: FakeClus
                 loop.run_until_complete(task)
         except Interrupted:
             interrupted += 1
+            if task.done():  # asyncio may have scheduled the end of that run, which would end the next one
+                loop.stop()
+                loop.run_forever()
         if rng.random() < 0.2:
             loop.run_until_complete(client.set("key", "next"))
             assert loop.run_until_complete(client.get("key")) == b"next"
