@@ -320,6 +320,20 @@ def test_worker_completes_its_task_at_sigterm_and_begins_no_other(jobs, worker, 
 
 
 @slow_test
+@pytest.mark.parametrize("option", ["--processes", "--threads"])
+def test_second_signal_ends_all_tasks_that_run_side_by_side(jobs, worker, client, prefix, tmp_path, option):
+    gate, running = Gate(tmp_path / "gate"), worker("default", option, "2")
+    for _ in range(2):
+        jobs.wait.enqueue(gate.name)
+    wait_until(lambda: gate.runs == 2, "both tasks run")
+    running.process.terminate()
+    wait_until(lambda: "stops" in running.output(), "the worker begins to stop")
+    running.process.terminate()
+    assert running.process.wait(60) == -signal.SIGTERM
+    wait_until(lambda: client.queue(f"{prefix}queues/default").stats().waiting == 2, "no process holds a task")
+
+
+@slow_test
 def test_task_of_a_dead_worker_runs_again_until_its_attempts_are_used_up(jobs, worker, tmp_path):
     gate = Gate(tmp_path / "gate")
     result = jobs.wait.enqueue(gate.name)
