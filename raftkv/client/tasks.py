@@ -160,7 +160,8 @@ def wake_tasks(futures: list[asyncio.Future[None]]) -> None:
         elif not future.done():
             future.set_result(None)
     for loop, its_futures in others.items():
-        call_soon(loop, _resolve, its_futures)
+        for _ in range(2):  # Ctrl-C may strike one of them before its `try`
+            call_soon(loop, _resolve, its_futures)
 
 
 def _resolve(futures: list[asyncio.Future[None]]) -> None:

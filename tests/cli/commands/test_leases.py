@@ -60,7 +60,7 @@ def test_renewal_is_repeated_while_the_lease_lasts(monkeypatch):
     async def sleep(seconds):
         pauses.append(seconds)
 
-    monkeypatch.setattr(leases, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(leases, "sleep", sleep)
     store = SimpleNamespace(keep_alive=AsyncMock(side_effect=[300, failure, failure, 300, 0]))
     asyncio.run(leases._renew_until_it_ends(store, 1, 300))
     assert pauses == [100, 100, 1, 1, 100]
