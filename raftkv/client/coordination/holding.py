@@ -59,17 +59,17 @@ class AsyncHolding(AsyncReleasing):
     _is_reentrant = False
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
-        self.lost = cast(asyncio.Event, renewer.new_loss(self._has_run_out))
+        self._line, self._epoch = Line(1), renewer.epoch
+        self.lost = cast(asyncio.Event, renewer.new_loss(self._line.has_run_out))
         """An event. It is set when the lock is lost, because its lease has ended or its key was deleted. It is cleared
         when the lock is held again."""
         self._renewer, self._name, self._on_lost = renewer, name, on_lost
-        self._line, self._epoch = Line(1), renewer.epoch
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}, {self._describe()}>"
 
     def _describe(self) -> str:
-        ticket = self._held()
+        ticket = self._line.held()
         return "not held" if ticket is None else f"held, token {ticket.revision}" if ticket.lease.is_alive else "lost"
 
     @property
@@ -81,7 +81,7 @@ class AsyncHolding(AsyncReleasing):
     @property
     def remaining(self) -> float:
         """For how many seconds the lock will be held without another renewal, unless somebody deletes its key."""
-        return ticket.lease.remaining if (ticket := self._held()) else 0.0
+        return ticket.lease.remaining if (ticket := self._line.held()) else 0.0
 
     async def set(self, key: str | bytes, value: str | bytes) -> None:
         """Set the key to this value, but only if the lock is still held. Otherwise raise NotHeld."""
@@ -104,13 +104,8 @@ class AsyncHolding(AsyncReleasing):
     def _new_ticket(self, value: bytes) -> Ticket:
         raise NotImplementedError
 
-    def _held(self) -> Ticket | None:
-        """The ticket from when the lock is acquired until its release, even if the lease is lost before."""
-        front = self._line.front()
-        return front[0] if front and front[0].depth else None
-
     def holder(self) -> Ticket:
-        if (ticket := self._held()) is None:
+        if (ticket := self._line.held()) is None:
             raise NotHeld("not held: it was never acquired, or has been released")
         if self._renewer.is_inherited(self._epoch):
             raise NotHeld(INHERITED)
@@ -120,17 +115,14 @@ class AsyncHolding(AsyncReleasing):
 
     def is_held(self) -> bool:
         """Whether the lock is held and its lease has not expired by now."""
-        return (ticket := self._held()) is not None and ticket.lease.is_alive
+        return (ticket := self._line.held()) is not None and ticket.lease.is_alive
 
     def is_lost(self) -> bool:
         """Whether the lock was lost, and has not been released yet."""
-        return (ticket := self._held()) is not None and not ticket.lease.is_alive
+        return (ticket := self._line.held()) is not None and not ticket.lease.is_alive
 
     def is_sent(self) -> bool:
         return any(ticket.is_sent() for ticket in self._line.front())
-
-    def _has_run_out(self) -> bool:
-        return (ticket := self._held()) is not None and ticket.lease.has_run_out()
 
     def _report_loss(self) -> None:
         self.lost.set()
@@ -143,7 +135,7 @@ class AsyncHolding(AsyncReleasing):
         timeout = checked_wait(timeout)
         if self._renewer.is_inherited(self._epoch):
             self._forget_parent()
-        if (held := self._held()) and held.owner == owner:
+        if (held := self._line.held()) and held.owner == owner:
             if self._is_reentrant:
                 if held.is_void():  # acquiring it anew would hide the loss from the outer `with` block
                     raise NotHeld("lost: release the lock before you acquire it again")
@@ -166,8 +158,8 @@ class AsyncHolding(AsyncReleasing):
     def _forget_parent(self) -> None:
         with renewal_lock():
             if self._epoch != self._renewer.epoch:
-                keep(self)
-                self._line, self._epoch = Line(1), self._renewer.epoch
+                keep(self._line)
+                self._line.tickets, self._epoch = [], self._renewer.epoch
 
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
@@ -181,19 +173,19 @@ class AsyncHolding(AsyncReleasing):
 
     def check_owner(self, owner: object) -> None:
         """Raise NotHeld if the lock is reentrant and another thread holds it, as `threading.RLock` does."""
-        if self._is_reentrant and (ticket := self._held()) and ticket.owner != owner:
+        if self._is_reentrant and (ticket := self._line.held()) and ticket.owner != owner:
             raise NotHeld("not held by this thread: a reentrant lock is released by the thread that acquired it")
 
     def check_resigned(self, owner: object) -> None:
         """Raise NotHeld if another thread or task led, has lost its lease, and has not resigned yet. It may still act
         as the leader, and another campaign with the same object would hide the loss from it."""
-        ticket = self._held()
+        ticket = self._line.held()
         if ticket and ticket.is_void() and ticket.owner != owner and not self._renewer.is_inherited(self._epoch):
             raise NotHeld("lost: the thread or task that led must resign first; until then use another election object")
 
     def give_back(self) -> None:
         """Release the lock without waiting for the cluster."""
-        if ticket := self._held():
+        if ticket := self._line.held():
             ticket.close()
 
     async def undo(self, is_held: bool) -> None:

@@ -24,7 +24,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from heapq import heappop, heappush
-from typing import Any, Final, Literal, NamedTuple, cast
+from typing import Any, Final, Literal, cast
 
 from raftkv.client.clock import now
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
@@ -50,7 +50,7 @@ _MAX_SENDERS: Final = 16
 _TICK_S: Final = 0.1
 """How often the background looks for new leases, since waking it for each would double the cost of a lock."""
 _SPARE_S: Final = 5.0
-"""The longest time for which a lease without keys is kept for the next lock or job."""
+"""A lease without keys is kept for the next lock or job for at most this time after its last renewal."""
 _AGAIN_S: Final = 0.2
 """The pause after a renewal or a revocation that has failed."""
 _CLOSE_S: Final = 1.0
@@ -126,7 +126,7 @@ class KeptLease:
     @property
     def remaining(self) -> float:
         """For how many seconds the lease is certain to last, even without another renewal."""
-        return max(0.0, self._until() - now()) if self.is_alive else 0.0
+        return max(0.0, self._until() - now()) if self in self._renewer.kept and not self._is_lost else 0.0
 
     @property
     def is_alive(self) -> bool:
@@ -202,11 +202,8 @@ class KeptLease:
                 report()
 
 
-class _Spare(NamedTuple):
-    """A lease without keys. It is not renewed, so an interrupt that makes the client forget it does no harm."""
-
-    sent: float
-    usable_until: float
+def _is_fresh(ttl: int, age: float) -> bool:
+    return age < min(ttl / _RENEWALS, _SPARE_S)
 
 
 class LeaseRenewer:
@@ -230,14 +227,15 @@ class LeaseRenewer:
         self.kept: dict[KeptLease, bool] = {}
         self.new: dict[KeptLease, None] = {}
         """The kept leases that are not in `_timers` yet."""
-        self.later: dict[Callable[[], Coroutine[Any, Any, None]], float] = {}
-        """Work that the background begins a tick after this time, unless it is removed before."""
+        self.later: dict[Callable[[], Coroutine[Any, Any, None]], int] = {}
+        """Work that the background begins two ticks after this one, unless it is removed before."""
         self.sleepers: dict[Signal, None] = {}
         """`close` sets these."""
         self.lines: dict[object, Any] = {}
         """The `Line` of each lock or queue for which the client waits (tickets.py)."""
-        self._spares: defaultdict[int, dict[int, _Spare]] = defaultdict(dict)
-        """By time to live, and by id."""
+        self._spares: defaultdict[int, dict[int, float]] = defaultdict(dict)
+        """Leases without keys: time to live -> id -> when its last renewal was sent. They are not renewed, so an
+        interrupt that makes the client forget one does no harm."""
         self._revocations: dict[int, Signal] = {}
         self._ran_at = self._warned_of = 0.0
         """The time of the last tick, and of that before the last stall. They only serve a warning."""
@@ -246,7 +244,7 @@ class LeaseRenewer:
         """A heap of the time of each lease's next event, a number that breaks ties, and the lease's id."""
         self._numbers = itertools.count()
         self._due: dict[KeptLease, None] = {}
-        self._senders = 0
+        self.ticks = self._senders = 0
         self._is_running = False
 
     # ---- for holders -------------------------------------------------------------------------------------------------
@@ -266,18 +264,19 @@ class LeaseRenewer:
         self._start()
 
     def keep_spare(self, id: int, ttl: int, sent: float) -> None:
-        self._spares[ttl][id] = _Spare(sent, min(sent + ttl / _RENEWALS, now() + _SPARE_S))
-        with suppress(NotApplied):  # without a thread, the lease expires
-            self._start()
+        self._spares[ttl][id] = sent
+        if not self._is_running:
+            with suppress(NotApplied):  # without a thread, the lease expires
+                self._start()
 
-    def reuse(self, lease: KeptLease, ttl: int) -> None:
+    def reuse(self, lease: KeptLease, ttl: int, at: float) -> None:
         """Let `lease` go on with the newest spare one, if that has enough time left."""
         try:
-            id, spare = self._spares[ttl].popitem()
+            id, sent = self._spares[ttl].popitem()
         except KeyError:
             return
-        if now() < spare.usable_until:
-            lease.begin(id, ttl, spare.sent)
+        if _is_fresh(ttl, at - sent):
+            lease.begin(id, ttl, sent)
         else:
             self.revoke(id)
 
@@ -370,10 +369,10 @@ class LeaseRenewer:
             self._senders += 1
             self.store.spawn(self._send_renewals())
         for work, since in self.later.copy().items():
-            if at - since > _TICK_S and self.later.pop(work, None) is not None:
+            if self.ticks > since and self.later.pop(work, None) is not None:
                 self.store.spawn(work())
         self._revoke_spares(at)
-        self._ran_at = at
+        self._ran_at, self.ticks = at, self.ticks + 1
         return min(max(timers[0][0] - at, 0.0), _TICK_S) if timers else _TICK_S
 
     async def _send_renewals(self) -> None:
@@ -398,9 +397,9 @@ class LeaseRenewer:
                 lease.extend(ttl, sent)
 
     def _revoke_spares(self, at: float) -> None:
-        for spares in self._spares.copy().values():
-            for id, spare in spares.copy().items():
-                if spare.usable_until <= at and spares.pop(id, None) is not None:
+        for ttl, spares in self._spares.copy().items():
+            for id, sent in spares.copy().items():
+                if not _is_fresh(ttl, at - sent) and spares.pop(id, None) is not None:
                     self.revoke(id)
 
     async def _revoke(self, id: int, undo: Undo | None, done: Signal) -> None:

@@ -64,16 +64,25 @@ class Line:
     def __init__(self, width: int) -> None:
         self.tickets: list[Ticket] = []
         self.width = width
+        self.has_overflowed = False
 
     def front(self) -> list[Ticket]:
         return self.tickets[: self.width]
+
+    def held(self) -> Ticket | None:
+        """The first ticket, from when it is acquired until its release, even if its lease is lost before."""
+        first = self.tickets[:1]
+        return first[0] if first and first[0].depth else None
+
+    def has_run_out(self) -> bool:
+        return (ticket := self.held()) is not None and ticket.lease.has_run_out()
 
     def remove(self, ticket: Ticket) -> None:
         try:  # noqa: SIM105, since `suppress` is slow
             self.tickets.remove(ticket)
         except ValueError:
             pass
-        for each in self.front():
+        for each in self.front() if self.has_overflowed else ():
             if each.waits_in is self:
                 each.wake()
 
@@ -166,7 +175,7 @@ class Ticket:
     async def _pass(self, line: Line) -> None:
         line.tickets.append(self)
         if len(line.tickets) > line.width:
-            self.waits_in = line
+            self.waits_in, line.has_overflowed = line, True
             await self._sleep_until(lambda: self in line.front())
             self.waits_in = None
 
@@ -177,7 +186,7 @@ class Ticket:
         store.min_ttl = store.min_ttl or (await self._ask(WaitRequest())).min_lease_ttl
         ttl, sent = max(self._ttl, store.min_ttl), now()
         if not lease.id:
-            self._renewer.reuse(lease, ttl)
+            self._renewer.reuse(lease, ttl, sent)
         if is_new := not lease.id:
             lease.reserve(new_lease_id())
         arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
@@ -289,8 +298,10 @@ class Ticket:
 
     def hold(self, owner: object, report_loss: Callable[[], None]) -> None:
         self.owner, self.report_loss, self.depth = owner, report_loss, 1
-        self._renewer.later[self._guard] = now()
-        if self.lease.has_run_out():  # the background may have lost it just before
+        self._renewer.later[self._guard] = self._renewer.ticks
+        if (
+            self.lease not in self._renewer.kept and self.lease.has_run_out()
+        ):  # the background may have lost it just before
             self._on_loss()
 
     def is_void(self) -> bool:
@@ -356,12 +367,11 @@ class Ticket:
         lease, timeout = self.lease, self._store.timeout
         self.depth, self._undo = 0, None
         try:
-            if self.is_void():
+            if not (seconds := lease.remaining if lease.trusts_clock else timeout * lease.is_alive):
                 self._lose()
             leave = partial(self._store.apply, *encode_arguments(operation))
             self.report_loss, self._undo = None, leave
-            deadline = time.monotonic() + (min(lease.remaining, timeout) if lease.trusts_clock else timeout)
-            if not await leave(deadline):
+            if not await leave(time.monotonic() + min(seconds, timeout)):
                 self._lose()
         except NotHeld:
             raise NotHeld("lost: the lease had ended before the release, or the key was deleted") from None

@@ -256,7 +256,7 @@ async def test_lease_without_keys_is_kept_for_the_next_lock_unless_it_was_lost(c
     if is_lost:
         lease.lose()
     lease.retire(has_keys=False)
-    renewer.reuse(following, 10)
+    renewer.reuse(following, 10, clock.now)
     lease.retire()  # as after an interrupt
     await renewer.await_revocations(10)
     assert (following.id, {*store.revoked}) == ((0, {lease.id}) if is_lost else (lease.id, set()))
