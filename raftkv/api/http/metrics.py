@@ -143,6 +143,7 @@ class Metrics:
             "1 if a limit of the history has dropped revisions that are younger than HISTORY_RETENTION, else 0.",
         )
         yield gauge("raftkv_leases", len(machine.leases), "The number of leases.")
+        yield gauge("raftkv_deadlines", machine.leases.deadlines.count, "The number of keys with a time to live.")
         yield gauge(
             "raftkv_sessions", machine.session_count, "The number of client sessions. They outlive their clients."
         )
