@@ -12,7 +12,6 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-import time
 from base64 import b64encode
 from pathlib import Path
 
@@ -42,7 +41,7 @@ def main(target):
                 pass  # until all members run
             write_by_etcd(addresses[0])
             write(client, data / "backup.raftkv")
-            write_together(addresses, nodes)
+            write_together(addresses)
             keys = client.keys()
             state = {key: client.get(key) for key in keys}
             while len({node.applied_index for node in client.status()}) > 1:
@@ -118,19 +117,13 @@ def coordinate(client, name):
     client.queue_group([f"{name}/empty", f"{name}/urgent"]).take().release()
 
 
-def write_together(addresses, nodes):
-    """The leader finds these writes when it goes on, and gives them one entry."""
+def write_together(addresses):
+    """Writes that reach the leader during one sync share an entry."""
     clients = [raftkv.Client(addresses) for _ in range(6)]
+    for _ in range(3):
+        for write in [client.incr_async("together") for client in clients]:
+            write.result()
     for client in clients:
-        client.incr_async("together").result()
-    for node in nodes:
-        node.send_signal(signal.SIGSTOP)
-    writes = [client.incr_async("together") for client in clients]
-    time.sleep(0.1)
-    for node in nodes:
-        node.send_signal(signal.SIGCONT)
-    for client, write in zip(clients, writes, strict=True):
-        write.result()
         client.close()
 
 
