@@ -304,7 +304,7 @@ class Store:
         return DEADLINE_BYTES if self.cluster_version >= DEADLINES_VERSION else LEASE_BYTES
 
     def lease_bytes(self, lease: int) -> int:
-        """A key counts so much more if `put` gives it this lease."""
+        """A key counts so much more if `put_for_etcd` gives it this lease."""
         if not lease:
             return 0
         return DEADLINE_BYTES if lease not in self.leases or self._stands_for_ttl(lease) else LEASE_BYTES
@@ -314,6 +314,15 @@ class Store:
         lease = self.leases[id]
         is_unused = lease.ends_with_keys and not lease.keys and id not in self.leases.emptied
         return is_unused and 0 < lease.ttl <= MAX_TTL_S and self.cluster_version >= DEADLINES_VERSION
+
+    def put_for_etcd(self, key: bytes, value: bytes, lease: int, revision: int) -> None:
+        """Like `put`, but the key gets a deadline in place of a lease that stands for a time to live. The keys of
+        locks, jobs and schedules must keep their leases."""
+        if lease and lease in self.leases and self._stands_for_ttl(lease):
+            self.leases.replaced.append(lease)
+            self.put_with_ttl(key, value, self.leases[lease].ttl, revision)
+        else:
+            self.put(key, value, lease, revision)
 
     def put_with_ttl(self, key: bytes, value: bytes, ttl: int, revision: int) -> None:
         """Write a key that ends after `ttl` seconds; never if that is 0."""
@@ -326,9 +335,6 @@ class Store:
         """Write a key, and attach it to this lease (0: to none) instead of its previous one. The id of the key's own
         deadline keeps that. Its version grows by `step`. `ttl` is for `put_with_ttl`."""
         old, leases = self._records.get(key), self.leases
-        if lease and lease in leases and self._stands_for_ttl(lease):
-            leases.replaced.append(lease)
-            lease, ttl = 0, leases[lease].ttl
         created, version, growth = revision, 0, len(key) + KEY_OVERHEAD_BYTES - VALUE_AT
         if old is None:
             self._key_count += 1

@@ -164,3 +164,29 @@ def test_index_agrees_with_a_sorted_dict():
             assert index.between(id, index.last, 1500) == sorted(item for item in model.items() if item[0] > id)[:1500]
         assert index.key_of(id) == index.remove(id) == model.pop(id, None)
     assert (index.count, [*index]) == (0, [])
+
+
+def grant_for_keys(machine, id, ttl):
+    machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=id, TTL=ttl), ENDS_WITH_KEYS))
+
+
+def test_mark_of_a_schedule_keeps_a_lease(machine):
+    [held] = run(machine, ops.Lock(b"daily", b"", 5, ttl=60))
+    assert run(machine, ops.Mark(b"daily", b"", 5, held.value, 2, b"tick")) == [DONE]
+    tick(machine, 5000)
+    assert [lease.keys for lease in machine.leases.values() if lease.ttl == 2] == [{b"daily/tick"}]
+
+
+def test_lock_keeps_a_lease_that_ends_with_its_keys(machine):
+    grant_for_keys(machine, 5, 2)
+    assert run(machine, ops.Lock(b"lock", b"", 5))[0].status is Status.DONE
+    assert machine.leases[5].keys == {b"lock/5"}
+
+
+def test_lock_replaces_a_key_that_is_named_after_its_own_deadline(machine):
+    run(other := machine.restored(), ops.SetWithTtl(b"any", b"", 5))
+    id = record_of(other, b"any").lease
+    run(machine, ops.SetWithTtl(b"lock/%x" % id, b"", 5))
+    machine.enter(EntryKind.RENEWALS, encode_renewals([id]))
+    results = run(machine, ops.Lock(b"lock", b"", id), ops.Lock(b"lock", b"", 5, ttl=5))
+    assert [result.status for result in results] == [Status.DONE, Status.NOT_DONE]

@@ -15,7 +15,7 @@ from raftkv.protocol.lock_keys import HOLDERS, QUEUE, TICK, Claim, decode_claim,
 from raftkv.protocol.operations import DONE, FOR_LOCKS, Result, Status
 from raftkv.protocol.revisions import to_etcd
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
-from raftkv.state.record import LEASE_BYTES, create_revision_of, lease_of, value_of
+from raftkv.state.record import LEASE_BYTES, create_revision_of, lease_of, ttl_of, value_of
 from raftkv.state.store import MALFORMED, NOT_DONE, Store
 
 _SMALL_KEYS, _SMALL_BYTES = 1024, 1024
@@ -122,8 +122,9 @@ def _has_capacity(store: Store, claim: Claim, holders: bytes, queue: bytes = b""
 
 
 def _ticket(store: Store, key: bytes, lease: int) -> bytes | None:
+    """A key that was written with a deadline is not in `Store.tickets`, even if that has become this lease."""
     record = store.find(key)
-    return record if record is not None and lease_of(record) == lease else None
+    return record if record is not None and lease_of(record) == lease and not ttl_of(record) else None
 
 
 def _position(store: Store, key: bytes, is_held: bool) -> Result:

@@ -49,7 +49,7 @@ def put_key(store: Store, request: rpc.PutRequest, revision: int, response: rpc.
     if old is not None and request.prev_kv:
         response.prev_kv.CopyFrom(key_value(request.key, old))
     value, lease = _to_write(request, old)
-    store.put(request.key, value, lease, revision)
+    store.put_for_etcd(request.key, value, lease, revision)
 
 
 def delete_keys(
