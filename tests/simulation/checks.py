@@ -300,6 +300,8 @@ class Checks(LeaderChecks):
             )
         if index > self._executed_to:
             self._executed_to = index
+            if entry.kind is EntryKind.GROUP:
+                self._world.count("storage", "groups of writes")
             if self.committed_changes is not None:
                 self.committed_changes.apply(entry)
             self._check_executed(entry, machine, revision_before)

@@ -41,7 +41,7 @@ class LivenessSimulation(Simulation):
         plan = draw(seed, has_users=False)
         clients = tuple(replace(client, pace=plan.step / 2) for client in plan.clients[:2])
         settings = replace(plan.settings, max_sessions=100, session_timeout_ms=600_000)
-        return replace(plan, clients=clients, settings=settings, has_etcd_clients=False, programs=())
+        return replace(plan, clients=clients, settings=settings, has_etcd_clients=False, programs=(), has_groups=False)
 
     def run(self) -> None:
         rng = self._rng = self.world.random("liveness")

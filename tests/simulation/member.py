@@ -23,6 +23,7 @@ from enum import Enum
 from functools import partial
 from typing import Any
 
+from raftkv.protocol.versions import GROUPS_VERSION
 from raftkv.raft.configuration import Change
 from raftkv.raft.log import InvariantBroken
 from raftkv.raft.member import ROLE_NAMES
@@ -37,7 +38,7 @@ from raftkv.raft.messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
-from raftkv.raft.types import Configuration, Proposal
+from raftkv.raft.types import Configuration, EntryKind, Proposal
 from raftkv.replica.inputs import (
     ConfigurationChange,
     Input,
@@ -57,8 +58,9 @@ from raftkv.replica.inputs import (
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.replica.saving import load_snapshot
 from raftkv.replica.snapshots import SnapshotPolicy
+from raftkv.server.host import BlockingCaller
 from raftkv.state.hooks import Hooks
-from raftkv.state.term_settings import encode_settings
+from raftkv.state.term_settings import encode_settings, encode_version
 from raftkv.storage.interface import Identity, StorageError
 from tests.simulation.calls import WITHOUT_LOCK, Call, Get, Response, describe
 from tests.simulation.checks import Checks
@@ -656,6 +658,9 @@ class Member:
         self._callers[caller] = None
         request = caller.call.request
         if isinstance(request, Proposal):
+            assert self.replica is not None
+            if self._plan.has_groups and self.replica.machine.cluster_version < GROUPS_VERSION:
+                self.bring(Write(Proposal(EntryKind.SETTINGS, encode_version(GROUPS_VERSION)), BlockingCaller()))
             self.bring(Write(request, caller))
         elif not isinstance(request, Get):
             self.bring(Query(request, caller))

@@ -86,6 +86,8 @@ LASTING_EVERY, LASTING_FROM = 10, 217
 """One of so many seeds, from this one on, has slow links or disks that stay slow when the faults end."""
 SICKNESS_EVERY, SICKNESS_FROM = 14, 219
 """Likewise for delays that grow and end after the faults (sickness.py), unless the seed has lasting ones."""
+GROUPS_EVERY, GROUPS_FROM = 9, 222
+"""Likewise for writes that arrive together, at a leader that may give them a GROUP entry."""
 PROGRAMS_EVERY: Final = 16
 """One of so many seeds (12, 28, ...) has programs that use the client library's locks, queues and times to live."""
 USERS_EVERY, USERS_FROM = 2 * PROGRAMS_EVERY, 156
@@ -167,6 +169,7 @@ class Plan:
     has_long_work: bool = False
     lasting: Lasting | None = None
     has_sickness: bool = False
+    has_groups: bool = False
     is_upgraded: bool = False
     """The founding members begin with logs of the earlier release, which name no disks."""
     late_founder: int = 0
@@ -223,6 +226,9 @@ def draw(seed: int, has_users: bool = True) -> Plan:
     plan = _with_lasting_conditions(plan, random.Random(f"{seed}/lasting"))
     if seed >= SICKNESS_FROM and (seed - SICKNESS_FROM) % SICKNESS_EVERY == 0 and not plan.lasting:
         plan = replace(_with_usual_settings(plan), has_sickness=True)
+    if seed >= GROUPS_FROM and (seed - GROUPS_FROM) % GROUPS_EVERY == 0:
+        clients = tuple(replace(each, has_session=True, window=max(each.window, 3)) for each in plan.clients)
+        plan = replace(plan, has_groups=True, clients=clients, gather=0.03 * plan.step)
     if has_users and seed >= USERS_FROM and (seed - USERS_FROM) % USERS_EVERY == 0:
         # `clients` have no user, and can't write.
         plan = replace(plan, has_users=True, clients=tuple(replace(client, reads=1.0) for client in plan.clients))

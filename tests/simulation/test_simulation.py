@@ -34,9 +34,9 @@ def simulated(seed: int) -> Report:
     return traced(seed)[0]
 
 
-SEEDS = [3, 5, 8, 9, 188, 213, 905, EXTRA_ROUNDS_BELOW + 2]
+SEEDS = [3, 5, 8, 9, 188, 213, 267, 905, EXTRA_ROUNDS_BELOW + 2]
 if LONG:
-    SEEDS = [*range(1, 41), *range(900, 930, 5), *range(EXTRA_ROUNDS_BELOW, EXTRA_ROUNDS_BELOW + 12)]
+    SEEDS = [*range(1, 41), *range(222, 300, 9), *range(900, 930, 5), *range(EXTRA_ROUNDS_BELOW, EXTRA_ROUNDS_BELOW + 12)]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -160,6 +160,10 @@ def test_a_few_seeds_have_many_kinds_of_faults() -> None:
     for table, least in (("faults", 12), ("crashes at", 4), ("crashes", 3), ("storage", 2), ("reads", 3)):
         kinds = {row for name, row in counts if name == table}
         assert len(kinds & set(EXPECTED[table])) >= least, table
+
+
+def test_leaders_commit_groups_of_writes() -> None:
+    assert simulated(267).counts["storage", "groups of writes"] > 0
 
 
 def test_an_undecided_history_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
