@@ -36,7 +36,12 @@ def simulated(seed: int) -> Report:
 
 SEEDS = [3, 5, 8, 9, 188, 213, 267, 905, EXTRA_ROUNDS_BELOW + 2]
 if LONG:
-    SEEDS = [*range(1, 41), *range(222, 300, 9), *range(900, 930, 5), *range(EXTRA_ROUNDS_BELOW, EXTRA_ROUNDS_BELOW + 12)]
+    SEEDS = [
+        *range(1, 41),
+        *range(222, 300, 9),
+        *range(900, 930, 5),
+        *range(EXTRA_ROUNDS_BELOW, EXTRA_ROUNDS_BELOW + 12),
+    ]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
