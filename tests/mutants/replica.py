@@ -27,6 +27,11 @@ REPLICA = [
         ("self.raft.tick(now)\nself.step(grouped(inputs) if self._may_group() else inputs, now)"),
         "tests/replica",
     ),
+    Mutant(
+        "all writes of a group get the result of the first",
+        (Patch("replica/groups.py", "_Callers.respond", "results[position]", "results[0]"),),
+        seeds=(249, 258, 294),
+    ),
     # Snapshots
     one_change(
         "a member does not adapt the time of its next save to a membership change",
