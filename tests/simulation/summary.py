@@ -37,6 +37,7 @@ _TABLES = (
     "snapshots sent",
     "etcd's API",
     "locks and elections",
+    "jobs and times to live",
 )
 EXPECTED: dict[str, tuple[str, ...]] = {
     "crashes at": tuple(boundary.value for boundary in Boundary),
@@ -104,7 +105,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
     "jobs and times to live": (
         "jobs expired",
         *("jobs put", "jobs taken", "jobs returned", "jobs acknowledged", "permits taken", "increments with a ttl"),
-        *("writes with a ttl", "runs with users"),
+        *("writes with a ttl", "keys evicted", "runs with users"),
     ),
 }
 """Rows that are shown even when their count is 0, which is a failure after ENOUGH_SEEDS runs."""

@@ -21,7 +21,7 @@ async def use_cache(
     changes_quota = True
     while not is_finishing():
         keys = [CACHE + b"%d" % number for number in rng.sample(range(8), 2)]
-        value = new_value().ljust(rng.randrange(400))
+        value = new_value().ljust(rng.randrange(150, 450))
         try:
             if changes_quota:
                 await client.set_quota(CACHE, rng.choice([None, 1024, 1024, 1500, 2000]), evict=rng.random() < 0.8)
@@ -33,7 +33,7 @@ async def use_cache(
             if error.code == "PERMISSION_DENIED":
                 raise Violation(f"a program may write the cache, and is refused: {error}") from None
         changes_quota = rng.random() < 0.1
-        await asyncio.sleep(step * 6 * rng.random())
+        await asyncio.sleep(step * 2 * rng.random())
 
 
 class CacheRules:
