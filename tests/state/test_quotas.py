@@ -208,3 +208,22 @@ def test_members_agree_whenever_they_have_loaded_a_snapshot_and_usage_is_that_of
             other = other.restored()
             assert digest_of(other) == digest_of(machine), f"seed {seed}"
     assert evicted > 10, f"seed {seed}"
+
+
+def test_lock_of_an_etcd_client_stays_although_its_lease_was_a_deadline():
+    machine = Workplace(9)
+    machine.do(Code.SET_WITH_TTL, name=b"q/ttl", ttl=60)
+    [lease] = machine.leases.deadlines
+    machine.write(b"q/%x" % lease, lease=lease)
+    machine.run(quota(1, evicts=1))
+    assert keys(machine) == f"q/{lease:x}"
+
+
+def test_tasks_keep_the_data_that_lies_outside_their_queues():
+    machine = Workplace(9)
+    machine.write(b"django/tasks/results/waiting")
+    for key in b"django/tasks/results/finished", b"celery/pieces/queue/id/0", b"celery/results/id":
+        machine.do(Code.SET_WITH_TTL, name=key, ttl=60)
+    for prefix in b"django/", b"celery/":
+        machine.run(quota(1, evicts=1, prefix=prefix))
+    assert keys(machine) == "celery/pieces/queue/id/0 django/tasks/results/waiting"

@@ -6,13 +6,16 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from raftkv.protocol.json_fields import number
-from raftkv.protocol.lock_keys import DONE_MARK, TICK
+from raftkv.protocol.lock_keys import DONE_MARK, TICK, key_of
 from raftkv.protocol.queue_keys import IN_QUEUES, split_key
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.quotas.eviction_order import EvictionOrder
 from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of, mod_revision_of, size_of, value_of
 
 _MARKS: Final = DONE_MARK, TICK
+_DJANGO_TASKS: Final = b"django/tasks/results/"
+_TASK_DATA: Final = _DJANGO_TASKS, b"celery/pieces/"
+"""The jobs of these frameworks only point to such keys, so an evicting quota on `django/` would lose waiting tasks."""
 
 
 class QuotaRecord(NamedTuple):
@@ -90,8 +93,12 @@ class PrefixQuota:
 
 def _is_dispensable(key: bytes, record: bytes, leases: Leases) -> bool:
     """The result must not change while the key keeps its record, since a member that loads a snapshot asks later."""
-    if 0x80 <= record[FLAGS_AT] < TIMED_FLAGS and not leases[lease_of(record)].ends_with_keys:
-        return False  # a holder renews this lease
+    if 0x80 <= record[FLAGS_AT] < TIMED_FLAGS:
+        lease = lease_of(record)
+        if not leases[lease].ends_with_keys or key.endswith(key_of(b"", lease)):
+            return False  # a holder renews this lease
+    if key.startswith(_TASK_DATA):
+        return key.startswith(_DJANGO_TASKS) and lease_of(record) != 0  # only a finished task has a time to live
     if key.find(IN_QUEUES) >= 0 and split_key(key)[1]:
         return False
     if key.endswith(_MARKS):  # so may a cached URL, but the value of a mark is empty or a hexadecimal id
