@@ -7,9 +7,8 @@ pauses. Each key counts at most once, but keys that change meanwhile are not all
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from heapq import nsmallest
-from itertools import chain
 from typing import Final, NamedTuple
 
 from raftkv.state.pauses import in_pieces, let_others_run
@@ -17,6 +16,10 @@ from raftkv.state.record import size_of
 
 MAX_PARTS: Final = 100
 _SEPARATOR: Final = re.compile(rb"[/:]")
+_TABLES: Final = 251
+"""One dict with millions of names would stop all threads while it grows, and when it is freed."""
+_SIZE_UNIT: Final = 1 << 32
+"""The size of a part and its number of keys share one integer, which the garbage collector need not visit."""
 
 
 class Share(NamedTuple):
@@ -29,20 +32,27 @@ def measure(
     shards: Iterable[dict[bytes, bytes]], prefix: bytes, may_read: Callable[[bytes], bool] | None = None
 ) -> tuple[Share, list[Share]]:
     """Return the total and its largest parts."""
-    counts: dict[bytes, int] = {}
-    sizes: dict[bytes, int] = {}
+    tables: list[dict[bytes, int]] = [{} for _ in range(_TABLES)]
     keys = total = 0
     for records in shards:
         for some in in_pieces([key for key in records if key.startswith(prefix)], let_others_run):
             for key in filter(may_read, some):
                 separator, size = _SEPARATOR.search(key, len(prefix)), size_of(key, records[key])
                 name = key[: separator.end()] if separator else key
-                sizes[name] = sizes.get(name, 0) + size
-                if separator:
-                    counts[name] = counts.get(name, 0) + 1
+                sums = tables[hash(name) % _TABLES]
+                sums[name] = sums.get(name, 0) + size * _SIZE_UNIT + 1
                 keys, total = keys + 1, total + size
         if records:
             let_others_run()
-    names = chain.from_iterable(in_pieces(list(sizes), let_others_run))
-    largest = nsmallest(MAX_PARTS, names, key=lambda name: (-sizes[name], name))
-    return Share(prefix, keys, total), [Share(name, counts.get(name, 1), sizes[name]) for name in largest]
+    largest = nsmallest(MAX_PARTS, _drain(tables))
+    return Share(prefix, keys, total), [Share(name, count, -negated) for negated, name, count in largest]
+
+
+def _drain(tables: list[dict[bytes, int]]) -> Iterator[tuple[int, bytes, int]]:
+    """Yield the negated size, the name and the number of keys of each part, and free the tables one by one."""
+    while tables:
+        sums = tables.pop()
+        for some in in_pieces(list(sums), let_others_run):
+            for name in some:
+                size, count = divmod(sums[name], _SIZE_UNIT)
+                yield -size, name, count
