@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import ClassVar, Protocol
+from typing import ClassVar, Final, Protocol
 
 from google.protobuf.message import Message
 
@@ -22,6 +22,8 @@ from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import election_pb2 as elections
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_DELETIONS: Final = frozenset({Code.DELETE, Code.UNLOCK, Code.UNLOCK_SHARED, Code.ACK_JOB})
 
 
 class Principal(Protocol):
@@ -64,6 +66,14 @@ class WriteKeys:
 
     def describe(self) -> str:
         return f"write {describe_keys(self.key, self.end)}"
+
+
+@dataclass(slots=True)
+class DeleteKeys(WriteKeys):
+    """A write that needs no space, and so evicts nothing."""
+
+    def is_allowed_to(self, user: Principal) -> bool:
+        return user.rights.may_write(self.key, self.end)
 
 
 @dataclass(slots=True)
@@ -138,7 +148,7 @@ def permissions_of(request: Message) -> Iterator[Permission]:
                 if kind := op.WhichOneof("request"):
                     yield from permissions_of(getattr(op, kind))
         case rpc.DeleteRangeRequest():
-            yield WriteKeys(request.key, request.range_end)
+            yield DeleteKeys(request.key, request.range_end)
             if request.prev_kv:
                 yield ReadKeys(request.key, request.range_end)
         case rpc.LeaseKeepAliveRequest() | rpc.LeaseRevokeRequest():
@@ -155,7 +165,7 @@ def permissions_of(request: Message) -> Iterator[Permission]:
         case locks.LockRequest() | elections.CampaignRequest():
             yield from _of_waiter(request)
         case locks.UnlockRequest():
-            yield WriteKeys(request.key)
+            yield DeleteKeys(request.key)
         case elections.LeaderRequest():
             yield ReadKeys(*bounds(request.name))
         case elections.ProclaimRequest() | elections.ResignRequest():
@@ -196,7 +206,7 @@ def _of_name(request: wire.WaitRequest | wire.QueuesRequest) -> list[Permission]
 def _of_winner(request: elections.ProclaimRequest | elections.ResignRequest) -> Iterator[Permission]:
     if request.HasField("leader"):  # else the request is invalid, and is refused later
         yield ReadKeys(request.leader.key)
-        yield WriteKeys(request.leader.key)
+        yield (DeleteKeys if isinstance(request, elections.ResignRequest) else WriteKeys)(request.leader.key)
         if isinstance(request, elections.ProclaimRequest) and request.leader.lease:
             yield WriteLease(request.leader.lease)
 
@@ -218,6 +228,6 @@ def permissions_of_operation(operation: Operation) -> Iterator[Permission]:
             if row.needs is Needs.READ_WRITE:
                 yield ReadKeys(key, end)
             if row.needs is not Needs.NOTHING:
-                yield WriteKeys(key, end)
+                yield (DeleteKeys if operation.code in _DELETIONS else WriteKeys)(key, end)
     except Malformed:
         yield Administer()
