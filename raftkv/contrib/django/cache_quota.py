@@ -22,11 +22,12 @@ _checked_at: Final[WeakKeyDictionary[Client, dict[tuple[str, str], float]]] = We
 """Django creates a backend for each thread or request, but they share their client."""
 
 
-def _protect_sessions(key_prefix: str, backend: type) -> None:
+def _protect_sessions(prefix: str, key_prefix: str, backend: type) -> None:
     if key_prefix == _key_prefix_of_sessions(backend):
         raise ImproperlyConfigured(
             f"a cache with MAX_BYTES would evict the sessions, which have the same KEY_PREFIX {key_prefix!r}: keep a "
-            "cache with this KEY_PREFIX as SESSION_CACHE_ALIAS, and give the one with MAX_BYTES a new KEY_PREFIX"
+            "cache with this KEY_PREFIX as SESSION_CACHE_ALIAS, and give the one with MAX_BYTES a new KEY_PREFIX. If "
+            f"MAX_BYTES was in use before, also remove its quota: raftkv QUOTA {prefix} none"
         )
 
 
@@ -45,7 +46,7 @@ def keep_quota(client: Client, prefix: str, max_bytes: int | str, key_prefix: st
     last = times.get((prefix, repr(max_bytes)))
     if last is not None and now - last < _CHECK_S:
         return
-    _protect_sessions(key_prefix, backend)
+    _protect_sessions(prefix, key_prefix, backend)
     try:
         if last is None or prefix.encode() not in [quota.prefix for quota in client.quotas()]:
             client.set_quota(prefix, max_bytes, evict=True)
