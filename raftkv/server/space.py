@@ -64,9 +64,10 @@ class Space:
         response, rights = wire.UsageResponse(), caller.renewed().rights
         for each in self._machine.quotas.overlapping(prefix):
             if rights.may_read(*prefix_range(each.prefix)):
-                response.quotas.add(
+                quota = response.quotas.add(
                     prefix=each.prefix, keys=each.keys, size=each.size, max_bytes=each.max_bytes, evict=each.evicts
                 )
+                quota.is_counting = each.uncounted_parts > 0
         return response
 
     def _add_parts(self, response: wire.UsageResponse, prefix: bytes, caller: Caller) -> wire.UsageResponse:

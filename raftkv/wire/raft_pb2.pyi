@@ -354,18 +354,20 @@ class UsageResponse(_message.Message):
         size: int
         def __init__(self, name: _Optional[bytes] = ..., keys: _Optional[int] = ..., size: _Optional[int] = ...) -> None: ...
     class Quota(_message.Message):
-        __slots__ = ("prefix", "keys", "size", "max_bytes", "evict")
+        __slots__ = ("prefix", "keys", "size", "max_bytes", "evict", "is_counting")
         PREFIX_FIELD_NUMBER: _ClassVar[int]
         KEYS_FIELD_NUMBER: _ClassVar[int]
         SIZE_FIELD_NUMBER: _ClassVar[int]
         MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
         EVICT_FIELD_NUMBER: _ClassVar[int]
+        IS_COUNTING_FIELD_NUMBER: _ClassVar[int]
         prefix: bytes
         keys: int
         size: int
         max_bytes: int
         evict: bool
-        def __init__(self, prefix: _Optional[bytes] = ..., keys: _Optional[int] = ..., size: _Optional[int] = ..., max_bytes: _Optional[int] = ..., evict: bool = ...) -> None: ...
+        is_counting: bool
+        def __init__(self, prefix: _Optional[bytes] = ..., keys: _Optional[int] = ..., size: _Optional[int] = ..., max_bytes: _Optional[int] = ..., evict: bool = ..., is_counting: bool = ...) -> None: ...
     KEYS_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]

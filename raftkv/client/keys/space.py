@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from raftkv.client.arguments import as_bytes
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.store import RemoteStore
+from raftkv.client.tasks import sleep
 from raftkv.protocol.key_ranges import prefix_range
 from raftkv.protocol.operations import OUTDATED, Code, encode_arguments
 from raftkv.protocol.signatures import SetQuota
@@ -16,6 +17,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _MIN_BYTES, _MAX_BYTES = 1 << 10, 1 << 40
 """A lower quota is most likely a number of megabytes without its unit, and would evict everything."""
+_POLL_S: Final = 0.02
 _STEP_KEYS: Final = 1000
 """A member deletes so many keys in a few milliseconds."""
 
@@ -69,11 +71,12 @@ async def change_quota(store: RemoteStore, prefix: str | bytes, max_bytes: int |
     if not isinstance(evict, bool):  # the text "false" must not delete keys
         raise WrongType(f"evict must be True or False, not {evict!r}")
     size = 0 if max_bytes is None else _checked_size(max_bytes)
-    fields = encode_arguments(SetQuota(prefix, size, evict))
-    is_counted = await store.apply(*fields)
+    is_counted = await store.apply(*encode_arguments(SetQuota(prefix, size, evict)))
     try:
-        while not is_counted:  # each entry counts some more keys
-            is_counted = await store.apply(*fields)
+        while not is_counted:  # repeating the write would undo another client's change, and restart the count
+            await sleep(_POLL_S)
+            data = await store._call("Usage", wire.UsageRequest(prefix=prefix, only_quotas=True), NOT_READ)
+            is_counted = not any(each.is_counting for each in wire.UsageResponse.FromString(data).quotas)
     except NotApplied as error:
         raise OutcomeUnknown._because(error._reason, "the quota is set, but may not hold yet", error.code) from None
 

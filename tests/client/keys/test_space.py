@@ -1,11 +1,12 @@
 """Quotas, usage and the deletion of a prefix, on real nodes and through every API."""
 
+import asyncio
 from urllib.request import urlopen
 
 import grpc
 import pytest
 
-from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown, Put, Quota, Usage, WrongType, WrongValue
+from raftkv import AsyncClient, Client, Delete, NotApplied, OutcomeUnknown, Put, Quota, Usage, WrongType, WrongValue
 from raftkv.cli.restore import read_backup
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.state.machine import StateMachine
@@ -48,6 +49,15 @@ def test_idle_cluster_evicts_the_excess_of_a_new_quota_and_a_watch_sees_deletion
     client.set("many0", "stays")
     assert client.delete_prefix("many/") == 2500
     assert client.keys("many") == [b"many0"]
+
+
+async def test_clients_that_set_different_quotas_at_once_do_not_restart_the_count_for_ever(addresses, client):
+    fill(client, "rivals/", 20_000)
+    async with AsyncClient(addresses) as rival:
+        calls = [rival.set_quota("rivals/", "1 GiB", evict) for evict in (True, False)]
+        await asyncio.wait_for(asyncio.gather(*calls), 30)
+    assert [each.keys for each in client.quotas() if each.prefix == b"rivals/"] == [20_000]
+    client.transaction(then=Delete(prefix="rivals/"))
 
 
 async def test_usage_adds_up_the_next_parts_largest_first(addresses):
@@ -100,9 +110,14 @@ def test_user_neither_lifts_a_quota_of_root_nor_evicts_or_sees_the_keys_of_other
         for prefix in "ann/", "shared/ann/":
             root.users.allow("ann", "readwrite", prefix=prefix)
         root.set_quota("ann/limited/", 5000)
-        root.set_quota("shared/", 5000, evict=True)
         root.set("shared/ben", "1")
         with Client(cluster.addresses, ca=cluster.ca, user="ann", password="secret") as ann:
+            queue = ann.queue("shared/ann/queue")
+            queue.put("job"), ann.set("shared/ann/1", ""), ann.set("shared/ann/2", "")
+            with ann.lock("shared/ann/lock"), queue.take():
+                root.set_quota("shared/", 5000, evict=True)
+            ann.delete("shared/ann/1"), ann.transaction(then=Delete(prefix="shared/ann/2"))
+            assert root.keys("shared/") == [b"shared/ben"]
             for call, reason in [
                 (lambda: ann.set_quota("ann/limited/", None), "only root"),
                 (lambda: ann.set_quota("ann/limited/", 6000), "only root"),
