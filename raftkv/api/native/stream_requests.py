@@ -205,8 +205,6 @@ class StreamRequests(NativeRequests):
         def respond(number: object) -> None:
             if isinstance(number, int):
                 self.stream.respond(wire.ClientReply(id=request.id, number=number))
-                if request.deadlines:  # the index may be that of a tick, which the first hint did not cover
-                    server.host.enqueue(FollowerWaits(request.sender))
             else:
                 self.fail(request.id, _NOT_LEADER)
 

@@ -27,7 +27,7 @@ from raftkv.protocol.operations import (
 )
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.replica.inputs import Applied, FollowerWaits, Input, NotLeader, Query, Served, Unknown, Write
+from raftkv.replica.inputs import Applied, Input, NotLeader, Query, Served, Unknown, Write
 from raftkv.state import store
 from raftkv.state.auth.auth import Auth
 from raftkv.state.term_settings import encode_settings
@@ -612,14 +612,3 @@ def test_large_forwarded_batch_gets_its_reply_at_once() -> None:
 def test_forwarded_batch_with_a_refusal_gets_its_reply_at_once(client: Client) -> None:
     mixed = batch(Operation(Code.SET, b"k", b"v"), Operation(Code.SET, b"", b"v"))
     assert list(client.ask(2, batch=mixed, statuses_only=True).statuses) == [Status.DONE, REFUSED]
-
-
-def test_follower_whose_read_has_waited_for_a_tick_gets_that_entry_at_once(node: FakeNode) -> None:
-    inputs: list[Any] = []
-    node.host.submit_instead = inputs.append
-    client = Client(node)
-    client.send(1, read_index=True, sender=2, deadlines=[5])
-    wait_until(lambda: len(inputs) == 2, "the query and the first hint")
-    inputs[0].caller.respond(Served(7))
-    assert (client.next().number, inputs[2:]) == (7, [FollowerWaits(2)])
-    client.end()
