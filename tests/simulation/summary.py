@@ -46,6 +46,7 @@ EXPECTED: dict[str, tuple[str, ...]] = {
     "storage": (
         "truncations",
         "torn tails cut",
+        "groups of writes",
         "snapshots adopted",
         "snapshots adopted, of a log that begins later than with entry 1",
         "saves that failed",

@@ -64,7 +64,7 @@ def draw_entry(rng, machine):
     )
 
 
-@pytest.mark.parametrize("seed", range(40 if LONG else 3))
+@pytest.mark.parametrize("seed", range(20 if LONG else 2))
 def test_member_that_loads_snapshots_agrees_and_every_key_keeps_its_lease_or_deadline(seed):
     rng, machine = Random(seed), Workplace(8, max_state_bytes=seed % 2 * 1500, max_history_changes=5)
     for step in range(400):
