@@ -52,15 +52,17 @@ class Chord:
 
         write(Purpose.WORK, count)
 
-    def end_part(self, request: Any, state: str, result: Any) -> None:
+    def end_part(self, request: Any, state: str, result: Any, values: dict[bytes, str | bytes]) -> None:
+        """`values` are written in the same transaction."""
         backend, ttl, id = self._backend, self._ttl, str(request.id).encode()
-        if ttl != (backend.expires or None):
+        if not values and ttl != (backend.expires or None):
             backend.expire(backend.get_key_for_task(request.id), ttl)
         part, reads = self._prefix + b"part/" + id, [Get(self._prefix + key) for key in (b"count", b"size", b"added")]
+        always: list[Put | Get] = [*(Put(key, value, ttl=ttl) for key, value in values.items()), *reads]
 
         def count(value: bytes, reserve: int) -> Any:
             puts = [Put(part, value, ttl=ttl), Put(self._prefix + b"count", id, ttl=ttl)]
-            return self._client.transaction(Absent(part), [*puts, *reads], reads, reserve=reserve).reads
+            return self._client.transaction(Absent(part), [*puts, *always], always, reserve=reserve).reads
 
         value = backend.encode([request.group_index, str(request.id), state, backend.encode_result(result, state)])
         try:
@@ -70,7 +72,7 @@ class Chord:
         size = sum(int(each.value) for each in sizes + added) if sizes else None
         if counts and (counts[0].version, counts[0].value) == (size, id):
             self._finish(maybe_signature(request.chord, app=backend.app), counts[0].version)
-        elif ttl and (left := call(self._client.ttl, self._prefix + b"size")) is not None and left < ttl / 2:
+        elif ttl and sizes and (left := call(self._client.ttl, self._prefix + b"size")) is not None and left < ttl / 2:
             self._prolong()
 
     def _keys(self, below: bytes) -> list[bytes]:

@@ -27,8 +27,8 @@ from raftkv.contrib.settings import client_settings
 T = TypeVar("T")
 
 _MOST_TAKES: Final = 32
-_LINGER_S: Final = 0.01
-"""The acknowledgements of tasks that end more often than this are sent together. Each commit costs more than a task."""
+_LINGER_S: Final = 0.025
+"""Jobs that arrive or end more often than this are taken and acknowledged together. A commit costs more than a task."""
 _MOST_HELD: Final = 256
 """Celery takes all tasks with a countdown, and each has a lease to renew. Further ones wait in the queue."""
 _SETTLE_S: Final = 10.0
@@ -95,7 +95,7 @@ class Receiver:
     @property
     def ahead(self) -> int:
         """How many jobs to take beyond the prefetch count, so that quick tasks do not run out between two commits."""
-        return self._ahead if time.monotonic() < self._flushed_at + 10 * _LINGER_S else 0
+        return self._ahead if time.monotonic() < self._flushed_at + 4 * _LINGER_S else 0
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._thread.run(coroutine)
@@ -120,7 +120,8 @@ class Receiver:
         self._ended_tasks.append((tag, is_done, count_attempt, delay))
         if not self._is_flush_due:
             self._is_flush_due = True
-            linger = self._flushed_at + _LINGER_S - time.monotonic()
+            # A worker that holds few jobs would be idle meanwhile.
+            linger = self._flushed_at + _LINGER_S * min(len(self._held) / 8, 1) - time.monotonic()
             self._loop.call_soon_threadsafe(self._loop.call_later, linger, self._flush)
 
     def holds(self, tag: str) -> bool:
@@ -195,6 +196,7 @@ class Receiver:
         """Only one call waits at an empty queue, so that idle workers get jobs in turn. While there are jobs, more and
         more are taken at once."""
         queues = self._group(names, ordered)
+        arrivals: deque[float] = deque(maxlen=_MOST_TAKES)
 
         async def fetch(timeout: float | None) -> bool:
             try:
@@ -205,6 +207,7 @@ class Receiver:
                 return False
             if delivery is None:
                 return False
+            arrivals.append(delivery.arrived_at)
             if len(self._held) > _MOST_HELD and (delay := int(delivery.countdown) - 1) > 0:
                 self.settle(delivery.tag, False, False, delay)
             else:
@@ -219,6 +222,15 @@ class Receiver:
                 await self._waiting[-1]
             fetches = [fetch(0) for _ in range(int(min(free, most)))] or [fetch(None)]
             most = min(2 * most or 1, _MOST_TAKES) if all(await asyncio.gather(*fetches)) else 0
+            since = time.monotonic() - _LINGER_S
+            if not most and (recent := sum(at > since for at in arrivals)) > 1:
+                self._is_flush_due = True
+                try:
+                    await asyncio.sleep(_LINGER_S)
+                finally:
+                    self._flush()
+                await asyncio.sleep(0)  # as in `_finish`
+                queues, most = self._group(names, ordered), recent + 2  # a new group takes without asking first
 
     async def watch(self, exchange: str) -> AsyncWatch:
         return await self._client.watch(prefix=self._broker.broadcast_key(exchange))
@@ -267,6 +279,7 @@ class Receiver:
 
     def _finish(self, delivery: Delivery, is_done: bool, count_attempt: bool = True, delay: float = 0) -> None:
         async def send(job: AsyncJob[bytes]) -> None:
+            await asyncio.sleep(0)  # the take of the next job then shares the commit
             try:
                 await (self._ack(delivery, job) if is_done else job.release(delay, count_attempt=count_attempt))
             except Error as error:

@@ -6,6 +6,7 @@ import re
 import time
 from collections import UserList
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from typing import Any, Final
 
 from celery import exceptions, states
@@ -22,6 +23,9 @@ _POLL_S: Final = 0.05
 """How often `result.get()` reads a result that is not ready, at first."""
 _READ_AT_ONCE: Final = 64
 """So many results of the largest size fit into a response."""
+_SMALL_BYTES: Final = 64 << 10
+_RESULT_OF_PART: Final[ContextVar[dict[bytes, str | bytes] | None]] = ContextVar("result_of_part", default=None)
+"""A small result of a chord's part waits here, since it is written in the transaction that counts the part."""
 
 
 class Backend(KeyValueStoreBackend):
@@ -109,16 +113,20 @@ class Backend(KeyValueStoreBackend):
                 old = self.client.entry(name)
                 if old and (meta := self._whole(key, old.value)) and self.decode(meta)["status"] in states.READY_STATES:
                     return False
+                if not (old or reserve) and self.client.set_if_absent(name, data, ttl):  # cheaper than a transaction
+                    return True
                 then: list[Put | Delete] = [Put(name, data, ttl=ttl)]
                 then += map(Delete, pieces.keys(self._pieces_of(key), old.value) if old else ())
                 if self.client.transaction(Unchanged(old) if old else Absent(name), then, reserve=reserve):
                     return True
 
-        if state == states.SUCCESS:
-            self.set(key, value)
-        else:
+        if state != states.SUCCESS:
             purpose = Purpose.WORK if state in states.EXCEPTION_STATES else Purpose.PROGRESS
             self.write(purpose, key, value, ttl, put_unless_final)
+        elif (unwritten := _RESULT_OF_PART.get()) is not None and len(value) < _SMALL_BYTES:
+            unwritten[name] = value
+        else:
+            self.set(key, value)
 
     def delete(self, key: bytes) -> None:
         call(self.client.transaction, then=[Delete(self.prefix + key), Delete(prefix=self._pieces_of(key))])
@@ -168,6 +176,15 @@ class Backend(KeyValueStoreBackend):
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         Chord(self, chord_id).add(result.id)
 
+    def mark_as_done(self, task_id: str, result: Any, request: Any = None, *arguments: Any, **options: Any) -> None:
+        _RESULT_OF_PART.set({} if request and request.chord and request.group and request.id else None)
+        try:
+            super().mark_as_done(task_id, result, request, *arguments, **options)
+        finally:
+            _RESULT_OF_PART.set(None)
+
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        unwritten = _RESULT_OF_PART.get() or {}
+        _RESULT_OF_PART.set(None)
         if request.group and request.id:
-            Chord(self, request.group).end_part(request, state, result)
+            Chord(self, request.group).end_part(request, state, result, unwritten)
