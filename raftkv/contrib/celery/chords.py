@@ -8,6 +8,9 @@ value of `count` is the id of that part, so that only the last one sends the bod
 from __future__ import annotations
 
 import math
+import time
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from celery import states
@@ -15,7 +18,7 @@ from celery.canvas import maybe_signature
 from celery.exceptions import ChordError
 from celery.result import GroupResult, allow_join_result
 
-from raftkv import Absent, Client, Delete, Get, Put, Unchanged
+from raftkv import Absent, Client, Delete, Entry, Get, NotApplied, Outcome, Put, Unchanged
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, write
 from raftkv.contrib.common import LOG
 
@@ -57,13 +60,7 @@ class Chord:
         backend, ttl, id = self._backend, self._ttl, str(request.id).encode()
         if not values and ttl != (backend.expires or None):
             backend.expire(backend.get_key_for_task(request.id), ttl)
-        part, reads = self._prefix + b"part/" + id, [Get(self._prefix + key) for key in (b"count", b"size", b"added")]
-        always: list[Put | Get] = [*(Put(key, value, ttl=ttl) for key, value in values.items()), *reads]
-
-        def count(value: bytes, reserve: int) -> Any:
-            puts = [Put(part, value, ttl=ttl), Put(self._prefix + b"count", id, ttl=ttl)]
-            return self._client.transaction(Absent(part), [*puts, *always], always, reserve=reserve).reads
-
+        count = partial(self._count, id, values)
         value = backend.encode([request.group_index, str(request.id), state, backend.encode_result(result, state)])
         try:
             counts, sizes, added = backend.write(Purpose.WORK, self._name + b"part/" + id, value, ttl, count)
@@ -74,6 +71,25 @@ class Chord:
             self._finish(maybe_signature(request.chord, app=backend.app), counts[0].version)
         elif ttl and sizes and (left := call(self._client.ttl, self._prefix + b"size")) is not None and left < ttl / 2:
             self._prolong()
+
+    def _count(self, id: bytes, values: dict[bytes, str | bytes], value: bytes, reserve: int) -> list[list[Entry]]:
+        """Returns `count`, `size` and `added`. A time to live costs a transaction a second commit, so the parts that
+        end within a second share the lease of the first."""
+        backend, part, now = self._backend, self._prefix + b"part/" + id, time.monotonic()
+
+        def transact(**expiry: Any) -> Outcome:
+            always: list[Put | Get] = [Put(*item, **expiry) for item in values.items()]
+            always += [Get(self._prefix + key) for key in (b"count", b"size", b"added")]
+            first = [Put(part, value, **expiry), Put(self._prefix + b"count", id, **expiry)]
+            return self._client.transaction(Absent(part), [*first, *always], always, reserve=reserve)
+
+        group_id, lease, until = backend.chord_lease
+        if lease and group_id == self._id and now < until:
+            with suppress(NotApplied):  # the lease has ended with its last key
+                return transact(lease=lease).reads
+        if outcome := transact(ttl=self._ttl and self._ttl + 1):
+            backend.chord_lease = self._id, outcome.reads[0][0].lease, now + 1
+        return outcome.reads
 
     def _keys(self, below: bytes) -> list[bytes]:
         return [key.removeprefix(self._backend.prefix) for key in call(self._client.keys, self._prefix + below)]

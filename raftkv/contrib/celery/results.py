@@ -42,6 +42,8 @@ class Backend(KeyValueStoreBackend):
         self.prefix: bytes = self.app.conf.result_backend_transport_options.get("key_prefix", "celery/").encode()
         self.prefix += b"results/"
         self.pieces: bytes = self.prefix + b"pieces/"
+        self.chord_lease = "", 0, 0.0
+        """The id of a chord, the lease of its latest part, and until when further parts may share that."""
         self._lazy_headers: dict[str, Any] = {}
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
