@@ -38,7 +38,7 @@ class ClientStream:
     """One stream. The server calls `received` and `closed` (rpc.call.Receiver)."""
 
     def __init__(self, context: ClientContext, call: Call, take: Callable[[bytes], None]) -> None:
-        """`take` processes a request, and causes exactly one call of `respond`."""
+        """`take` processes a request, and causes exactly one call of `respond` or `postpone`."""
         self._context = context
         self._call = call
         self._take = take
@@ -54,6 +54,8 @@ class ClientStream:
         """The responses that `flush` sends. They count as sent."""
         self._is_catching_up = False
         """Whether a thread is processing the waiting requests. They go before all new ones."""
+        self._is_postponed = False
+        """The first waiting request takes large jobs, and waits for the next wave of those."""
         self._unsent = 0
         """The number of requests whose processing has begun, and whose responses are not sent yet."""
         self._unsent_bytes = 0
@@ -100,7 +102,20 @@ class ClientStream:
     def _has_capacity(self) -> bool:
         """Whether one more request may be processed."""
         is_full = self._unsent_bytes and self.is_full()
-        return self._unsent < self._max_pending and not is_full
+        return self._unsent < self._max_pending and not (is_full or self._is_postponed)
+
+    def postpone(self, data: bytes) -> None:
+        """In place of a response: process this request again, before all later ones, after the current large takes."""
+        with self._lock:
+            self._is_postponed = True
+            self._waiting.appendleft(data)
+            self._call.hold(len(data) + HEAD_BYTES)
+        self._context.large_takes.after_wave(self._resume)
+
+    def _resume(self) -> None:
+        with self._lock:
+            self._is_postponed = False
+        self.sent(0)
 
     def is_full(self) -> bool:
         """Whether the client has to read its responses before it gets more. This can change when a response is sent, or

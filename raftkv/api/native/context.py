@@ -8,6 +8,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Protocol
 
+from raftkv.api.native.large_takes import LargeTakes
 from raftkv.rpc import StatusCode
 from raftkv.server.budgets import RequestBudget
 from raftkv.server.host import RunInBackground
@@ -36,6 +37,7 @@ class ClientContext:
         self.response_budget = server.response_budget
         self.run_in_background = run_in_background
         self.run_long = run_long
+        self.large_takes = LargeTakes()
         self.refused: Counter[StatusCode] = Counter()
         """How many requests in streams were refused, by status. If two threads count at once, one count may be lost,
         which does no harm."""

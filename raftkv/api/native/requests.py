@@ -220,10 +220,12 @@ class _TakingWaiter(_Waiter):
         except RpcError:
             requests.context.response_budget.release(taken, requests.account)
             raise
+        requests.context.large_takes.add(taken)
 
     def respond(self, outcome: Outcome) -> None:
         super().respond(outcome)
         self._requests.context.response_budget.release(self._taken, self._requests.account)
+        self._requests.context.large_takes.add(-self._taken)
 
 
 class _SlowWaiter(_Waiter):

@@ -43,6 +43,7 @@ from raftkv.server.budgets import MAX_UNSENT_OF_STREAM, size_of_list
 from raftkv.server.failures import MALFORMED, PERMISSION_DENIED, UNKNOWN_METHOD
 from raftkv.server.limits import ONLY_MEMBERS, invalid
 from raftkv.server.methods import Method
+from raftkv.server.queues import bytes_to_take
 from raftkv.server.server import Server
 from raftkv.server.steps import run_steps
 from raftkv.state.etcd.responses import LargeResponse
@@ -108,7 +109,9 @@ class StreamRequests(NativeRequests):
             batch, keys, has_prefix = request.batch, request.get, request.HasField("keys")
             if bool(batch) + bool(keys) + has_prefix > 1:
                 raise invalid(_ONE_FIELD)
-            if batch:
+            if batch and self.context.large_takes.is_full and self._takes_large_jobs(request):
+                self.stream.postpone(data)
+            elif batch:
                 self._write(request, batch)
             elif keys:
                 respond = partial(self._respond_with_keys, request.id, len(keys))
@@ -137,6 +140,11 @@ class StreamRequests(NativeRequests):
         self.stream.respond(wire.ClientReply(id=id, code=error.status, details=error.details, number=limit))
 
     # ---- writes and reads of keys ------------------------------------------------------------------------------------
+
+    def _takes_large_jobs(self, request: wire.ClientRequest) -> bool:
+        batch = request.batch
+        self.context.limits.check_batch(batch, request.statuses_only)  # raises if it can't be decoded
+        return bytes_to_take(self._server.host.state.jobs, batch) > 0
 
     def _write(self, request: wire.ClientRequest, batch: bytes) -> None:
         id, caller = request.id, self.caller

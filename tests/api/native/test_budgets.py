@@ -23,7 +23,7 @@ from raftkv.api.native.context import ClientContext
 from raftkv.api.native.stream_requests import StreamRequests
 from raftkv.protocol.operations import ASK_AGAIN, FOUND, Code, Operation, decode_batch
 from raftkv.raft.types import Entry, EntryKind
-from raftkv.replica.inputs import NotLeader, Query, Served, Write
+from raftkv.replica.inputs import Applied, NotLeader, Query, Served, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.call import Call
 from raftkv.rpc.errors import RpcError
@@ -778,3 +778,17 @@ def test_take_of_a_large_job_is_proposed_only_within_the_budget(host: FakeHost) 
         write.caller.respond(NotLeader(2))
     stream.stream.disconnect()
     assert is_released(stream.budget)
+
+
+def test_takes_of_large_jobs_are_proposed_in_waves_and_keep_their_order(host: FakeHost) -> None:
+    host.machine, host.submit_instead = Workplace(9), lambda _: None
+    host.machine.run(*[operation(Code.PUT_JOB, bytes(MIB), b"%d" % id) for id in range(20)])
+    stream, takes = Wire(host), [operation(Code.TAKE_JOB, lease=lease, ttl=5) for lease in range(1, 21)]
+    sent = [*map(batch, [*takes[:8], Operation(Code.SET, b"passes"), *takes[8:], Operation(Code.SET, b"waits")])]
+    for id, each in enumerate(sent, 1):
+        stream.receive(id=id, batch=each)
+    for first, end in [(0, 9), (9, 17), (17, 22)]:
+        assert (len(host.writes), stream.waiting) == (end, 22 - end)
+        for write in host.writes[first:]:
+            write.caller.respond(Applied([]))
+    assert all(write.proposal.payload.endswith(each) for write, each in zip(host.writes, sent, strict=True))
