@@ -97,6 +97,8 @@ class RemoteStore:
         """Key -> the calls of `update` that take turns (updates.py)."""
         self.min_ttl = 0
         """The shortest time to live of a lease that the client renews, so that it outlasts an election; 0: unknown."""
+        self.last_return: Signal | None = None
+        """Is set when the latest return of a large job has ended (queues.py)."""
         self._tasks: set[Task] = set()
         """An event loop keeps no reference to its tasks."""
         self._tokens = itertools.count(1)

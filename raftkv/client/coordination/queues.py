@@ -38,6 +38,7 @@ from raftkv.client.pipeline.calls import CALL
 from raftkv.client.portal import Blocking
 from raftkv.client.search import Backoff
 from raftkv.client.store import StoreCall
+from raftkv.client.tasks import Signal
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
 from raftkv.protocol.operations import encode_arguments
@@ -61,6 +62,7 @@ V = TypeVar("V")
 _LOG: Final = logging.getLogger(__name__)
 _MAX_ID_BYTES: Final = 1024
 _CLEARED_AT_ONCE: Final = 200
+_LARGE_JOB_BYTES: Final = 64 << 10
 _NO_JOB: Final = TakenJob(b"", b"", 0, False)
 _NUMBERS: Final = itertools.count(1 << 44)
 """The ids that a process draws ascend, since the jobs of one transaction are taken in the order of their ids."""
@@ -239,8 +241,21 @@ class _JobTicket(Ticket):
         sets_aside = counts and 0 < self._jobs.max_attempts <= self.job.attempts
         self._jobs.seems_empty = False
         operation = ops.ReturnJob(self._name, self.lease.id, self.revision, delay or 0, counts, sets_aside, self.job.id)
-        if await self._leave(operation) and sets_aside:
+        is_costly = (sets_aside or not counts) and len(self.job.value) >= _LARGE_JOB_BYTES
+        if await (self._leave_in_turn if is_costly else self._leave)(operation) and sets_aside:
             self._log_set_aside(self.job)
+
+    async def _leave_in_turn(self, operation: ops.ReturnJob) -> bool:
+        """Each member copies the job, so hundreds of these in one entry would stop all writes for seconds."""
+        store, done = self._store, Signal()
+        self._undo = partial(store.apply, *encode_arguments(operation))
+        previous, store.last_return = store.last_return, done
+        try:
+            if previous is not None and not previous.is_set():
+                await previous.wait(min(store.timeout, self.lease.remaining / 2))
+            return await self._leave(operation)
+        finally:
+            done.set()
 
 
 class AsyncJob(AsyncHolding, Generic[V]):

@@ -349,6 +349,17 @@ def test_worker_that_shuts_down_returns_its_job_without_using_an_attempt(client,
     assert (queue.take(0).attempts, dict(queue.failed)) == (1, {})
 
 
+async def test_large_jobs_that_are_returned_at_once_get_separate_log_entries(addresses, name, tmp_path):
+    async with AsyncClient(addresses) as client:
+        queue = client.queue(name, ttl=60, max_attempts=1)
+        await asyncio.gather(*(queue.put("x" * 70_000) for _ in range(20)))
+        jobs = [await queue.take(0) for _ in range(20)]
+        before = await client.backup(tmp_path)
+        await asyncio.gather(*(job.release(count_attempt=at < 5) for at, job in enumerate(jobs)))
+        assert (await client.backup(tmp_path)).last_index >= before.last_index + 20
+        assert replace(await queue.stats(), oldest_age=0) == QueueStats(waiting=15, failed=5)
+
+
 def test_stats_count_each_state_and_clear_spares_running_and_failed_jobs(client, name):
     queue = client.queue(name, max_attempts=1)
     assert queue.stats() == QueueStats()
