@@ -25,7 +25,7 @@ _RUNS = os.open(os.environ["RUNS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 @app.task(name="note")
 def note(number: int) -> None:
-    os.write(_RUNS, f"{number} {os.getpgrp()} {time.monotonic()}\n".encode())
+    os.write(_RUNS, f"{number} {os.getpgrp()} {time.monotonic()} {os.getpid()}\n".encode())
 
 
 @app.task(name="note_and_retry", bind=True)

@@ -29,10 +29,12 @@ from raftkv import Client, NotApplied, Put
 from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 
 Process = subprocess.Popen[str]
+Run = tuple[int, float, int]
+"""The worker, the time, and the process of its pool."""
 _KILLS = 4
 _LEASE_S = 4
 _ACK_S = 2.0
-"""A task counts as running for so long after its start, since it is acknowledged a little later."""
+"""A task counts as running for so long after its end, since it is acknowledged a little later."""
 _PROCESSES = 2
 _THREADS = 10
 """As many as Celery's pool has connections."""
@@ -49,8 +51,8 @@ class Application(ExitStack):
         self._file = self.enter_context((self._directory / "runs").open())
         self._rest = ""
         self.sent = 0
-        self.runs: dict[int, list[tuple[int, float]]] = defaultdict(list)
-        """The number of a task -> the worker and the time of each of its runs."""
+        self.runs: dict[int, list[Run]] = defaultdict(list)
+        """The number of a task -> its runs."""
 
     def _start(self, *arguments: str) -> Process:
         how = {"cwd": ROOT, "env": self._env, "stdout": subprocess.PIPE, "start_new_session": True}
@@ -76,8 +78,8 @@ class Application(ExitStack):
     def read_runs(self) -> bool:
         """Returns whether there were new ones."""
         *lines, self._rest = (self._rest + self._file.read()).split("\n")
-        for number, worker, at in map(str.split, lines):
-            self.runs[int(number)].append((int(worker), float(at)))
+        for number, worker, at, process in map(str.split, lines):
+            self.runs[int(number)].append((int(worker), float(at), int(process)))
         return bool(lines)
 
     def wait_for(self, count: int) -> None:
@@ -215,13 +217,18 @@ def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
     wrong = [number for number, runs in repeated.items() if len({*runs} - running) > 1]
     print(f"{len(app.runs)} of {app.sent} tasks ran, and all results are stored, after {kills} faults of each kind")
     print(f"{len(repeated)} ran again; {len(wrong)} of them were not running on a killed or paused worker")
+    for number in wrong:
+        print(f"task {number} ran as {repeated[number]}; the workers stood still at {stops}")
     return wrong
 
 
-def running_at(app: Application, worker: int, began: float, ended: float) -> list[tuple[int, float]]:
-    """The runs that a worker had begun when it stopped. Each of its processes may note one only after the pause."""
-    own = sorted(run for runs in app.runs.values() for run in runs if run[0] == worker and run[1] > began - _ACK_S)
-    return own[: sum(at < ended for _, at in own) + _PROCESSES]
+def running_at(app: Application, worker: int, began: float, ended: float) -> list[Run]:
+    """The runs that a worker had begun, and perhaps not acknowledged, when it stopped. For each process that includes
+    the run before, which may have waited for space, and the one after, which may be noted only after the pause."""
+    own = sorted(run for runs in app.runs.values() for run in runs if run[0] == worker)
+    before = {run[2]: run for run in own if run[1] < began - _ACK_S}
+    after = {run[2]: run for run in reversed(own) if ended < run[1] < ended + _ACK_S}
+    return [*before.values(), *(run for run in own if began - _ACK_S <= run[1] <= ended), *after.values()]
 
 
 def main() -> int:
