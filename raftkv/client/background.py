@@ -25,7 +25,8 @@ _END_S: Final = 1.0
 class Background:
     def __init__(self, worker: Worker) -> None:
         """`worker` is that of the client's cluster. When it ends, the coroutines are cancelled."""
-        self.thread = Worker(worker)
+        self._worker = worker
+        self.thread = worker.dependent = Worker(worker)
         self.thread.steps.append(self._step)
         self._tasks: dict[Task, Coroutine[Any, Any, Any]] = {}
         self._ready: deque[tuple[Task, bool]] = deque()
@@ -47,6 +48,8 @@ class Background:
         try:
             if not self.thread.is_running:
                 self.thread.wake()
+                self._worker.lingers = True
+                self._worker.wake()
         except RuntimeError as error:  # the system cannot start a thread
             coroutine.close()
             raise NotApplied(f"{error}; {NOT_DONE}", "RESOURCE_EXHAUSTED") from None

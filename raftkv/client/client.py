@@ -661,7 +661,7 @@ class Client(BaseClient):
     def _successor(self) -> Client:
         """Return a new client with the same arguments, which already knows the members of the cluster."""
         client = Client.__new__(type(self))
-        client._timeout, client._addresses = self._timeout, self._addresses
+        client._timeout, client._addresses, client._fails_fast = self._timeout, self._addresses, self._fails_fast
         client._open(self._cluster.access, self._cluster)
         return client
 

@@ -54,7 +54,9 @@ class Portal:
                 return
 
     def _check(self) -> None:
-        worker = self.store.cluster.worker
+        worker, driver = self.store.cluster.worker, self.store._driver
+        if driver.borrowers:
+            driver.for_caller()  # notices a signal handler that has interrupted a turn, and may wait for the background
         if worker.refusal() or worker.is_own_thread():
             self.store.renew()
             self.store.cluster.check(NOT_DONE)

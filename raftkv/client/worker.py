@@ -25,6 +25,7 @@ T = TypeVar("T")
 CLOSED: Final = "CANCELLED", "the client is closed"
 LINGER_S: Final = 5.0
 """How long a thread that is needed again and again waits for more work."""
+_SHORT_LINGER_S: Final = 0.005
 _LONGEST_S: Final = 3600.0
 """The longest time that the thread waits for `wake`."""
 _PAUSE_S: Final = 0.1
@@ -49,7 +50,9 @@ class Worker:
         """Functions for `end` to call. They must not block."""
         self.threads: set[int] = sibling.threads if sibling else set()
         """The client's own threads. They must not wait for it."""
-        self.linger_s = LINGER_S if sibling else 0.005
+        self.lingers = sibling is not None
+        self.dependent: Worker | None = None
+        """While that thread runs, this one does not end: the system may be unable to start it again."""
         self.is_closed = False
         """No more calls are accepted."""
         self.is_over = self.is_running = False
@@ -150,7 +153,8 @@ class Worker:
     def _sleep(self, seconds: float) -> bool:
         """Returns whether there is more to do."""
         if seconds == NEVER:
-            return self._wakeup.wait(self.linger_s)
+            is_woken = self._wakeup.wait(LINGER_S if self.lingers else _SHORT_LINGER_S)
+            return is_woken or (self.dependent is not None and self.dependent.is_running)
         self._wakeup.wait(min(seconds, _LONGEST_S))
         return True
 

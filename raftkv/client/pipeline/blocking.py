@@ -7,7 +7,7 @@ read under the lock, and the worker does if a response is late.
 
 A signal handler or a finalizer that interrupts a turn can't wait for the end of that turn. It uses a spare driver, with
 its own connection and session. Its writes must not overtake earlier futures, so callers take no turns while there are
-any.
+any. Renewals and revocations use the spare driver too, as long as that turn lasts.
 """
 
 from __future__ import annotations
@@ -66,6 +66,8 @@ class BlockingDriver(Driver):
     async def finish(self, call: PendingCall) -> Any:
         if RUNNER.get() is CALLERS_THREAD:
             return self.run(call)
+        if self._is_held_up and self.borrowers and not (call.is_submitted or self.worker.refusal()):
+            return await self._get_spare().finish(call)
         try:
             for seconds in call.deadline - time.monotonic(), *_GRACE_S:
                 if await self.wait_for(call, seconds):
@@ -82,9 +84,10 @@ class BlockingDriver(Driver):
         return await call.ended(seconds)
 
     def _give_up(self, call: PendingCall) -> Any:
+        self._is_held_up = True
         copy = PendingCall(call.code, b"", b"", b"", 0.0)  # a turn may change `call` at any moment
         copy.in_doubt = not self.abandon(call)
-        raise copy.error("DEADLINE_EXCEEDED", "no response in time: a signal handler or finalizer holds up the client")
+        raise copy.error("DEADLINE_EXCEEDED", "no response in time: overload or a signal handler holds up the client")
 
     def _wait(self, call: PendingCall, seconds: float) -> bool:
         """Begin the call unless it has begun, and return whether it ends within this time."""
@@ -150,7 +153,8 @@ class BlockingDriver(Driver):
         return False
 
     def _is_attended(self) -> bool:
-        return bool(self._callers)
+        """Futures and renewals must not rely on a caller, which may run a signal handler for any length of time."""
+        return bool(self._callers) and not self.worker.lingers
 
     def _notify(self, calls: list[PendingCall]) -> None:
         futures = self._futures
@@ -251,11 +255,15 @@ class BlockingDriver(Driver):
             return self
         if self.worker.is_own_thread() or self.worker.refusal():
             return self
-        if spare is None:
+        self._is_held_up |= thread in self.borrowers
+        return self._get_spare().for_caller()
+
+    def _get_spare(self) -> BlockingDriver:
+        if (spare := self._spare) is None:
             addresses = [member.address for member in self._search.members if member.is_given]
             spare = BlockingDriver(Cluster(addresses, self._timeout, self._access, self.cluster), self._fails_fast)
             spare.waits, self._spare = self.waits, spare
-        return spare.for_caller()
+        return spare
 
     def start_over(self) -> None:
         super().start_over()

@@ -110,10 +110,6 @@ class PendingCall:
         self._claims.append(False)
         return not self._claims[0]
 
-    @property
-    def is_withdrawn(self) -> bool:
-        return self._claims[:1] == [False]
-
     def error(self, code: str, text: str) -> Error:
         """Create the call's error. Its class and text say whether a write may have been applied."""
         if self.kind == WRITE and self.in_doubt:

@@ -36,10 +36,10 @@ from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
 from raftkv.client.search import SHORTEST_ATTEMPT_S, KnownMember, gave_up
 from raftkv.client.waiting import NEVER
-from raftkv.client.worker import CLOSED, LINGER_S
+from raftkv.client.worker import CLOSED
 from raftkv.protocol.member_call import CONNECT_S, OpenedStream
 from raftkv.protocol.operations import Code
-from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
+from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.stream import Stream
@@ -53,6 +53,8 @@ _MEMBERS_INTERVAL_S: Final = 30.0
 members on the stream."""
 _UPGRADE_INTERVAL_S: Final = 0.5
 """The same while the cluster lacks operations: a new one has them after a moment."""
+_OLD_RELEASE_INTERVAL_S: Final = 5.0
+"""The same for a cluster of an earlier release, which may not be upgraded for months."""
 _PROBE_INTERVAL_S: Final = 2.0
 """How often a client that only waits checks that its stream still leads to the leader."""
 TICK_S: Final = 0.02
@@ -114,6 +116,8 @@ class Driver(ABC):
         not block. Any thread may add and remove items."""
         self.borrowers: set[int] = set()
         """The threads that are in a turn, or wait for one."""
+        self._is_held_up = False
+        """Since the last turn began, a borrower has been seen to run a signal handler or a finalizer."""
         self._is_in_turn = False
         """If it is set when a turn begins, the last one was interrupted."""
         self._bug: BaseException | None = None
@@ -176,9 +180,9 @@ class Driver(ABC):
 
     def submit(self, call: PendingCall) -> None:
         """Begin a call for which the caller takes no turns. Raises NotApplied."""
+        self.worker.lingers = True
         if self._enqueue(call) or not self._is_supervised:
             try:
-                self.worker.linger_s = LINGER_S
                 self.worker.wake()
             except RuntimeError as error:  # the system cannot start a thread
                 if call.withdraw():
@@ -206,7 +210,7 @@ class Driver(ABC):
     def unfinished_calls(self) -> list[PendingCall]:
         calls: list[PendingCall] = []
         if self.worker.loss() is None:
-            self.take_turn(True, lambda: calls.extend([*self._session.calls(), *self._inbox.copy()]))
+            self.take_turn(True, lambda: calls.extend([*self._session.calls(), *self._inbox.copy()]), -1)
         return [call for call in calls if type(call) is not _Notice]
 
     def start_over(self) -> None:
@@ -291,7 +295,7 @@ class Driver(ABC):
     def _turn(self, reads: bool, work: Callable[[], object] | None) -> None:
         if self._is_in_turn or self._bug is not None:
             self._repair()
-        self._is_in_turn = True
+        self._is_in_turn, self._is_held_up = True, False
         now = time.monotonic()
         if self._readable is not None and (reads or not (self._is_busy or 0 < now - self._responded_at < _FRESH_S)):
             self._readable.read()
@@ -478,8 +482,9 @@ class Driver(ABC):
             session.etcd_api_enabled, session.state_version = True, leader.status.state_version
         elif search.trusted() is leader:  # a cluster without etcd's API can't respond to a probe
             self._why_down = ""
-        is_outdated = session.etcd_api_enabled and session.state_version < STATE_VERSION
-        interval = _UPGRADE_INTERVAL_S if is_outdated else _MEMBERS_INTERVAL_S
+        interval = _MEMBERS_INTERVAL_S
+        if session.etcd_api_enabled and session.state_version < STATE_VERSION:
+            interval = _UPGRADE_INTERVAL_S if session.state_version < QUEUES_VERSION else _OLD_RELEASE_INTERVAL_S
         waited, self._members_due_at = session.waited(now), search.asked_at + interval
         is_late = waited > _SLOW_S + min(max(leader.response_s, session.response_s), self._timeout / 4)
         if is_late and search.leader not in (None, leader):
