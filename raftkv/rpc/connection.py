@@ -29,6 +29,8 @@ from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.members import MEMBER
 from raftkv.rpc.tls.server import ServerTls
 
+_IDLE_PROBES: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 10, "TCP_USER_TIMEOUT": 30_000}
+"""These options end a connection about 30 s after the client's machine has failed."""
 _READ_BYTES: Final = 1 << 16
 _BULK_READ_BYTES: Final = 1 << 19
 """The size of a read after one that was full. A buffer of this size would make the read of a small request slower."""
@@ -220,7 +222,7 @@ class ServerConnection(Http2Connection):
         """Ping a silent client if it has open calls, or if data for it is still unsent. If it does not respond, end its
         calls, and if there is such data, close the connection. An HTTP/2 connection without calls stays open, so that a
         client can use it again after a long suspension. With HTTP/1.1, or before the protocol is known, an idle
-        connection is closed after `2 * silence_s`."""
+        connection is closed after `2 * silence_s`. Calls that are all idle stay while the client's machine responds."""
         silence = now - self.heard_at
         is_greeted = self.speaks_http2 and not self._is_leaving
         if silence < silence_s or (is_greeted and not self.has_calls and not self.out.is_blocked):
@@ -231,12 +233,23 @@ class ServerConnection(Http2Connection):
                 self.break_off()
         elif self.asked_at < self.heard_at:
             self.asked_at = now
+            if self._has_only_idle_calls():
+                with suppress(OSError):  # a Unix socket
+                    for option, value in _IDLE_PROBES.items():
+                        self.socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
             self.write(frame(frames.PING, 0, 0, b"alive ? "))
-        elif now - self.asked_at >= silence_s and not self._has_unread():
+        elif now - self.asked_at >= silence_s and not (self._has_only_idle_calls() or self._has_unread()):
             if self.out.is_blocked:
                 self.break_off()
             for call in [*self.http2.streams.values()]:
                 call.end_early(StatusCode.UNAVAILABLE, "the client has not responded to a ping")
+
+    def _has_only_idle_calls(self) -> bool:
+        """A blocking client reads nothing between its requests, so it can't respond to a ping."""
+        if self.out.is_blocked or not hasattr(socket, "TCP_USER_TIMEOUT"):
+            return False
+        calls = [*self.http2.streams.values()]
+        return all(not call.part and getattr(getattr(call, "receiver", None), "is_idle", False) for call in calls)
 
     def _has_unread(self) -> bool:
         """Whether data has arrived that the loop has not read. Without this check, all clients would seem silent after

@@ -11,7 +11,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence, Sized
 from functools import partial
 from typing import Final
 
@@ -72,10 +72,17 @@ class ClientStream:
         """No more requests can come, and all have their responses."""
         self.is_over = False
         """The call has ended, so nothing more can be sent."""
+        self.waits: Sized = ()
+        """The client's waits for jobs and locks."""
         context.response_budget.watch(self)
         at_end(call, self._abandon)
 
     # ---- as the call's receiver --------------------------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the stream holds nothing that others need, so that it may outlast a ping without a response."""
+        return self.account.is_limited and not (self._unsent or self._waiting or len(self.waits))
 
     def received(self, data: bytes) -> None:
         with self._lock:

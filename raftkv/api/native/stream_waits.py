@@ -34,6 +34,7 @@ class StreamWaits:
         self._stream = stream
         self._waiters: dict[int, tuple[Waiter, int]] = {}
         """Token -> the waiter and its part of the budget. Guarded by the replica's lock."""
+        stream.waits = self._waiters
         at_end(call, lambda: self._server.backend.run_locked(lambda _: self._end([*self._waiters])))
 
     def wait(self, request: wire.WaitRequest, caller: Caller, respond: Respond) -> None:
