@@ -187,7 +187,7 @@ async def test_client_that_starts_over_follows_a_restored_cluster_at_its_address
 
 
 async def test_writes_do_not_wait_for_a_cancelled_one(cluster: FakeCluster) -> None:
-    async with AsyncClient(cluster.addresses) as client:
+    async with AsyncClient(cluster.addresses, timeout=3600) as client:
         cluster.elect(0)
         put = asyncio.create_task(client.put("key", "1"))
         await asyncio.sleep(0)
@@ -196,7 +196,7 @@ async def test_writes_do_not_wait_for_a_cancelled_one(cluster: FakeCluster) -> N
         put.cancel()
         await asyncio.wait([put])
         cluster.elect(1)
-        await later
+        await asyncio.wait_for(later, LONG)
     assert [key for key, _, _ in written(cluster)] == [b"key"]
 
 
@@ -251,12 +251,13 @@ async def test_close_does_not_wait_for_cancelled_calls(cluster: FakeCluster) -> 
     """They keep all threads of the loop busy, since they look for a leader until their time is over."""
     cluster.elect(0)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-    client = AsyncClient(cluster.addresses, timeout=LONG)
+    client = AsyncClient(cluster.addresses, timeout=3600)
     task = asyncio.create_task(client.members())
     await asyncio.sleep(0)
     wait_until(lambda: client._cluster._searchers, "the only thread looks for a leader")
     task.cancel()
-    await asyncio.wait_for(client.close(), LONG / 3)
+    await asyncio.wait_for(client.close(), LONG)
+    assert task.cancelled()
 
 
 async def test_call_is_given_up_when_wait_for_times_out(cluster: FakeCluster) -> None:

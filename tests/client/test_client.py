@@ -77,8 +77,9 @@ def test_value_may_be_larger_than_the_default_limit_of_grpc(client: Client) -> N
 
 
 def test_value_too_large_for_the_server_is_refused_at_once(cluster: FakeCluster, client: Client) -> None:
-    with pytest.raises(WrongValue, match=r"larger than max .*; the write was not applied"):
+    with pytest.raises(WrongValue, match=r"larger than max .*; the write was not applied") as caught:
         client.set("key", bytes(9 << 20))
+    assert "gave up after" not in str(caught.value)
     assert client.keys() == []
 
 

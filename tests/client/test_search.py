@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Mapping
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any, cast
+from unittest import mock
 
 import grpc
 import pytest
@@ -15,10 +16,11 @@ import pytest
 from raftkv.client.client import Client, NotApplied
 from raftkv.client.failures import member_failure
 from raftkv.client.pipeline import driver
-from raftkv.client.search import Search
+from raftkv.client.search import NOT_ASKED, Search
 from raftkv.client.worker import Worker
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.stream import Stream
 from raftkv.wire.raft_pb2 import ClientReply, ClientRequest, Member, StatusReply
 from tests.client.timeouts import timeout_of, times_out
 from tests.support.fake_cluster import (
@@ -57,10 +59,13 @@ def test_addresses_where_nobody_listens_are_skipped(cluster: FakeCluster, way: t
         client.set("key", "value")
 
 
-def test_hanging_member_does_not_delay_the_search(cluster: FakeCluster) -> None:
+def test_hanging_member_does_not_delay_the_search(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in "FIRST_ROUND_S", "LONGEST_ROUND_S", "_FIRST_SILENCE_S":
+        monkeypatch.setattr(f"raftkv.client.search.{name}", 3600.0)
     cluster.members[2].pause()
-    with Client(cluster.addresses) as client:
+    with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "value")
+        assert client._cluster.search.members[1].error == NOT_ASKED, "its first call has not ended yet"
 
 
 @pytest.mark.parametrize("hint", [True, False])
@@ -385,7 +390,11 @@ def test_close_does_not_wait_for_a_hanging_leader(cluster: FakeCluster, way: typ
     client = way(cluster.addresses, timeout=3600)
     client.set("key", "value")
     cluster.leader.pause()
-    client.close()
+    with mock.patch.object(Stream, "_max_silent_intervals", 3600):  # else the client would give up the connection
+        closing = threading.Thread(target=client.close, daemon=True)
+        closing.start()
+        wait_until(lambda: not closing.is_alive(), "the client is closed")
+    assert cluster.machine.session_count == 1, "the leader has not closed the session yet"
 
 
 def test_hanging_read_is_repeated_at_the_new_leader(cluster: FakeCluster, client: Client) -> None:

@@ -116,6 +116,16 @@ def test_events_of_a_restarted_member_are_shown(observed, members):
 
 
 def test_silent_member_does_not_delay_the_others(observed, members, monkeypatch):
+    monkeypatch.setattr(observer, "TIMEOUT_S", 3600.0)
+    observed.moment()
+    members.members[2].is_silent = True
+    for last in 77, 78, 79:  # the first news may be from a round that the member has still responded to
+        members.members[1].last = last
+        wait_until(lambda last=last: observed.moment()["members"][0]["log"]["last"] == last, "the others' news")
+    assert not members.cancelled[2]
+
+
+def test_silent_member_counts_as_unreachable_until_it_responds(observed, members, monkeypatch):
     monkeypatch.setattr(observer, "TIMEOUT_S", 0.05)
     observed.moment()
     members.members[2].is_silent = True

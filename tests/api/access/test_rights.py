@@ -66,6 +66,7 @@ def denied():
     with pytest.raises(NotApplied, match="permission denied") as error:
         yield
     assert error.value.code == "PERMISSION_DENIED"
+    assert "gave up after" not in str(error.value), "the call was repeated until its timeout"
 
 
 def test_library_does_what_its_user_may(members):

@@ -82,7 +82,7 @@ def test_killed_leader_is_replaced_on_the_page(cluster):
     )
 
 
-def test_paused_member_does_not_delay_the_picture(cluster):
+def test_picture_shows_a_paused_member_as_unreachable(cluster):
     paused, node = cluster.followers()
     paused.pause()
     wait_until(lambda: states(node)[paused.id - 1] == "unreachable", "the paused member")

@@ -4,7 +4,6 @@ import asyncio
 import logging
 import pickle
 import threading
-import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,6 +17,7 @@ from raftkv.client.failures import is_token_refused
 from raftkv.protocol.member_call import MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
+from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster
 from tests.support.fake_users import FakeUsers
 from tests.support.processes import wait_until
@@ -80,10 +80,11 @@ def test_authentication_may_be_enabled_later(cluster, users):
 def test_wrong_password_is_an_error_at_once(cluster, users, kind, caplog):
     caplog.set_level(logging.DEBUG)
     with Client(cluster.addresses, timeout=30, user="alice", password=f"{SECRET}?") as client:
-        begin = time.monotonic()
-        with pytest.raises(NotApplied, match="wrong name or password of user 'alice'") as caught:
+        with (
+            timeout_of(client, 3600),
+            pytest.raises(NotApplied, match="wrong name or password of user 'alice'") as caught,
+        ):
             kind(client)
-        assert time.monotonic() - begin < 10
         assert caught.value.code == "UNAUTHENTICATED"
         users.passwords["alice"] += "?"
         kind(client)  # the next call tries again
@@ -112,11 +113,9 @@ def test_client_that_knows_the_leader_learns_at_once_that_it_needs_a_user(cluste
         assert client.members()  # finds the leader, but opens no stream to it
         users.is_enabled = True
         monkeypatch.setattr(search, "_TRUST_S", 0.0)  # as if some time had passed
-        begin = time.monotonic()
         for call in (lambda: client.get("key"), client.members):
-            with pytest.raises(NotApplied, match="give a name and a password"):
+            with timeout_of(client, 3600), pytest.raises(NotApplied, match="give a name and a password"):
                 call()
-        assert time.monotonic() - begin < 10
 
 
 @pytest.mark.parametrize(("needs_login", "calls"), [(None, 1), (is_token_refused, 2)])
