@@ -172,7 +172,7 @@ class _OldCall:
             update.end()
 
     async def count_in_window(self, ttl: int, now_ms: int) -> int:
-        while (found := await self.get(self.key)) is None or float(end := found.value) <= now_ms / 1000:
+        while (found := await self.get(self.key)) is None or _end_of_window(end := found.value) <= now_ms / 1000:
             end, when = b"%.3f" % (now_ms / 1000 + ttl), Unchanged(entry_of(found)) if found else Absent(self.key)
             if (await self._write([when], Put(self.key, end, ttl=ttl))).succeeded:
                 break
@@ -340,3 +340,9 @@ _OPERATIONS: Final[dict[int, Callable[..., Awaitable[Any]]]] = {
     Code.ACK_JOB: _OldCall.ack_job,
     Code.RETURN_JOB: _OldCall.return_job,
 }
+
+
+def _end_of_window(value: bytes) -> float:
+    if not re.fullmatch(rb"[0-9]+\.[0-9]+", value):
+        raise NotApplied._because(errors.NOT_A_WINDOW, "the write was not applied", errors.NOT_A_NUMBER.code.name)
+    return float(value)

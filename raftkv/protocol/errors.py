@@ -53,6 +53,8 @@ OLD_AUTH_REVISION: Final = _stored(28, StatusCode.INVALID_ARGUMENT, "etcdserver:
 """The write was not applied, because something has changed after the check of its user's rights: some user may have
 lost a right, or the lease that the write revokes has other keys now."""
 NOT_A_NUMBER: Final = _stored(29, StatusCode.FAILED_PRECONDITION, "the key's value is not a whole number")
+NOT_A_WINDOW: Final = "the key's value is not the end of a window; use another key"
+"""Other details for NOT_A_NUMBER."""
 OVERFLOW: Final = _stored(30, StatusCode.OUT_OF_RANGE, "the result would not fit into 64 bits")
 QUOTA_EXCEEDED: Final = _stored(31, StatusCode.RESOURCE_EXHAUSTED, "a prefix would exceed its quota: QUOTA lists them")
 QUOTA_OVERLAPS: Final = _stored(32, StatusCode.FAILED_PRECONDITION, "the prefix overlaps another one that has a quota")

@@ -14,7 +14,8 @@ from raftkv.state.store import MALFORMED, NO_SPACE, NOT_DONE, Store
 
 _NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 """Stricter than `int`, whose rules depend on Python's version."""
-_TIME: Final = re.compile(rb"[0-9]{1,18}(\.[0-9]{1,18})?")
+_TIME: Final = re.compile(rb"[0-9]{1,18}\.[0-9]{1,18}")
+"""The end of a window always has a fraction, so a counter is not taken for one and overwritten."""
 _LOWEST: Final = -(1 << 63)
 _HIGHEST: Final = (1 << 63) - 1
 _DONE: Final = Status.DONE  # reading a member of an Enum takes as long as finding a key
@@ -109,9 +110,9 @@ def increment_existing(store: Store, op: ops.IncrementExisting) -> Result:
 def count_in_window(store: Store, op: ops.CountInWindow) -> Result:
     """Begins a window unless one is open. The keys are those that clients without this operation write one by one."""
     if (end := store.get(op.key)) is None:
-        end = b"0"
+        end = b"0.0"
     if not _TIME.fullmatch(end):
-        raise errors.NOT_A_NUMBER.new()
+        raise errors.NOT_A_NUMBER.new(details=errors.NOT_A_WINDOW)
     if is_over := float(end) <= op.now_ms / 1000:
         end = b"%d.%03d" % divmod(op.now_ms + 1000 * op.ttl, 1000)
     counter = op.key + b"#count/" + end

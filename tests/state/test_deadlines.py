@@ -190,3 +190,8 @@ def test_lock_replaces_a_key_that_is_named_after_its_own_deadline(machine):
     machine.enter(EntryKind.RENEWALS, encode_renewals([id]))
     results = run(machine, ops.Lock(b"lock", b"", id), ops.Lock(b"lock", b"", 5, ttl=5))
     assert [result.status for result in results] == [Status.DONE, Status.NOT_DONE]
+
+
+def test_window_does_not_overwrite_a_counter(machine):
+    [result] = run(machine, ops.CountInWindow(b"k", b"1", 5, 60_000))
+    assert (result.status, result.response, machine.get(b"k")) == (Status.FAILED, errors.NOT_A_WINDOW.encode(), b"7")

@@ -120,7 +120,7 @@ def test_operation_needs_the_right_to_read_each_key_whose_value_shows_in_its_res
     machine, operation = prepared(code)
     for key in {operation.key, *machine.all_keys()}:
         if not needs(operation, ReadKeys, key):
-            results = {result_with(code, key, value) for value in (b"7", b"80", b"text")}
+            results = {result_with(code, key, value) for value in (b"7", b"80", b"7.0", b"text")}
             assert len(results) == 1, f"its result depends on the value of {key}: use Needs.READ_WRITE"
 
 

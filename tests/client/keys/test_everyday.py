@@ -160,3 +160,6 @@ def test_incr_window_counts_until_the_end_that_the_key_holds(client, key):
     assert all(client.ttl(each) > 500 for each in client.keys(key))
     client.set(key, "1.5")
     assert client.incr_window(key, 900) == 1
+    client.set(key, "7")
+    with pytest.raises(NotApplied, match="not the end of a window"):
+        client.incr_window(key, 900)

@@ -41,7 +41,7 @@ def each(codes):
 def prepared(code, **settings):
     """A state machine, and an operation with this code that succeeds on it. A new row needs a sample here."""
     machine = Workplace(STATE_VERSION, **settings)
-    machine.write(b"n", b"7")
+    machine.write(b"n", b"7.0" if code is Code.COUNT_IN_WINDOW else b"7")
     machine.put_jobs(b"first", b"second")
     taken = machine.take(HOLDER)[1]
     locked = machine.do(Code.LOCK, lease=HOLDER).value
