@@ -98,6 +98,8 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
     advice = "copy it once more from where it came from, or take another backup"
     if not os.path.exists(path):
         advice = "check the name"
+    elif os.path.isdir(path):
+        advice = "name one of the backup files in it"
     with _advising(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
         fingerprint = fingerprint or _hash(file, progress)
         if not is_database(file.read(0, PAGE_BYTES)):
