@@ -99,7 +99,8 @@ class Space:
         self._logged, self._refusals = logged, {prefix: refused for prefix, _, _, refused in limits}
 
     def _limits(self) -> list[tuple[bytes, int, int, int]]:
-        """The prefix, size, limit and count of refused writes of the store and of each quota."""
+        """The prefix, unevictable size, limit and count of refused writes of the store and of each quota."""
         machine = self._machine
         of_store = b"", machine.state_bytes, machine.max_state_bytes, machine.activity.refused_for_space
-        return [of_store, *((each.prefix, each.size, each.max_bytes, each.refused) for each in machine.quotas.all)]
+        of_quotas = [(each.prefix, each.kept_bytes, each.max_bytes, each.refused) for each in machine.quotas.all]
+        return [of_store, *of_quotas]

@@ -154,7 +154,10 @@ def test_full_store_and_full_quota_are_logged_once_and_doctor_names_them(monkeyp
         client.set("results/a", bytes(90_000))
         client.set("site/cache/pages/a", bytes(900_000))
         client.set("site/cache/sessions/a", "1")
-        for keys, line in (["results/b"], "the prefix 'results/' is full"), (["results/b", "b"], "the store is full"):
+        for keys, line in [
+            (["evicting/huge", "results/b"], "the prefix 'results/' is full"),
+            (["results/b", "b"], "the store is full"),
+        ]:
             for key in keys:
                 with pytest.raises(NotApplied):
                     client.set(key, bytes(80_000))
