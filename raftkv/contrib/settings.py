@@ -43,7 +43,8 @@ def client_settings(location: Location, options: Mapping[str, Any]) -> tuple[str
     arguments: dict[str, Any] = {}
     for given in sorted(options, key=lambda name: not name.islower()):
         name, value = _NAMES_IN_REDIS.get(given.lower(), given.lower()), options[given]
-        if (value is None and name != "timeout") or (name == "db" and str(value) == "0"):
+        is_unset = (value is None and name != "timeout") or (value == "" and not given.islower())
+        if is_unset or (name == "db" and str(value) == "0"):
             continue
         if name not in _OPTIONS:
             advice = _ADVICE.get(name, f"the client's options are {', '.join(_OPTIONS)}")

@@ -16,6 +16,7 @@ from raftkv.contrib.settings import client_settings
         ("raftkv://a:1,b:2/0?ca=/certs/1", {"SOCKET_TIMEOUT": 2}, "raftkv://a:1,b:2?ca=/certs/1", {"timeout": 2}),
         (["raftkv://u@a:1", "b:2?tls=1"], {"password": "p"}, "raftkv://u@a:1,b:2?tls=1", {"password": "p"}),
         (["a:1", "b:2"], {"USERNAME": "u", "PASSWORD": "p"}, "a:1,b:2", {"user": "u", "password": "p"}),
+        ("a:1", {"PASSWORD": "", "SSL": True}, "a:1", {"tls": True}),
         ("a:1;b:2", {"password_file": "/run/secret"}, "a:1,b:2", {"password": Path("/run/secret")}),
     ],
 )

@@ -69,7 +69,8 @@ class _CacheClient(SharedClient):
         second = super()._create({name: value for name, value in options.items() if name.islower()})
         if isinstance(second, Error):
             return first
-        LOG.warning("raftkv: the cache's client ignores its options in upper case: %s", first)
+        ignored = ", ".join(name for name in options if not name.islower())
+        LOG.warning("raftkv: the cache's client ignores its options in upper case (%s): %s", ignored, first)
         return second
 
 
