@@ -203,7 +203,8 @@ def test_refused_set_drops_the_old_value_unless_that_is_the_only_copy_of_a_sessi
 def test_wrong_option_in_upper_case_gets_only_a_warning(addresses, prefix, caplog):
     cache = Cache([f"raftkv://{each}/0" for each in addresses], {"KEY_PREFIX": prefix, "OPTIONS": {"PASSWORD": "x"}})
     assert cache.add("key", 1)
-    assert "user is missing" in caplog.text and "(PASSWORD)" in caplog.text
+    assert "user is missing" in caplog.text
+    assert "(PASSWORD)" in caplog.text
 
 
 @pytest.mark.parametrize("end", ["/7", "?ca=/missing", "?typo=1", "?timeout=0.05"])

@@ -6,6 +6,7 @@ from celery import signals
 from celery.app.backends import BACKEND_ALIASES
 from kombu.transport import TRANSPORT_ALIASES
 
+from raftkv.contrib.celery.broker import note_next_task
 from raftkv.contrib.celery.calls import unless_full
 
 TRANSPORT_ALIASES["raftkv"] = "raftkv.contrib.celery.transport:Transport"
@@ -25,3 +26,4 @@ def _prepare_worker(**_: object) -> None:
 
 
 signals.worker_init.connect(_prepare_worker)
+signals.task_prerun.connect(note_next_task)

@@ -114,12 +114,17 @@ class Broker:
             return None
         request, headers = task.request, message["headers"]
         with suppress(AttributeError, LookupError, TypeError):  # the task has no job, or the message is no task
-            successors = filter(None, [*(request.chain or [])[-1:], *(request.callbacks or []), request.chord])
+            successors = filter(None, [*request.raftkv_next, *(request.callbacks or []), request.chord])
             is_retry = (headers["id"], headers["retries"]) == (request.id, request.retries + 1)
             if is_retry or headers["id"] in [each["options"].get("task_id") for each in successors]:
                 identity = repr((request.properties["delivery_tag"], headers["id"], queue))
                 return f"{self.prefix}sent/{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
         return None
+
+
+def note_next_task(task: Any, **_: object) -> None:
+    """Older releases of Celery remove the next task from the chain before they send it."""
+    task.request.raftkv_next = (task.request.chain or [])[-1:]
 
 
 def _size(message: dict[str, Any]) -> int:

@@ -13,6 +13,7 @@ from functools import partial, wraps
 from typing import Any, Final, TypeVar
 
 from celery import current_app, current_task
+from celery.exceptions import SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError
 
 from raftkv import Error
@@ -24,6 +25,7 @@ WORK_RESERVE: Final = 1
 CONTROL_RESERVE: Final = 2
 """Levels of a transaction's `reserve`. The second is larger, so a worker that waits for space still answers `ping`."""
 _LONGEST_PAUSE_S: Final = 3.0
+_LONGEST_USUAL_CALL_S: Final = 1.0
 _ENDS_TASK: Final = ContextVar("ends_task", default=False)
 
 
@@ -37,17 +39,22 @@ class Purpose(Enum):
     WORK = auto()
     """A task or a result. A worker uses the reserve, and then waits. Other programs get StoreFull."""
     CONTROL = auto()
-    """A command, a reply or a binding. It uses the larger reserve, and then raises StoreFull."""
+    """A command, a reply or a binding. It uses the larger reserve. Then a task waits, and others get StoreFull."""
     PROGRESS = auto()
     """An event, or a state like STARTED. It is skipped."""
 
 
 def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
-    """Make an idempotent call. Within a task it outlasts an outage, since Celery would drop the task's result, its
-    retry or the rest of its chain. Elsewhere it raises, and Celery's settings decide whether it is repeated."""
-    attempt = partial(function, *arguments, **options)
+    """Make an idempotent call. Within a task it outlasts an outage, an overload and a full store, since Celery would
+    drop the task's result, its retry or the rest of its chain. Elsewhere it raises, and Celery's settings decide
+    whether it is repeated."""
+    attempt = partial(_call_unless_full, partial(function, *arguments, **options))
+    return _despite_time_limit(_wait_for_space, attempt) if current_app.current_worker_task else attempt()
+
+
+def _call_unless_full(attempt: Callable[[], T]) -> T:
     try:
-        return outlast(attempt) if current_task or _ENDS_TASK.get() else attempt()
+        return _despite_time_limit(outlast, attempt) if current_task or _ENDS_TASK.get() else attempt()
     except Error as error:
         if error.code == "INVALID_ARGUMENT":  # kombu would take an `Error` for a lost connection, and retry for ever
             raise ValueError(str(error)) from None
@@ -59,17 +66,27 @@ def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
 def write(purpose: Purpose, attempt: Callable[[int], T]) -> T | None:
     """Make an idempotent write. `attempt` gets the level of the reserve that it may use."""
     try:
-        return call(attempt, 0)
+        return _call_unless_full(partial(attempt, 0))
     except StoreFull:
         if purpose is Purpose.PROGRESS:
             return None
         if purpose is Purpose.CONTROL:
             return call(attempt, CONTROL_RESERVE)
-        if current_app.current_worker_task:
-            return _wait_for_space(partial(call, attempt, WORK_RESERVE))
-        if _ENDS_TASK.get():
+        if current_app.current_worker_task or _ENDS_TASK.get():
             return call(attempt, WORK_RESERVE)
         raise
+
+
+def _despite_time_limit(wait: Callable[[Callable[[], T]], T], attempt: Callable[[], T]) -> T:
+    """A soft time limit would fail each task that waits for the cluster, also one whose own code has ended."""
+    began = time.monotonic()
+    try:
+        return wait(attempt)
+    except SoftTimeLimitExceeded:
+        if time.monotonic() - began < _LONGEST_USUAL_CALL_S:
+            raise
+    LOG.warning("raftkv: a task ignores its soft time limit, which has ended during a wait for the cluster")
+    return wait(attempt)
 
 
 def _wait_for_space(attempt: Callable[[], T]) -> T:

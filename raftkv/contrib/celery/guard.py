@@ -42,6 +42,11 @@ def _guarded(base: Any) -> type:
                 raise sys.modules["greenlet"].GreenletExit if pool.is_green else TaskRevokedError(self.id)
             super().on_accepted(*arguments, **options)
 
+        def _success_was_stored(self) -> Any:
+            """If so, Celery 5.7 acknowledges a task whose process has died. But a chord's body is sent only later."""
+            runs_again = self.chord and self.task.acks_late and self.task.reject_on_worker_lost
+            return not runs_again and super()._success_was_stored()
+
     return Request
 
 

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timezone
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -55,7 +55,8 @@ class Delivery:
     @property
     def countdown(self) -> float:
         with suppress(LookupError, TypeError, ValueError):
-            return datetime.fromisoformat(self.payload["headers"]["eta"]).timestamp() - time.time()
+            eta = datetime.fromisoformat(self.payload["headers"]["eta"])
+            return eta.replace(tzinfo=eta.tzinfo or timezone.utc).timestamp() - time.time()  # as Celery reads it
         return 0
 
 

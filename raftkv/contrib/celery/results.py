@@ -17,6 +17,7 @@ from raftkv import Absent, Client, Delete, Put, Unchanged
 from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, call, ends_task, write
 from raftkv.contrib.celery.chords import Chord
+from raftkv.contrib.celery.redis_settings import warn_of_redis_settings
 from raftkv.contrib.common import is_outage, shared_client
 
 _POLL_S: Final = 0.05
@@ -24,6 +25,8 @@ _POLL_S: Final = 0.05
 _READ_AT_ONCE: Final = 64
 """So many results of the largest size fit into a response."""
 _SMALL_BYTES: Final = 64 << 10
+_LAST_POINTER: Final[ContextVar[bytes | None]] = ContextVar("last_pointer", default=None)
+"""Celery reads a task's state before it stores a new one. If the old one is large, this shows the pieces to delete."""
 _RESULT_OF_PART: Final[ContextVar[dict[bytes, str | bytes] | None]] = ContextVar("result_of_part", default=None)
 """A small result of a chord's part waits here, since it is written in the transaction that counts the part."""
 
@@ -41,6 +44,7 @@ class Backend(KeyValueStoreBackend):
             raise ValueError("in the user and password of the URL, write / as %2F, ? as %3F, and # as %23")
         self.prefix: bytes = self.app.conf.result_backend_transport_options.get("key_prefix", "celery/").encode()
         self.prefix += b"results/"
+        warn_of_redis_settings(self.app.conf.result_backend_transport_options, self.app.conf.redis_backend_use_ssl)
         self.pieces: bytes = self.prefix + b"pieces/"
         self.chord_lease = "", 0, 0.0
         """The id of a chord, the lease of its latest part, and until when further parts may share that."""
@@ -62,7 +66,9 @@ class Backend(KeyValueStoreBackend):
     # ---- values ------------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> bytes | None:
-        return self._whole(key, call(lambda: self.client.get(self.prefix + key)))
+        value = call(lambda: self.client.get(self.prefix + key))
+        _LAST_POINTER.set(value if pieces.name_of(value) else None)
+        return self._whole(key, value)
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
         values = []
@@ -125,6 +131,9 @@ class Backend(KeyValueStoreBackend):
         if state != states.SUCCESS:
             purpose = Purpose.WORK if state in states.EXCEPTION_STATES else Purpose.PROGRESS
             self.write(purpose, key, value, ttl, put_unless_final)
+        elif replaced := _LAST_POINTER.get():
+            self.set(key, value)
+            call(pieces.discard, self.client, self._pieces_of(key), replaced)
         elif (unwritten := _RESULT_OF_PART.get()) is not None and len(value) < _SMALL_BYTES:
             unwritten[name] = value
         else:

@@ -19,6 +19,7 @@ from raftkv.contrib.celery.bindings import Bindings
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import call
 from raftkv.contrib.celery.receiver import Delivery, Receiver
+from raftkv.contrib.celery.redis_settings import warn_of_redis_settings
 
 _MOST_UNDELIVERED: Final = 64
 _UNDELIVERED_S: Final = 1.0
@@ -163,7 +164,8 @@ class Channel(virtual.Channel):
 
     def confirm(self, delivery_tag: str) -> bool:
         """Whether the message is certain to be still this consumer's. If not, it goes back to its queue."""
-        if "/" not in delivery_tag:  # a broadcast has no job
+        queue, has_job, _ = delivery_tag.rpartition("/")
+        if not has_job or self._no_ack.get(queue):  # a broadcast, or a message that has left its queue already
             return True
         if delivery_tag in self._unacked and self._transport.receiver.holds(delivery_tag):
             return True
@@ -241,6 +243,7 @@ class Transport(virtual.Transport):
             scheme, user, password = login.split(":", 2)
             client.hostname, client.password = f"{scheme}:{user}@{rest}", unquote(password)
         self.broker = Broker(client.hostname, client.password, client.transport_options.get("key_prefix", "celery/"))
+        warn_of_redis_settings(client.transport_options, client.ssl)
         self.bindings = Bindings(self.broker)
         self._ttl = client.transport_options.get("ttl", 10)
         self._receiver: Receiver | None = None

@@ -181,6 +181,12 @@ def test_large_message_and_result_arrive_and_leave_no_key(app, connection, clien
     wait_until(lambda: not client.keys(prefix), "all pieces are deleted")
 
 
+def test_success_deletes_the_pieces_of_a_large_state_before_it(app, client, prefix):
+    app.backend.store_result("id", "x" * 2**21, "PROGRESS")
+    app.backend.mark_as_done("id", 1)
+    assert (app.AsyncResult("id").get(30), len(client.keys(prefix))) == (1, 1)
+
+
 def test_large_broadcast_arrives(connection):
     exchange, got = Exchange("all", "fanout"), []
     with connection.Consumer([Queue("mine", exchange)], on_message=got.append, no_ack=True):

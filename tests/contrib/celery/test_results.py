@@ -1,5 +1,6 @@
 """Celery's results, chains and chords, without a worker process."""
 
+from copy import deepcopy
 from functools import partial
 from types import SimpleNamespace
 from uuid import uuid4
@@ -112,7 +113,7 @@ def work(app, connection, times=1):
             (arguments, options, canvas), name = message.decode(), message.headers["task"]
             request = {**message.headers, **canvas, **message.properties, "properties": message.properties}
             for _ in range(times):
-                build_tracer(name, app.tasks[name], app=app)(request["id"], arguments, options, request)
+                build_tracer(name, app.tasks[name], app=app)(request["id"], arguments, options, deepcopy(request))
             message.ack()
         count += len(messages)
     return count
