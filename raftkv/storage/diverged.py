@@ -23,9 +23,9 @@ class DivergedDirectory(StorageError):
         path, copy = shlex.quote(directory), shlex.quote(f"{directory}.saved")
         super().__init__(
             f"{directory}: {reason}",
-            f"it may hold the only copy of a write, so first save it (cp -a {path} {copy}). To have the leader repair "
-            "this member, then move the directory away, and start the node as usual. To look for missing writes, run "
-            f'`python -m raftkv.admin dump {copy}`, and see "A member differs from the majority" in the manual',
+            f"it may hold the only copy of a write, so first save it (cp -a {path} {copy}). To look for such writes, "
+            f'run `python -m raftkv.admin dump {path}`, and see "A member differs from the majority" in the manual. '
+            "To have the leader repair this member, then move the directory away, and start the node as usual",
         )
 
 

@@ -236,8 +236,8 @@ def test_tab_completes_commands_and_keys(terminal):
 
 
 def test_tab_adds_a_space_after_a_command_that_takes_arguments(terminal):
-    terminal.type("de" + TAB + "no-such-key" + ENTER)
-    terminal.expect("0\r\n")
+    terminal.type("ge" + TAB + "no-such-key" + ENTER)
+    terminal.expect("(nil)")
 
 
 def test_pasted_value_may_have_several_lines(terminal):

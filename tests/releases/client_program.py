@@ -1,5 +1,6 @@
 """Uses what the library of every release has. Arguments: a prefix for keys, a user, a password, and addresses."""
 
+import os
 import sys
 
 import raftkv
@@ -18,8 +19,9 @@ def use(client, key):
         client.update(key, lambda old: old + b"!")
         assert next(watch).value == b"2!"
     assert client.transaction([Absent(f"{key}:new")], [Put(f"{key}:new", "v")])
-    with client.lock(f"{key}:lock", ttl=60) as lock:
-        lock.set(key, "under the lock")
+    if not os.environ.get("LEADER_LACKS_LOCKS"):
+        with client.lock(f"{key}:lock", ttl=60) as lock:
+            lock.set(key, "under the lock")
     assert client.delete(key)
     assert len(client.members()) == len(client.status()) == 3
 

@@ -12,7 +12,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
-from tests.support.releases import OLDER_RELEASES, PEER_RELEASES, program_of
+from tests.support.releases import LAST_RELEASE, OLDER_RELEASES, PEER_RELEASES, program_of
 from tests.support.settings import STEADY
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -24,13 +24,19 @@ LEADERS = pytest.mark.parametrize(("leader", "follower"), [(OLD, NEW), (NEW, OLD
 
 
 @pytest.fixture(scope="module", params=PEER_RELEASES)
-def release(request, tmp_path_factory):
-    return program_of(request.param, tmp_path_factory.mktemp("released"))
+def commit(request):
+    return request.param
 
 
 @pytest.fixture(scope="module")
-def cluster(release, tmp_path_factory):
+def release(commit, tmp_path_factory):
+    return program_of(commit, tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="module")
+def cluster(commit, release, tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), 3, SETTINGS, is_forked=True) as cluster:
+        cluster.release = commit
         command = cluster[OLD].command()
         cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
         cluster.has_settings = False  # a cluster with an old node records no new version
@@ -53,6 +59,8 @@ def client(cluster, leader):
 def use_library(source, cluster, key, user="", password=""):
     program = [sys.executable, str(Path(__file__).with_name("client_program.py"))]
     environment = {**os.environ, "PYTHONPATH": str(source)}
+    if source == ROOT and cluster.release != LAST_RELEASE:
+        environment["LEADER_LACKS_LOCKS"] = "1"  # this library's locks need a leader of 1.1.0 or later
     finished = run([*program, key, user, password, *cluster.addresses], cluster.directory, 120, env=environment)
     assert (finished.stderr, finished.stdout) == ("", f"{source / 'raftkv/__init__.py'}\n")
 

@@ -7,14 +7,16 @@ import sys
 import time
 from contextlib import closing
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.arguments import ADMIN
 from raftkv.cli.responses import TransientLine, shown_keys
 from raftkv.cli.words import UsageError
-from raftkv.client.backup_file import BackupInfo, earlier_backups
 from raftkv.client.client import Client
 from raftkv.client.errors import OutcomeUnknown
+
+if TYPE_CHECKING:
+    from raftkv.client.backup_file import BackupInfo
 
 RESTORE: Final = f"{ADMIN} restore makes a new cluster out of a backup"
 DETAILS: Final = f"""\
@@ -25,6 +27,8 @@ METRIC: Final = "raftkv_backup_timestamp_seconds"
 
 
 def backup(client: Client, path: bytes, keep: int = 0, metrics: Path | None = None) -> str:
+    from raftkv.client.backup_file import earlier_backups  # here, since it imports the storage, which takes long
+
     place = os.path.expanduser(os.fsdecode(path))
     is_directory = os.path.isdir(place)
     if keep and not is_directory:

@@ -160,7 +160,7 @@ IN_STREAMS = {
 
 
 def test_every_kind_of_request_in_a_stream_is_known():
-    others = {"id", "message", "read", "auth_revision", "is_anonymous", "sender"}
+    others = {"id", "message", "read", "auth_revision", "is_anonymous", "sender", "deadlines"}
     assert {field.name for field in wire.ClientRequest.DESCRIPTOR.fields} == {*OF_MEMBERS, *IN_STREAMS, *others}
 
 
@@ -198,7 +198,8 @@ def test_method_that_only_streams_have_needs_rights(ask, method, message):
 
 
 # RenewLeases has no twin in etcd's API, and refuses single leases (tests/client/coordination/test_many_holders.py).
-@pytest.mark.parametrize("method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases"}))
+# Nor has Usage, which leaves out what the user may not read (tests/client/keys/test_space.py).
+@pytest.mark.parametrize("method", sorted(CALLS.keys() - {*dict(ONLY_IN_STREAMS), "RenewLeases", "Usage"}))
 def test_method_has_the_same_permission_check_in_a_stream(ask, method):
     (path,) = [path for path in NEEDS if path.endswith(f"/{method}")]
     message = ALLOWED.get(path, rpc.StatusRequest())

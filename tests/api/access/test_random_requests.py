@@ -20,6 +20,7 @@ from raftkv.server.access.callers import Caller
 from raftkv.server.access.permissions import permissions_of
 from raftkv.state.auth.auth import Auth, AuthRole, User
 from raftkv.state.etcd.leases import LeaseRecord, Leases
+from raftkv.state.store import Store
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -149,7 +150,8 @@ def callers(rng: random.Random, leases: Leases) -> Iterator[tuple[Caller, set[Pa
     for name, own in users.items():
         rights = auth.rights(name)
         assert rights is not None
-        yield Caller(name, rights, auth, SimpleNamespace(leases=leases, auth=auth)), set().union(*map(allowed.get, own))  # type: ignore[arg-type]
+        state = SimpleNamespace(leases=leases, auth=auth, quotas=Store().quotas)
+        yield Caller(name, rights, auth, state), set().union(*map(allowed.get, own))
 
 
 @pytest.mark.parametrize("seed", range(2000 if LONG else 30))
