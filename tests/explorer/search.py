@@ -6,6 +6,7 @@ import io
 import logging
 import pickle
 import random
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -193,6 +194,7 @@ def _describe(site: Site, machine: Machine, ranked: list[bytes]) -> tuple[str, l
 
 # ---- copies of a site ------------------------------------------------------------------------------------------------
 
+_LOCK = type(threading.Lock())
 _LAMBDAS: list[FunctionType] = []
 
 
@@ -200,8 +202,14 @@ def _lambda_at(position: int) -> FunctionType:
     return _LAMBDAS[position]
 
 
+def _new_lock() -> object:
+    return threading.Lock()
+
+
 class _Pickler(pickle.Pickler):
     def reducer_override(self, item: object) -> object:
+        if isinstance(item, _LOCK):
+            return _new_lock, ()
         if not isinstance(item, FunctionType) or item.__name__ != "<lambda>":
             return NotImplemented
         assert item.__closure__ is None, f"the copies would share what {item.__qualname__} refers to"
