@@ -10,7 +10,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from celery import Celery, Task, chain, chord
+from celery import Celery, Task, chain, chord, signals
 
 from raftkv.contrib.celery.calls import StoreFull
 
@@ -33,6 +33,15 @@ def note_and_retry(self: Task, number: int) -> None:
     note.run(number + self.request.retries)
     if not self.request.retries:
         raise self.retry(countdown=1)
+
+
+def note_end(**_: object) -> None:
+    """A task ends when its result is stored, which can take long on a full store."""
+    note.run(-1)
+
+
+if _LEASE_S:
+    signals.task_postrun.connect(note_end)
 
 
 def send_mixed(start: int, end: int) -> None:

@@ -53,6 +53,8 @@ class Application(ExitStack):
         self.sent = 0
         self.runs: dict[int, list[Run]] = defaultdict(list)
         """The number of a task -> its runs."""
+        self.ends: dict[Run, float] = {}
+        self._last_runs: dict[int, Run] = {}
 
     def _start(self, *arguments: str) -> Process:
         how = {"cwd": ROOT, "env": self._env, "stdout": subprocess.PIPE, "start_new_session": True}
@@ -79,7 +81,11 @@ class Application(ExitStack):
         """Returns whether there were new ones."""
         *lines, self._rest = (self._rest + self._file.read()).split("\n")
         for number, worker, at, process in map(str.split, lines):
-            self.runs[int(number)].append((int(worker), float(at), int(process)))
+            if int(number) >= 0:
+                run = self._last_runs[int(process)] = int(worker), float(at), int(process)
+                self.runs[int(number)].append(run)
+            elif ended := self._last_runs.pop(int(process), None):
+                self.ends[ended] = float(at)
         return bool(lines)
 
     def wait_for(self, count: int) -> None:
@@ -223,12 +229,11 @@ def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
 
 
 def running_at(app: Application, worker: int, began: float, ended: float) -> list[Run]:
-    """The runs that a worker had begun, and perhaps not acknowledged, when it stopped. For each process that includes
-    the run before, which may have waited for space, and the one after, which may be noted only after the pause."""
+    """The runs that a worker had begun, and perhaps not acknowledged, when it stopped. A process may note a run that it
+    had begun only after the pause."""
     own = sorted(run for runs in app.runs.values() for run in runs if run[0] == worker)
-    before = {run[2]: run for run in own if run[1] < began - _ACK_S}
     after = {run[2]: run for run in reversed(own) if ended < run[1] < ended + _ACK_S}
-    return [*before.values(), *(run for run in own if began - _ACK_S <= run[1] <= ended), *after.values()]
+    return [*(run for run in own if run[1] <= ended and app.ends.get(run, ended) >= began - _ACK_S), *after.values()]
 
 
 def main() -> int:
