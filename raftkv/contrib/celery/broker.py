@@ -3,6 +3,7 @@
 queues/<name>               a work queue; an unacknowledged message is a held job
 broadcasts/<exchange>       the last message of a fanout exchange, which its consumers watch
 bindings/...                see bindings.py
+owners/<queue>              see redis_settings.py
 pieces/<queue>/<job id>/    a large message (pieces.py); a broadcast has no queue
 sent/<hash>                 shows that a task has sent its retry or its successor
 """

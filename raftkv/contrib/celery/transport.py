@@ -19,7 +19,7 @@ from raftkv.contrib.celery.bindings import Bindings
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import call
 from raftkv.contrib.celery.receiver import Delivery, Receiver
-from raftkv.contrib.celery.redis_settings import warn_of_redis_settings
+from raftkv.contrib.celery.redis_settings import claim_queue, warn_of_redis_settings
 
 _MOST_UNDELIVERED: Final = 64
 _UNDELIVERED_S: Final = 1.0
@@ -59,8 +59,11 @@ class Channel(virtual.Channel):
     def queue_declare(self, queue: Any = None, passive: bool = False, **options: Any) -> Any:
         return super().queue_declare(queue, passive, only_asks=passive, **options)
 
-    def _new_queue(self, queue: str, arguments: Any = None, only_asks: bool = False, **_: Any) -> None:
+    def _new_queue(self, queue: str, arguments: Any = None, only_asks: bool = False, **options: Any) -> None:
         if not only_asks:
+            owner = self._transport.client.transport_options.get("global_keyprefix")
+            if owner and not (options.get("auto_delete") or options.get("exclusive")):
+                claim_queue(self._broker, queue, str(owner))
             self._bindings.declare(queue, arguments or {})
 
     def queue_bind(

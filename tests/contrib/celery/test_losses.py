@@ -9,7 +9,9 @@ from kombu import Connection, Queue
 
 from benchmarks.celery_tasks import fill
 from raftkv import Client, Delete, NotApplied
+from raftkv.contrib.celery.redis_settings import _warn_once
 from raftkv.testing import RaftCluster
+from tests.contrib.celery.conftest import jobs
 from tests.contrib.celery.test_results import work
 from tests.contrib.programs.celery_app import make_app
 from tests.contrib.programs.gates import Gate
@@ -97,6 +99,22 @@ def test_eta_without_a_time_zone_is_in_utc(app, connection, monkeypatch, request
 
 
 def test_key_prefix_and_tls_in_the_form_of_redis_get_a_warning(url, caplog):
+    _warn_once.cache_clear()
     with Connection(url, ssl=True, transport_options={"global_keyprefix": "shop"}) as connection:
         connection.connect()
     assert ("its own key_prefix" in caplog.text, "?tls=true" in caplog.text) == (True, True)
+
+
+def test_applications_with_different_prefixes_of_redis_cannot_share_a_queue(url, prefix, client):
+    def send(owner, queue):
+        with make_app(url, prefix) as app:
+            app.conf.broker_transport_options["global_keyprefix"] = owner
+            with app.connection() as connection:
+                app.send_task("total", [[1]], queue=queue, connection=connection)
+                app.control.ping(timeout=0.01, connection=connection)
+
+    for owner, queue in [("shop", "celery"), ("shop", "celery"), ("blog", "other")]:
+        send(owner, queue)
+    with pytest.raises(ValueError, match="rename it to key_prefix"):
+        send("blog", "celery")
+    assert (jobs(client, prefix).count(), len(client.keys(f"{prefix}owners/"))) == (2, 2)
