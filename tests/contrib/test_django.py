@@ -22,7 +22,7 @@ from django.utils import timezone
 from django.views.debug import ExceptionReporter
 
 from raftkv import Error
-from raftkv.contrib.django import Cache
+from raftkv.contrib.django import Cache, sessions
 from raftkv.testing import RaftCluster
 from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
 from tests.contrib.programs.gates import Gate
@@ -175,6 +175,24 @@ def test_session_is_stored_in_the_cache(url):
         session["user"] = "ann"
         session.save()
         assert SessionStore(session.session_key)["user"] == "ann"
+        assert sessions.SessionStore(session.session_key)["user"] == "ann"
+        unknown = sessions.SessionStore("unknown-key")
+        assert (unknown.get("user"), unknown.session_key) == (None, None)
+
+
+def test_outage_logs_nobody_out():
+    cache = {"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": free_addresses(1), "OPTIONS": {"timeout": 0.1}}
+    with override_settings(CACHES={"default": cache}):
+        session = sessions.SessionStore("key-of-ann")
+        for read in (session.load, lambda: asyncio.run(session.aload())):
+            with pytest.raises(Error):
+                read()
+        assert not session.is_empty()  # else the middleware deletes the cookie
+
+
+def test_wrong_option_does_not_switch_tls_off(addresses):
+    with pytest.raises(Error):
+        Cache(addresses, {"OPTIONS": {"SSL": True, "PASSWORD": "x", "timeout": 1}}).get("key")
 
 
 def test_cache_raises_without_a_cluster():
@@ -279,13 +297,13 @@ def test_task_keeps_its_status_if_its_result_does_not_fit(jobs, worker, prefix):
         with override_settings(TASKS=tasks_setting(url, prefix)):
             failure, *large, small = (
                 jobs.fail.enqueue("raise"),
-                *(jobs.repeat.enqueue("x", n) for n in (2**21, 2**19, 2)),
+                *(jobs.repeat.enqueue("x", n) for n in (2**21, 2**19, 2**14)),
             )
             for size in (2**exponent for exponent in range(19, -1, -1)):
                 with suppress(Error):
                     client.set(f"filler/{size}", bytes(size))
             worker("default", RAFTKV_URL=url)
-            assert finished(small).return_value == "xx"
+            assert finished(small).return_value == "x" * 2**14
             assert finished(failure).errors[0].exception_class is ZeroDivisionError
             for result in map(finished, large):
                 assert result.status == "SUCCESSFUL"

@@ -23,6 +23,7 @@ _STEP_KEYS: Final = 500
 _TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
 """Begins the key of a session whose only copy is in the cache."""
+_OF_TLS: Final = re.compile("SSL.*|TLS|CA|CERT|KEY", re.IGNORECASE)
 _COUNTER: Final = b"I%d\n."
 """An integer in pickle's protocol 0. The cluster can add to it, and `pickle.loads` reads it."""
 
@@ -63,14 +64,16 @@ def _in_outage(fallback: Callable[..., Any] = lambda *_, **__: None) -> Callable
 
 class _CacheClient(SharedClient):
     def _create(self, options: Mapping[str, Any]) -> Client | Error:
-        """raftkv 1.1.0 ignored the options in upper case, so a wrong one must not stop a site that ran with it."""
+        """raftkv 1.1.0 ignored the options in upper case, so a wrong one must not stop a site that ran with it. But the
+        client never does without TLS that an option asks for."""
         if not isinstance(first := super()._create(options), Error):
             return first
-        second = super()._create({name: value for name, value in options.items() if name.islower()})
+        kept = {name: value for name, value in options.items() if name.islower() or _OF_TLS.fullmatch(name)}
+        second = super()._create(kept)
         if isinstance(second, Error):
             return first
-        ignored = ", ".join(name for name in options if not name.islower())
-        LOG.warning("raftkv: the cache's client ignores its options in upper case (%s): %s", ignored, first)
+        ignored = ", ".join(name for name in options if name not in kept)
+        LOG.warning("raftkv: the cache's client ignores options in upper case (%s): %s", ignored, first)
         return second
 
 

@@ -216,10 +216,15 @@ class TaskBackend(BaseTaskBackend):
         """A worker that has lost the job may finish the task too. A failure never replaces that worker's success."""
         put = Put(self._key(record["id"]), json.dumps(record), ttl=self._result_ttl)
         if record["status"] == "SUCCESSFUL":
-            self._client.set(put.key, put.value, put.ttl)
+            try:
+                self._client.set(put.key, put.value, put.ttl)
+            except Error as error:
+                if error.code != "RESOURCE_EXHAUSTED":
+                    raise
+                self._client.transaction(then=put, reserve=1)
             return
         while (entry := self._client.entry(put.key)) and not json.loads(entry.value)["finished_at"]:
-            if self._client.transaction(Unchanged(entry), put):
+            if self._client.transaction(Unchanged(entry), put, reserve=1):
                 return
 
     def _store_status(self, record: Record, refusal: Error) -> None:
