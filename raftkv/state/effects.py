@@ -72,9 +72,13 @@ def set_quota(store: Store, op: ops.SetQuota) -> Result:
 
 
 def _write(store: Store, key: bytes, value: bytes, ttl: int = 0) -> Result:
-    if not store.fits(key, len(value) + (store.ttl_bytes if ttl else 0)):
+    is_leased = ttl > 0 and store.stays_leased(key, len(value))
+    if not store.fits(key, len(value) + (LEASE_BYTES if is_leased else store.ttl_bytes if ttl else 0)):
         return NO_SPACE
-    store.put_with_ttl(key, value, ttl, store.revision + 1)
+    if is_leased:
+        store.put(key, value, store.lease_for_key(ttl, store.revision + 1), store.revision + 1)
+    else:
+        store.put_with_ttl(key, value, ttl, store.revision + 1)
     store.revision += 1
     return DONE
 

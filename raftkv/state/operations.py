@@ -73,7 +73,8 @@ _DURATIONS: Final = {code: OPERATIONS[code].layout.names("seconds") for code in 
 
 def execute_batch(store: Store, codes: bytes, operations: list[Fields]) -> list[Result]:
     ttls = None if codes.strip(_SETS) else _ttls_of_sets(store, codes, operations)
-    if ttls is not None and store.quotas.all and not surely_fit(store, operations):
+    # `set_all` knows neither quotas nor `stays_leased`.
+    if ttls is not None and (store.quotas.all or (ttls and store.leases)) and not surely_fit(store, operations):
         ttls = None
     return execute_operations(store, operations) if ttls is None else store.set_all(operations, ttls)
 

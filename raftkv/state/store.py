@@ -147,7 +147,14 @@ class Store:
             return True
         if operation.code is Code.SET_IF_ABSENT and self.find(operation.key) is not None:
             return True
-        return bool(self.quotas.all) or self.fits(operation.key, len(operation.value))  # quotas need the lock
+        if self.quotas.all or not self._overflows(operation.key, len(operation.value)):  # quotas need the lock
+            return True
+        self.activity.refused_for_space += 1
+        return False
+
+    def _overflows(self, key: bytes, value_bytes: int) -> bool:
+        size, left = len(key) + value_bytes + KEY_OVERHEAD_BYTES, max(self._limit - self.state_bytes, 0)
+        return size > left and ((old := self.find(key)) is None or size - size_of(key, old) > left)
 
     def fits(self, key: bytes, value_bytes: int, reserve: int = 0) -> bool:
         """Whether the store has space for a value of this size, with this level of the reserve. Raises RpcError if the
@@ -302,6 +309,12 @@ class Store:
     def ttl_bytes(self) -> int:
         """A key counts so much more if `put_with_ttl` gives it a time to live."""
         return DEADLINE_BYTES if self.cluster_version >= DEADLINES_VERSION else LEASE_BYTES
+
+    def stays_leased(self, key: bytes, value_bytes: int) -> bool:
+        """Whether the key's time to live is a lease, as before version 9, and the store has no space for a deadline."""
+        if not self._overflows(key, value_bytes + DEADLINE_BYTES) or (old := self.find(key)) is None:
+            return False
+        return old[FLAGS_AT] == 0x80 and self.leases[lease_of(old)].ends_with_keys
 
     def lease_bytes(self, lease: int) -> int:
         """A key counts so much more if `put_for_etcd` gives it this lease."""

@@ -12,7 +12,7 @@ from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operat
 from raftkv.raft.types import EntryKind
 from raftkv.state.deadlines.clock import Tick
 from raftkv.state.deadlines.expiry import KEYS_PER_TICK
-from raftkv.state.deadlines.index import DeadlineIndex
+from raftkv.state.deadlines.index import DeadlineIndex, deadline_of
 from raftkv.state.etcd.leases import encode_renewals
 from raftkv.state.store import DEADLINE_BYTES, NOT_DONE
 from raftkv.state.term_settings import encode_version
@@ -89,6 +89,29 @@ def test_upgrade_changes_neither_the_keys_nor_their_size():
     tick(machine, 5000)
     run(machine, ops.IncrementWithTtl(b"k", b"1", 1))
     assert (machine.get(b"k"), machine.restored().state_bytes, machine.leases[lease].keys) == (b"2", size, {b"k"})
+
+
+@pytest.mark.parametrize("write", [ops.SetWithTtl(b"k", b"2", 50), ops.Expire(b"k", 50)])
+def test_full_store_gives_a_new_ttl_to_a_key_from_before_the_upgrade(write):
+    machine = Workplace(8)
+    run(machine, ops.SetWithTtl(b"k", b"1", 1))
+    machine.enter(EntryKind.SETTINGS, encode_version(9))
+    size = machine.max_state_bytes = machine.state_bytes
+    assert run(machine, write, ops.SetWithTtl(b"k", b"22", 5)) == [DONE, Result(Status.NO_SPACE)]
+    lease = machine.leases[record_of(machine, b"k").lease]
+    assert (machine.state_bytes, lease.ttl, len(machine.leases)) == (size, 50, 1)
+    machine.max_state_bytes += 32
+    assert run(machine, write) == [DONE]
+    assert machine.has_deadline(machine.find(b"k"))
+
+
+def test_keys_with_one_deadline_and_revision_find_ids_in_a_few_tries():
+    class Tried(list):
+        __contains__ = list.append
+
+    index, tried = DeadlineIndex(), Tried()
+    assert {deadline_of(index.add_new(b"%d" % n, 7, 1, tried)) for n in range(2000)} == {7}
+    assert len(tried) < 5 * 2000
 
 
 def test_transaction_gives_deadlines_by_a_lease_that_ends_with_its_keys():

@@ -121,6 +121,24 @@ def test_full_store_takes_a_write_that_evicts_as_much_and_its_neighbours_in_the_
     assert machine.has_space_for(sized(b"q/e"))
 
 
+@pytest.mark.parametrize("change", [quota(0), quota(1000), quota(9000, evicts=1)], ids=["none", "refusing", "larger"])
+def test_writes_evict_although_their_entry_then_changes_the_quota(change):
+    machine = limited(1000, evicts=1, max_state_bytes=1000)
+    assert machine.run(sized(b"q/a"), sized(b"q/b"), sized(b"q/c"), change) == [DONE] * 4
+    assert keys(machine) == "q/c"
+
+
+def test_prefix_below_its_quota_evicts_on_a_full_store_but_only_for_its_own_writes():
+    machine = limited(9000, evicts=1, max_state_bytes=3500)
+    assert machine.run(*map(sized, [b"other", b"q/a", b"q/b", b"q/c", b"q/d"])) == [DONE] * 5
+    for write in sized(b"more"), sized(b"q/e", 2501), sized(b"q/c", 2501), transaction(sized(b"q/e"), sized(b"more")):
+        assert machine.run(write)[0].status is not Status.DONE
+        assert keys(machine) == "other q/c q/d"
+    assert (machine.run(sized(b"q/e", 2500)), keys(machine)) == ([DONE], "other q/e")
+    machine.run(Operation(Code.DELETE, b"other"), sized(b"q/f"))
+    assert keys(machine) == "q/e q/f"
+
+
 def test_counting_and_eviction_take_bounded_steps_that_a_snapshot_continues():
     machine = Workplace(9)
     machine.run(*(sized(b"q/%05d" % number, 200) for number in range(9000)))

@@ -14,12 +14,14 @@ import threading
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Container, Iterator
+from hashlib import blake2b
 from typing import Final
 
 _MARK: Final = 1 << 62
 _SHIFT: Final = 18
 _SERIAL: Final = (1 << _SHIFT) - 1
 _LATEST_MS: Final = (1 << 44) - (1 << 20)
+_SPREAD_BITS: Final = 10
 _CHUNK: Final = 1024
 NEVER: Final = 1 << 63
 """Above every id."""
@@ -80,10 +82,15 @@ class DeadlineIndex:
     def add_new(self, key: bytes, deadline_ms: int, revision: int, taken: Container[int]) -> int:
         """Add a key with a new id, and return that. The revision keeps it from inheriting the id of a deleted key.
         Each revision has a few ids, since a job takes up to three keys."""
-        id = _MARK + ((deadline_ms if deadline_ms < _LATEST_MS else _LATEST_MS) << _SHIFT) + (4 * revision & _SERIAL)
-        step = 1
+        first = _MARK + ((deadline_ms if deadline_ms < _LATEST_MS else _LATEST_MS) << _SHIFT)
+        id, tries = first + (4 * revision & _SERIAL), 0
         while id in taken or not self.add(id, key):
-            id, step = id + step, step + 1  # single steps would take long for the keys of a large transaction
+            tries += 1
+            if tries < 3:
+                id += tries
+            else:  # each key has its own sequence, which spreads to the next milliseconds if this one is crowded
+                digest = blake2b(b"%d %d %b" % (revision, tries, key), digest_size=7).digest()
+                id = first + int.from_bytes(digest, "little") % (1 << _SHIFT + min(tries // 3 - 1, _SPREAD_BITS))
         return id
 
     def add(self, id: int, key: bytes) -> bool:

@@ -23,7 +23,8 @@ _MOST_FOR_RESULTS: Final = 64 << 20
 
 
 def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> bool:
-    """Whether the store has space for all these keys with values of these sizes. Raises RpcError if a quota has not."""
+    """Whether the store has space for all these keys with values of these sizes. Raises RpcError if a quota has not.
+    Only `apply` may call this, since it may decide that a prefix evicts below its quota."""
     growth = 0
     growths: dict[PrefixQuota, int] = {}
     replaced: dict[PrefixQuota, int] = {}
@@ -44,8 +45,15 @@ def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> boo
     if not limit or growth <= 0 or missing <= 0:
         return True
     displaced = sum([quota.excess(more) - quota.excess() for quota, more in growths.items()])
-    if displaced >= min(growth, missing - store.quotas.excess()):
+    needed = min(growth, missing - store.quotas.excess()) - displaced
+    if needed <= 0:
         return True
+    for quota, more in growths.items():
+        ceiling = quota.size + more - quota.excess(more) - needed
+        # A prefix makes room only for its own growth, and only if the new keys can stay.
+        if quota.evicts and ceiling >= max(quota.size - quota.excess(), quota.kept_bytes + replaced[quota] + more):
+            store.quotas.set_ceiling(quota, ceiling)
+            return True
     store.activity.refused_for_space += 1
     return False
 

@@ -53,8 +53,8 @@ class PrefixQuota:
         self.size = 0
         self.kept_bytes = 0
         """The size of the keys that can't be evicted."""
-        self.size_before = -1
-        """The size before the current entry, once that has changed a key of this prefix."""
+        self.ceiling = -1
+        """The current entry evicts down to this size; -1 until it writes to this prefix."""
         self.order = EvictionOrder()
         self.evicted = 0
         self.refused = 0
@@ -87,8 +87,8 @@ class PrefixQuota:
 
     def excess(self, growth: int = 0) -> int:
         """The least that the current entry will evict if the prefix grows by so much more."""
-        before = self.size if self.size_before < 0 else self.size_before
-        return max(0, min(self.size + growth - max(before, self.max_bytes), self.size - self.kept_bytes))
+        ceiling = max(self.size, self.max_bytes) if self.ceiling < 0 else self.ceiling
+        return max(0, min(self.size + growth - ceiling, self.size - self.kept_bytes))
 
 
 def _is_dispensable(key: bytes, record: bytes, leases: Leases) -> bool:

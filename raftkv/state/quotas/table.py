@@ -1,7 +1,7 @@
 """The quotas of a store. Their prefixes do not overlap, so a key has at most one.
 
-A write to an evicting prefix is admitted if there are enough keys to evict. They go at the end of the entry, at a
-revision of their own, so no operation or transaction loses a key while it runs.
+A write to an evicting prefix is admitted if there are enough keys to evict. They go at the end of the entry, or
+before their quota changes, at a revision of their own, so no operation or transaction loses a key while it runs.
 
 Counting the keys of a new quota, and evicting after one was lowered, may take seconds. So each entry does a bounded
 step of that work, and the leader proposes entries while `has_work`. All members must use the same sizes of steps.
@@ -101,6 +101,9 @@ class Quotas:
                 raise errors.QUOTA_OVERLAPS.new(details=text)
             if len(self.all) >= MAX_QUOTAS:
                 raise errors.TOO_MANY_QUOTAS.new()
+        if quota is not None and quota.ceiling >= 0:  # the entry's earlier writes were admitted because they evict
+            self._touched.remove(quota)
+            self._evict(store, [quota], None)
         if quota is not None and by_user and not quota.by_user:
             if (max_bytes, evicts) != (quota.max_bytes, quota.evicts):
                 raise errors.QUOTA_OF_ROOT.new()
@@ -120,7 +123,6 @@ class Quotas:
     def _use(self, quotas: list[PrefixQuota]) -> None:
         self.all = sorted(quotas, key=_prefix_of)
         self._lookup = [quota.prefix for quota in self.all], self.all
-        self._touched = [quota for quota in self._touched if self.of(quota.prefix) is quota]
         self._find_unsettled(self.all)
 
     def _find_unsettled(self, quotas: list[PrefixQuota]) -> None:
@@ -145,9 +147,8 @@ class Quotas:
         if quota.uncounted_parts:
             if part_of(key) < quota.uncounted_parts:
                 return
-        elif quota.size_before < 0:
-            quota.size_before = quota.size
-            self._touched.append(quota)
+        elif quota.ceiling < 0:
+            self.set_ceiling(quota, max(quota.size, quota.max_bytes))
         if old is not None:
             quota.remove(key, old)
         if new is not None:
@@ -159,6 +160,11 @@ class Quotas:
         if self.between(min(keys), max(keys)):
             for key, before, after in zip(keys, old, new, strict=True):
                 self.update(key, before, after, leases)
+
+    def set_ceiling(self, quota: PrefixQuota, size: int) -> None:
+        if quota.ceiling < 0:
+            self._touched.append(quota)
+        quota.ceiling = size
 
     def excess(self) -> int:
         """The least that the current entry will evict."""
@@ -172,23 +178,26 @@ class Quotas:
         quotas = sorted({*self._touched, *self._unsettled}, key=_prefix_of)
         if first is not None and first.uncounted_parts:
             self._count_some(store, first)
+        self._evict(store, quotas, first)
+        self._touched = []
+        self._find_unsettled(quotas)
+
+    def _evict(self, store: LimitedStore, quotas: list[PrefixQuota], first: PrefixQuota | None) -> None:
         victims: list[bytes] = []
         for quota in quotas:
-            if quota.must_evict():
+            if quota.must_evict() or quota.excess():
                 victims += self._choose_victims(store, quota, _EVICTED_KEYS if quota is first else 0)
-            quota.size_before = -1
+            quota.ceiling = -1
         if victims:
             store.delete_all(sorted(victims), store.revision + 1, by_quota=True)
             store.revision += 1
-        self._touched = []
-        self._find_unsettled(quotas)
 
     def _choose_victims(self, store: LimitedStore, quota: PrefixQuota, spare_keys: int) -> list[bytes]:
         """Take the keys out of the quota's usage: its `excess`, and up to `spare_keys` more."""
         victims: list[bytes] = []
         size, find, pop = quota.size, store.find, quota.order.pop
         at_most, enough = size - quota.excess(), max(quota.max_bytes, quota.kept_bytes)
-        while size > enough and (size > at_most or spare_keys):
+        while size > at_most or (size > enough and spare_keys):
             spare_keys -= size <= at_most
             victims.append(key := pop())
             size -= size_of(key, find(key) or b"")

@@ -39,6 +39,8 @@ class CommittedChanges(StateMachine):
         self.at_change: list[Callable[[], None]] = []
         """Called after each new revision."""
         self.at_entry: list[Callable[[Entry], None]] = []
+        self.evicting: dict[bytes, int] = {}
+        """The sizes of the evicting quotas at the last deletion. An operation may evict, and then change them."""
         self._world = world
         self._writes: dict[tuple[bytes, bytes], int] = {}
         """By key and value: the revision that wrote it."""
@@ -72,6 +74,12 @@ class CommittedChanges(StateMachine):
     def reap(self, key: bytes) -> None:
         super().reap(key)
         self._compare()
+
+    def delete_all(
+        self, keys: list[bytes], revision: int, is_range: bool = False, by_quota: bool = False
+    ) -> list[bytes]:
+        self.evicting = {each.prefix: each.max_bytes for each in self.quotas.all if each.evicts and by_quota}
+        return super().delete_all(keys, revision, is_range, by_quota)
 
     def put(self, key: bytes, value: bytes, lease: int, revision: int, step: int = 1, ttl: int = 0) -> None:
         if HOLDERS in key and revision == self.revision == len(self.states) + 1:

@@ -48,7 +48,8 @@ class CacheRules:
         if quota and not quota.evicts and size > max(quota.max_bytes, sum(before.values())):
             raise Violation(f"the cache grows to {size} bytes, above its quota of {quota.max_bytes}")
         if gone := [key for key in before if key not in after]:
-            if not (quota and quota.evicts) or size + before[gone[-1]] <= quota.max_bytes:
+            max_bytes = self._committed.evicting.pop(CACHE, None)
+            if max_bytes is None or size + before[gone[-1]] <= max_bytes:
                 raise Violation(f"{gone} are evicted without need")
             if gone != [*before][: len(gone)]:
                 raise Violation(f"{gone} are evicted, and the order of the writes is {[*before]}")
