@@ -50,6 +50,12 @@ def test_a_run_violates_no_invariant(seed: int) -> None:
     assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed)}"
 
 
+@long_test
+def test_a_job_expires_in_some_run() -> None:
+    """It does in the first of these seeds, until a change of the client shifts the runs."""
+    assert any(simulate(seed).counts["jobs and times to live", "jobs expired"] for seed in range(236, 1000, 16))
+
+
 FOUND = {
     32: "a watch told of another key's change, since encoded events were found by the identity of released bytes",
     80: "a leader told a follower the commit index after an entry that it had compacted",
