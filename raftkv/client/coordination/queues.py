@@ -41,7 +41,7 @@ from raftkv.client.store import StoreCall
 from raftkv.client.tasks import Signal
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import bounds
-from raftkv.protocol.operations import encode_arguments
+from raftkv.protocol.operations import FOR_PINGS, encode_arguments
 from raftkv.protocol.queue_keys import (
     FAILED,
     JOBS,
@@ -485,6 +485,7 @@ class AsyncQueue(Generic[V]):
         for job in (await self._store.range(rpc.RangeRequest(key=failed))).kvs:
             move: list[Operation] = [Put(key, job.value), Delete(job.key)]
             request, _ = transaction_request([Unchanged(entry_of(job)), Absent(key)], move, ())
+            request.reserve = FOR_PINGS  # the move frees space, but only its put is counted
             return (await self._store.transact(request, deadline)).succeeded
         return False
 

@@ -402,6 +402,14 @@ def test_user_needs_the_rights_to_the_keys_of_a_queue_and_sees_no_other_queue(tm
                 assert refusal.value.code == "PERMISSION_DENIED"
 
 
+def test_failed_job_can_be_retried_at_a_full_quota(client, name):
+    client.set(name + "/.failed/id", "x" * 2000)
+    client.set_quota(name + "/", "1 KiB")
+    queue = client.queue(name, "text")
+    assert (queue.retry("id"), queue.count(), len(queue.failed)) == (True, 1, 0)
+    client.set_quota(name + "/", None)
+
+
 def test_second_failure_of_an_id_does_not_replace_the_first(client, name):
     queue = client.queue(name, max_attempts=1)
     for value in ("first", "second"):
