@@ -25,3 +25,10 @@ def test_usage_sums_up_all_but_the_largest_parts(say):
 )
 def test_wrong_line_says_what_to_write(refusal, line, advice):
     assert advice in refusal(line)
+
+
+@pytest.mark.parametrize(("size", "warning"), [("2MiB", b"no longer evicts"), ("900GiB --evict", b"MAX_STATE_BYTES")])
+def test_quota_warns_of_a_change_that_is_probably_a_mistake(run, size, warning):
+    done = run(stdin=f"QUOTA w/ 1MiB --evict\nQUOTA w/ {size}\nQUOTA w/ none".encode())
+    assert (done.status, done.out, done.errors.count(b"\n")) == (0, b"OK\n" * 3, 1)
+    assert warning in done.errors
