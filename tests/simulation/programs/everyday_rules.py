@@ -25,6 +25,8 @@ from tests.simulation.world import Violation, World
 from tests.support.machines import Record
 
 QUEUES, MAX_ATTEMPTS = (REWRITTEN + b"queue", REWRITTEN + b"other-queue"), 4
+UNSERVED = REWRITTEN + b"unserved"
+"""A queue without workers. In the others, hardly any job waits until it expires."""
 SEMAPHORE, PERMITS = REWRITTEN + b"semaphore", 2
 COUNTER, PROLONGED, EXPIRING = REWRITTEN + b"counter", REWRITTEN + b"prolonged", b"expiring/"
 """Keys that always have a time to live. The values under EXPIRING begin with it, and with the time of the call."""
@@ -118,7 +120,7 @@ class EverydayRules:
         before, state = self._committed.states[-2:]
         for key, record in self._committed.changes[-1].items():
             queue, part, id = split_key(key)
-            if queue in QUEUES and part == JOBS:
+            if queue in (*QUEUES, UNSERVED) and part == JOBS:
                 self._check_job(queue, id, before, state)
             elif key.startswith((COUNTER, PROLONGED, EXPIRING)):
                 self._check_timed(key, before.get(key), record)

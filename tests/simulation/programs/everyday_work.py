@@ -17,6 +17,7 @@ from tests.simulation.programs.everyday_rules import (
     PROLONGED,
     QUEUES,
     SEMAPHORE,
+    UNSERVED,
     EverydayRules,
 )
 from tests.simulation.programs.process import Process
@@ -68,6 +69,8 @@ class EverydayWork:
         delay, priority = self._rng.choice([0, 0, 0, 2]), self._rng.choice([0, 0, -1, 7])
         if expires := self._rng.choice([None, None, delay + 1]):
             self._rules.expiries[id] = expires, self._world.now
+            if priority < 0:
+                queue = self._client.queue(UNSERVED, (bytes, bytes))
         try:
             await queue.put(b"job " + id, delay, id=id.decode(), priority=priority, expires=expires)
         except NotApplied:
