@@ -32,11 +32,15 @@ _GRACE_S: Final = (0.1,) * 4
 """How long after its deadline a caller still waits for a turn that ends the call. A pause of the whole process uses up
 only one of these waits."""
 _FEW_CALLERS: Final = 3
+_SERVED_AT: Final[dict[str, float]] = {}
+"""While a leader serves any client of the process, none searches for another. A search starts threads, and those of
+hundreds of clients compete for the GIL until all responses are late, and leases end."""
 
 
 class BlockingDriver(Driver):
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         super().__init__(cluster, fails_fast)
+        self._served_at = _SERVED_AT
         self._callers: dict[PendingCall, Wakeup | None] = {}
         """The calls whose threads are ready to read. A thread that sleeps has a wakeup."""
         self._reader: dict[None, int] = {}

@@ -48,6 +48,8 @@ from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
 PATH: Final = "/RaftNode/ServeClientStream"
 _SLOW_S: Final = 0.3
 """If a response takes this much longer than the last one, the client asks whether another member leads."""
+_SERVING_S: Final = _SLOW_S
+"""It does not ask for this long after a successful response of the leader."""
 _MEMBERS_INTERVAL_S: Final = 30.0
 """How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
 members on the stream."""
@@ -129,6 +131,8 @@ class Driver(ABC):
         self._is_supervised = False
         """The worker makes ticks."""
         self._responded_at = self._members_due_at = 0.0
+        self._served_at: dict[str, float] | None = None
+        """Address -> the time of its last successful response to any client that shares this dict."""
         self._closes_when_idle = False
         self.worker.steps.append(self._step)
         self.worker.failed = self._recover
@@ -494,9 +498,13 @@ class Driver(ABC):
             session.failure = "DEADLINE_EXCEEDED", f"{leader.address}: no response in time"
             self._stall_s *= 2
             self._disconnect()
-        elif is_late or session.awaits_etcd_api() or now > self._members_due_at:
+        elif (is_late and not self._serves(leader)) or session.awaits_etcd_api() or now > self._members_due_at:
             return search.poll()
         return NEVER
+
+    def _serves(self, leader: KnownMember) -> bool:
+        served_at = (self._served_at or {}).get(leader.address, NEVER)
+        return 0 <= time.monotonic() - served_at < _SERVING_S
 
     def _recover(self, bug: BaseException) -> None:
         if bug is not self._last_bug:  # else `take_turn` has seen it
@@ -546,6 +554,8 @@ class Driver(ABC):
             self._stall_s, self._responded_at = self._timeout, now
             if not reply.code:
                 self._waiting_since, self._why_down = now, ""
+                if self._served_at is not None:
+                    self._served_at[connection.leader.address] = now
                 if self._timeout >= NO_TIMEOUT_S:
                     self.outage.end()
             self._search.heard_from(connection.leader)

@@ -4,6 +4,7 @@ import asyncio
 import pickle
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -89,6 +90,25 @@ def test_slow_response_for_one_thread_does_not_delay_another(cluster, client):
         assert (client.get("other"), slow.done()) == (b"2", False)
         release.set()
         assert slow.result(LONG) == b"1"
+
+
+def test_late_response_starts_no_search_while_the_leader_serves_the_process(cluster, client, monkeypatch):
+    monkeypatch.setattr("raftkv.client.pipeline.driver._SERVING_S", LONG)
+    client.set("key", "1")
+    client._driver._served_at.clear()
+    with Client(cluster.addresses) as other:
+        other.set("other", "2")
+    search, session = client._cluster.search, client._driver._session
+    script(cluster, wait_for(release := threading.Event()))
+    asked_at, slow = search.asked_at, client.set_async("key", "2")
+    try:
+        wait_until(lambda: session.waited(time.monotonic()) > 0.7, "the response is late")
+        assert search.asked_at == asked_at
+        monkeypatch.undo()
+        wait_until(lambda: search.asked_at > asked_at, "the client searches once the leader serves nobody")
+    finally:
+        release.set()
+    slow.result(LONG)
 
 
 def test_writes_of_other_threads_are_applied_once_while_one_is_interrupted(cluster):
