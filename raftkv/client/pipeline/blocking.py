@@ -35,6 +35,9 @@ _FEW_CALLERS: Final = 3
 _SERVED_AT: Final[dict[str, float]] = {}
 """While a leader serves any client of the process, none searches for another. A search starts threads, and those of
 hundreds of clients compete for the GIL until all responses are late, and leases end."""
+_WAITING: Final[set[int]] = set()
+"""The ids of the drivers whose callers have waited for more than a tick. Their ticks compete for the GIL too."""
+_TICK_SPACING_S: Final = 0.005
 
 
 class BlockingDriver(Driver):
@@ -113,7 +116,7 @@ class BlockingDriver(Driver):
             while call.outcome is PENDING and seconds > 0:
                 stream = self._readable
                 if stream is not None and self._reader.setdefault(None, thread) == thread:
-                    is_woken = stream.wait(step_s := min(seconds, tick_s))
+                    is_woken = stream.wait(step_s := min(seconds, self._spaced(tick_s)))
                     self.take_turn(True)
                 elif not (is_woken := self._sleep(call, step_s := min(seconds, tick_s + LONG_TICK_S))):
                     self.take_turn(False)
@@ -121,12 +124,16 @@ class BlockingDriver(Driver):
                     break
                 if not is_woken:  # the time is also counted, since a user's test may have frozen the clock
                     seconds, tick_s = seconds - step_s, min(2 * tick_s, LONG_TICK_S)
+                    _WAITING.add(id(self))
                 seconds = min(seconds, until - time.monotonic())
             self._leave(call, thread)
         except BaseException:  # not `finally`, which may itself be interrupted
             self._leave(call, thread)
             raise
         return call.outcome is not PENDING
+
+    def _spaced(self, tick_s: float) -> float:
+        return max(tick_s, min(len(_WAITING) * _TICK_SPACING_S, IDLE_TICK_S)) if _WAITING else tick_s
 
     def _sleep(self, call: PendingCall, seconds: float) -> bool:
         """Wait until the call ends, or a reader is needed. Returns False if the time is over first."""
@@ -140,6 +147,8 @@ class BlockingDriver(Driver):
 
     def _leave(self, call: PendingCall, thread: int) -> None:
         self._callers.pop(call, None)
+        if _WAITING:
+            _WAITING.discard(id(self))
         self._resign(thread)
         if self._callers or self._is_busy or self.waits:
             self._find_reader()

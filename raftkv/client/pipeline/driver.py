@@ -159,6 +159,10 @@ class Driver(ABC):
     def _is_attended(self) -> bool:
         """Whether callers take turns regularly."""
 
+    def _spaced(self, tick_s: float) -> float:
+        """The time until a tick at which there is probably nothing to do."""
+        return tick_s
+
     def for_caller(self) -> Driver:
         """The driver for which the calling thread can wait."""
         return self
@@ -412,7 +416,7 @@ class Driver(ABC):
             if not self._is_supervised:
                 return now + IDLE_TICK_S if self.waits and self._connection and not self._readable else NEVER
             only_waits = session.waited(now) >= TICK_S and not session.has_unsent()
-            return min(*wake_at, session.next_deadline, now + (LONG_TICK_S if only_waits else TICK_S))
+            return min(*wake_at, session.next_deadline, now + (self._spaced(LONG_TICK_S) if only_waits else TICK_S))
 
     def _supervise(self, now: float) -> float:
         if self._connection is None and self._search.is_refused():

@@ -6,7 +6,7 @@ import random
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -109,6 +109,17 @@ def test_late_response_starts_no_search_while_the_leader_serves_the_process(clus
     finally:
         release.set()
     slow.result(LONG)
+
+
+def test_clients_tick_less_often_while_many_of_them_wait(cluster, client):
+    with ExitStack() as stack:
+        others = [stack.enter_context(Client(cluster.addresses, timeout=LONG)) for _ in range(8)]
+        pool = stack.enter_context(ThreadPoolExecutor(len(others)))
+        stack.callback(cluster.leader.resume)
+        cluster.leader.pause()
+        reads = [pool.submit(other.get, "key") for other in others]
+        wait_until(lambda: client._driver._spaced(0.02) > 0.03, "the ticks are spaced")
+    assert ([read.result() for read in reads], client._driver._spaced(0.02)) == ([None] * 8, 0.02)
 
 
 def test_writes_of_other_threads_are_applied_once_while_one_is_interrupted(cluster):
