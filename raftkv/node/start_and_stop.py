@@ -63,7 +63,8 @@ def hand_over(raft: Raft, config: NodeConfig, peers: PeerRegistry, submit: Calla
     this node stops. Returns whether another member has taken over. Takes at most the time of two transfers."""
     timeout = raft.election_timeout + max(map(raft.allowance_for, raft.configuration.voters), default=0.0)
     began = time.monotonic()
-    while peers.senders and (seconds := began + 2 * timeout - time.monotonic()) > 0:
+    has_others = bool(raft.configuration.members - {raft.id})  # a removed member keeps its sender for a while
+    while has_others and peers.senders and (seconds := began + 2 * timeout - time.monotonic()) > 0:
         slot = Slot[TransferOutcome]()
         submit(TransferRequest(0, slot.respond))
         outcome = slot.wait(seconds)
