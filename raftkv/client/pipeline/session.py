@@ -463,7 +463,9 @@ class ClientSession:
                     break
                 if call.code in _VERSIONS and self.state_version < _VERSIONS[call.code] and not call.in_doubt:
                     waited = request.waiting_since - (call.deadline - self._timeout)
-                    if type(call) is UnattendedCall and waited < min(_NEW_STATUS_S, self._timeout / 2):
+                    # A quota has no fallback either, and a new cluster records its version within a moment.
+                    is_early = call.code == Code.SET_QUOTA and not self.state_version
+                    if (is_early or type(call) is UnattendedCall) and waited < min(_NEW_STATUS_S, self._timeout / 2):
                         break
                     self.fail(call, "FAILED_PRECONDITION", OUTDATED)
                 elif call.is_void is not None and call.is_void():

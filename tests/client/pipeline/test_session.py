@@ -342,3 +342,12 @@ def test_requests_grow_to_what_the_link_carries_well_within_the_timeout(net, byt
         assert net.session.waited(net.now) < TIMEOUT * 0.6, "a link that makes progress does not look stalled"
         net.respond()
     assert max(sizes) > min(bytes_per_s, MAX_BYTES * 0.9)
+
+
+def test_quota_waits_for_a_new_cluster_to_record_its_version():
+    network = Network()
+    network.session.etcd_api_enabled = True
+    [call] = network.submit(code=Code.SET_QUOTA)
+    assert (network.session.next_request(network.now), call.outcome) == (None, PENDING)
+    network.session.state_version = 9
+    assert network.session.next_request(network.now)
