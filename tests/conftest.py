@@ -52,6 +52,12 @@ _LONGEST = (
 """These run first, so that all workers end at about the same time."""
 
 
+def _later_variants(items: list[pytest.Item]) -> list[pytest.Item]:
+    first: dict[str, pytest.Item] = {}
+    marked = [item for item in items if item.get_closest_marker("slow_variants")]
+    return [item for item in marked if first.setdefault(item.nodeid.partition("[")[0], item) is not item]
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if not LONG:
         named = tuple(argument for argument in config.args if "::" in argument)
@@ -61,6 +67,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             if (item.get_closest_marker("long") and not item.nodeid.startswith(named))
             or (IS_QUICK and item.get_closest_marker("slow"))
         ]
+        if IS_QUICK:
+            left_out += _later_variants([item for item in items if item not in left_out])
         if left_out:
             config.hook.pytest_deselected(items=left_out)
             items[:] = [item for item in items if item not in left_out]

@@ -5,6 +5,7 @@ import re
 from collections import defaultdict
 
 from tests.support.copies import ROOT
+from tests.support.long_tests import slow_test
 
 GROUPS = ast.literal_eval(re.search(r"GROUPS = (\{.*?\})", (ROOT / "setup.py").read_text(), re.DOTALL)[1])
 MODULES = [f"raftkv/{name}.py" for names in GROUPS.values() for name in names.split()]
@@ -29,6 +30,7 @@ def test_each_compiled_module_exists() -> None:
     assert [module for module in MODULES if not (ROOT / module).is_file()] == []
 
 
+@slow_test
 def test_names_of_exceptions_have_one_type_in_a_function() -> None:
     found = {module: renamed_exceptions((ROOT / module).read_text()) for module in MODULES}
     assert {module: names for module, names in found.items() if names} == {}
@@ -42,6 +44,7 @@ def test_methods_take_the_calls_of_both_transports() -> None:
     assert [module for module in methods if re.search(r"\w: Call\b", (ROOT / module).read_text())] == []
 
 
+@slow_test
 def test_plain_classes_inherit_only_from_compiled_ones_that_allow_it() -> None:
     """Else each creation of an object raises a TypeError. Protocols and exceptions stay classes of Python."""
     trees = {path.relative_to(ROOT).as_posix(): ast.parse(path.read_text()) for path in ROOT.glob("raftkv/**/*.py")}
@@ -104,6 +107,7 @@ def reads_of_none(body: list[ast.stmt], known: set[str] = frozenset()) -> list[s
     return found
 
 
+@slow_test
 def test_no_attribute_is_read_while_its_type_is_none() -> None:
     found = {}
     for module in MODULES:

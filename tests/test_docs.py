@@ -18,7 +18,7 @@ from raftkv import AsyncClient, Client, Delete
 from raftkv.client.users import Users
 from raftkv.config import NodeConfig, load_config
 from raftkv.config.fields import expected as expected_words
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, free_addresses, run, wait_until
 from tests.support.settings import STEADY
 
@@ -167,6 +167,7 @@ def strings_of_the_source() -> str:
     return "\n".join(node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str))
 
 
+@slow_test
 def test_messages_that_the_manual_explains_exist():
     source = strings_of_the_source()
     quoted = messages(

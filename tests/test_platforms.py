@@ -14,6 +14,7 @@ from packaging.requirements import Requirement
 from raftkv import RaftNode
 from raftkv.protocol.checksum import crc32c
 from tests.support.certificates import Authority
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.platforms import MACOS, WINDOWS
 from tests.support.processes import ROOT, free_addresses, run
 
@@ -43,12 +44,14 @@ def on_windows(directory, *command):
     ],
     ids=lambda command: " ".join(Path(word).name for word in command),
 )
+@slow_variants
 def test_programs_say_in_one_line_that_windows_has_no_nodes(tmp_path, command):
     done = on_windows(tmp_path, *command)
     assert (done.status, [NO_NODES in line for line in done.stderr.splitlines()]) == (1, [True]), done.stderr
 
 
 @pytest.mark.parametrize("line", ["from raftkv import RaftNode", "from raftkv.testing import RaftCluster"])
+@slow_variants
 def test_library_says_that_windows_has_no_nodes(tmp_path, line):
     assert NO_NODES in on_windows(tmp_path, sys.executable, "-c", line).stderr.splitlines()[-1]
 
@@ -76,6 +79,7 @@ with socket.create_server(("127.0.0.1", 0)) as server:
     assert done.status == 0, done.stderr
 
 
+@slow_test
 def test_node_on_macos_raises_its_limit_of_descriptors_no_further_than_poll_allows(tmp_path):
     program = """
 import resource
@@ -89,6 +93,7 @@ print(limits[-1][0])
 
 
 @pytest.mark.builtin_transport
+@slow_test
 def test_members_with_tls_replicate_on_macos(tmp_path):
     authority = Authority(tmp_path)
     program = """
@@ -123,6 +128,7 @@ def test_checksums_are_those_of_earlier_releases():
 
 
 @pytest.mark.parametrize("implementation", ["python", "upb"])
+@slow_variants
 def test_start_and_doctor_name_protobuf_without_its_extension(tmp_path, implementation):
     program = """
 import sys
@@ -137,6 +143,7 @@ with RaftNode(1, sys.argv[1], "data") as node:
     assert {"protobuf runs without" in text for text in (done.stderr, done.stdout)} == {implementation == "python"}
 
 
+@slow_test
 def test_error_of_a_node_names_flasks_reloader(tmp_path):
     [address] = free_addresses(1)
     (tmp_path / "app.py").write_text(f"""

@@ -33,7 +33,7 @@ from tests.api.access.members import DISABLE, change_users, members_with_users, 
 from tests.api.access.test_every_call import ALLOWED
 from tests.api.access.test_guard import Call
 from tests.support.fake_host import FakeHost
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import wait_until
 
 MANUAL = Path(__file__).parents[2] / "docs/operating/member-states.md"
@@ -176,6 +176,7 @@ def test_method_without_a_kind_is_refused():
 
 
 @pytest.mark.parametrize("state", State)
+@slow_variants
 def test_calls_are_served_or_refused_as_the_manual_says(members, state):
     row = EXPECTED[state]
     with in_state(members, state):
@@ -187,6 +188,7 @@ def test_calls_are_served_or_refused_as_the_manual_says(members, state):
 
 
 @pytest.mark.parametrize("following", [State.SERVING, State.REMOVED])
+@slow_variants
 def test_calls_at_a_starting_member_wait_for_its_next_state(members, following):
     calls = [*ask_all(members, [kind for kind in Kind if EXPECTED[State.STARTING][kind] is Rule.WAIT])]
     with ThreadPoolExecutor(len(calls)) as pool, in_state(members, State.STARTING) as fields:
@@ -199,6 +201,7 @@ def test_calls_at_a_starting_member_wait_for_its_next_state(members, following):
 
 
 @pytest.mark.parametrize("state", [State.CATCHING_UP, State.LEARNER, State.REMOVED, State.DIVERGED])
+@slow_variants
 def test_open_watch_ends_in_a_state_that_serves_none(members, state):
     watch = members.channel_to(members.leader()).stream_stream("/etcdserverpb.Watch/Watch")
     request = ALLOWED["/etcdserverpb.Watch/Watch"].SerializeToString()

@@ -18,6 +18,7 @@ from raftkv.cli.shell import runner as shell
 from raftkv.cli.shell.command_table import COMMANDS, note, parse
 from tests.support.fake_cluster import FakeCluster, hang_undone, lose_request, respond
 from tests.support.fake_users import FakeUsers
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 from tests.support.programs import run_main, run_until_ctrl_c
 
@@ -228,6 +229,7 @@ def test_exit_skips_the_commands_after_it(commands: Callable[..., str]):
 # ---- bytes and lines ----------------------------------------------------------------------------------------------
 
 
+@slow_test
 def test_bytes_that_are_not_utf8_are_kept(cluster: FakeCluster):
     done = run(*cluster.addresses, stdin=b"SET \xff\xfe \x80 raw \xc3\nGET \xff\xfe\nKEYS\n")
     assert done.out == b"OK\n\x80 raw \xc3\n\xff\xfe\n"
@@ -269,6 +271,7 @@ def test_json_status_lists_the_members(cluster: FakeCluster):
         assert isinstance(rows[0][name], int)
 
 
+@slow_test
 def test_json_distinguishes_failure_from_unknown_outcome(cluster: FakeCluster):
     assert json_replies(*cluster.addresses, "-c", "SET k v") == [{"ok": True, "value": "OK"}]
     cluster.next_calls(respond, *[lose_request] * 100)

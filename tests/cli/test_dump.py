@@ -22,6 +22,7 @@ from raftkv.storage import Storage
 from raftkv.storage.segment_format import HEADER_BYTES
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.auth_requests import auth_entry
+from tests.support.long_tests import slow_test
 from tests.support.programs import run_main
 from tests.support.storages import MEMBERS, append, compact, entries, remove_leftovers, save_snapshot
 
@@ -159,6 +160,7 @@ def test_no_two_operations_look_the_same(operation: Operation, line: str):
     assert describe(entry) == [line]
 
 
+@slow_test
 def test_printed_operation_can_be_typed_into_the_client():
     rng = random.Random(1)
 

@@ -23,7 +23,7 @@ from raftkv.cli.daemon.arguments import parse_arguments
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.interface import StorageError
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, free_port, wait_until
 
 
@@ -112,6 +112,7 @@ def test_error_in_any_thread_ends_the_process_with_one_line(tmp_path: Path, faul
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
+@slow_variants
 def test_signal_during_the_start_stops_the_node_at_once(tmp_path: Path, number: signal.Signals):
     with start(
         tmp_path, "opening.Storage = lambda *args, **options: (open('recovers', 'w').close(), node.time.sleep(60))"
@@ -123,6 +124,7 @@ def test_signal_during_the_start_stops_the_node_at_once(tmp_path: Path, number: 
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full, a file on a disk that is full")
+@slow_test
 def test_node_ends_even_if_its_log_can_not_be_written():
     """Its log is on the disk that is full."""
     program = "from raftkv.cli.node import TextLog, _fail; _fail(TextLog(1), RuntimeError('a bug'))"
@@ -130,6 +132,7 @@ def test_node_ends_even_if_its_log_can_not_be_written():
         assert subprocess.run([sys.executable, "-c", program], stderr=full, timeout=30, check=False).returncode == 1
 
 
+@slow_test
 def test_node_whose_address_is_gone_names_the_ways_to_move(tmp_path):
     """192.0.2.0/24 is reserved for documentation, so no machine has such an address."""
     Storage(tmp_path, member_id=1, members={1: "192.0.2.1:1"}).close()

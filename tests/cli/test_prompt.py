@@ -16,6 +16,7 @@ from raftkv.client.client import ClusterMember, NodeStatus
 from raftkv.client.keys.entries import Entry
 from tests.support.fake_cluster import FakeCluster, hang_undone
 from tests.support.fake_users import FakeUsers
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 from tests.support.terminal import CTRL_C, CTRL_D, ENTER, TAB, UP, Terminal
 
@@ -86,6 +87,7 @@ def test_syntax_of_other_programs_gets_a_response_with_a_hint(terminal):
     assert say(terminal, "SET k v EX 10").startswith("OK\n(the value is 'v EX 10': SET has no options")
 
 
+@slow_test
 def test_waiting_command_says_what_it_waits_for(terminal, its_cluster):
     its_cluster.members[3].kill()
     its_cluster.elect(0)

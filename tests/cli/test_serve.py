@@ -12,7 +12,7 @@ from raftkv import Client
 from raftkv.cli.shell.command_table import COMMANDS
 from raftkv.client.arguments import DEFAULT_ADDRESS
 from raftkv.peers.probe import seems_stopped
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import ROOT, START_SECONDS, run, wait_until
 
@@ -110,6 +110,7 @@ def test_all_nodes_stop_if_one_cannot_start(user):
         (["--nodes", "3", "--config", "missing.ini"], "missing.ini: cannot be read"),
     ],
 )
+@slow_variants
 def test_wrong_usage_is_one_line_and_creates_nothing(user, words, message):
     done = user.run("serve", *words)
     assert (done.status, done.stderr.count("\n")) == (2, 1)
@@ -127,6 +128,7 @@ def test_help_lists_every_command_under_a_task():
 
 
 @pytest.mark.parametrize(("name", "beginning"), [("serve", "usage: raftkv serve "), ("get", "GET key ")])
+@slow_variants
 def test_help_describes_one_command_without_a_server(user, name, beginning):
     done = user.run("help", name)
     assert (done.status, done.stderr) == (0, "")

@@ -18,7 +18,7 @@ from raftkv.client.users import AsyncUsers, Users
 from raftkv.wire.raft_pb2 import ClientReply
 from tests.client.timeouts import timeout_of, times_out
 from tests.support.fake_cluster import Context, FakeCluster, FakeMember
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import free_addresses
 from tests.support.ways import UNLIKE
 
@@ -42,6 +42,7 @@ def test_status_has_a_row_for_every_member_in_order(cluster: FakeCluster, way: t
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_status_shows_a_member_that_is_down_or_hangs_as_unreachable(cluster: FakeCluster, client: Client) -> None:
     cluster.members[2].kill()
     cluster.members[3].pause()

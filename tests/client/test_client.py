@@ -14,6 +14,7 @@ import raftkv
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
 from raftkv.client.errors import WrongType, WrongValue
 from tests.support.fake_cluster import FakeCluster, refuse
+from tests.support.long_tests import slow_variants
 from tests.support.ways import UNLIKE, WAYS
 
 
@@ -84,6 +85,7 @@ def test_value_too_large_for_the_server_is_refused_at_once(cluster: FakeCluster,
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_message_too_large_for_grpc_fails_only_the_call_that_is(client: Client) -> None:
     """It ends the stream, on which others are under way, with RESOURCE_EXHAUSTED. (A client that knows nothing but the
     wire sees that status, which means too that nothing has been done.)"""

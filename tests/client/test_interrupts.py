@@ -19,7 +19,7 @@ import raftkv.rpc
 from raftkv import AsyncClient, Client
 from tests.support.fake_cluster import FakeCluster
 from tests.support.interrupts import Interrupted, at_line, interrupt
-from tests.support.long_tests import LONG, slow_test
+from tests.support.long_tests import LONG, slow_test, slow_variants
 
 INTERRUPTS = int(os.environ.get("RAFTKV_INTERRUPTS", 5000 if LONG else 300))
 """How many exceptions strike calls at random lines."""
@@ -87,6 +87,7 @@ def test_client_can_be_called_while_it_is_inside_a_call(cluster: FakeCluster, pa
 
 
 @pytest.mark.parametrize("look", [lambda futures: wait(futures).done, as_completed])
+@slow_variants
 def test_client_can_be_called_while_wait_looks_at_its_futures(
     cluster: FakeCluster, look: Callable[[list[Future[None]]], Iterable[Future[None]]]
 ) -> None:

@@ -33,7 +33,7 @@ from tests.support.fake_cluster import (
     then,
     wait_for,
 )
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import free_addresses, wait_until
 from tests.support.ways import UNLIKE
@@ -204,6 +204,7 @@ def test_leader_of_an_old_term_loses_to_the_present_one(cluster: FakeCluster, cl
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_leader_of_an_old_term_is_not_followed_while_the_present_one_is_silent(
     cluster: FakeCluster, client: Client
 ) -> None:
@@ -294,6 +295,7 @@ def test_without_a_server_calls_fail_definitely_and_in_time() -> None:
     assert error.code == "UNAVAILABLE"
 
 
+@slow_test
 def test_wrong_host_name_is_named() -> None:
     with Client(["no-such-host.invalid:50051"], timeout=2.0) as client:
         wait_until(

@@ -26,7 +26,7 @@ from raftkv.contrib.django import Cache, sessions
 from raftkv.testing import RaftCluster
 from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
 from tests.contrib.programs.gates import Gate
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import free_addresses, wait_until
 
 
@@ -244,6 +244,7 @@ def assert_report_has_no_password(location):
     assert "hunter2" not in repr([caught.value, *(frame["vars"] for frame in frames)])
 
 
+@slow_test
 def test_worker_runs_tasks_of_all_queues_and_records_their_results(jobs, worker, client, prefix):
     run_after = timezone.now() + timedelta(seconds=2)
     late = jobs.double.using(queue_name="mails", run_after=run_after).enqueue(number=4)
@@ -265,6 +266,7 @@ def test_worker_runs_tasks_of_all_queues_and_records_their_results(jobs, worker,
 
 
 @pytest.mark.parametrize("queues", [["default"], ["default", "mails"]])
+@slow_variants
 def test_task_uses_signals_and_child_processes_and_the_worker_still_stops(jobs, worker, queues):
     result, running = jobs.use_signals_and_children.enqueue(), worker(*queues)
     assert finished(result).return_value == [-signal.SIGTERM, 3, signal.SIGTERM]

@@ -14,6 +14,7 @@ from limits.storage import storage_from_string
 
 import raftkv.contrib.limits  # noqa: F401
 from raftkv import Client
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 
 each_strategy = pytest.mark.parametrize("strategy", strategies.STRATEGIES)
@@ -52,6 +53,7 @@ def test_asyncio_storage_serves_several_event_loops(url, options, strategy):
     assert asyncio.run(limiter.get_window_stats(LIMIT)).remaining == 0
 
 
+@slow_test
 def test_windows_end_and_leave_no_keys(url, options, client):
     limit, storage = parse("1/second"), storage_from_string(url, **options)
     limiters = {name: kind(storage) for name, kind in strategies.STRATEGIES.items()}

@@ -52,6 +52,7 @@ def without_order(response, theirs):
 
 @pytest.mark.skipif(ETCD is None, reason="etcd is not installed")
 @pytest.mark.parametrize("seed", range(10 if LONG else 1))
+@slow_test
 def test_random_requests_get_the_same_responses_as_from_etcd(seed, tmp_path):
     rng = random.Random(seed)
     enabled = 0
@@ -149,6 +150,7 @@ def test_passwords_are_not_stored(members, tmp_path_factory):
 
 
 @pytest.mark.skipif(ETCD is None or shutil.which("etcdctl") is None, reason="etcd is not installed")
+@slow_test
 def test_etcd_restores_users_and_roles_from_a_snapshot(members, tmp_path):
     endpoint = ["--endpoints", members[0].address, "--user", "root:p"]
     etcdctl(*endpoint, "snapshot", "save", str(tmp_path / "snapshot"))

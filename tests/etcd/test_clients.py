@@ -10,7 +10,7 @@ import shutil
 
 import pytest
 
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, run
 
 PROGRAMS = ROOT / "tests" / "etcd" / "programs"
@@ -58,6 +58,7 @@ def test_examples_of_the_client_for_go_work(cluster, tmp_path):
     run_client(cluster, tmp_path, CLIENTS / "go_client", *cluster.addresses)
 
 
+@slow_test
 def test_etcdctl_works(cluster, tmp_path):
     def ctl(*words):
         endpoints = f"--endpoints={','.join(cluster.addresses)}"

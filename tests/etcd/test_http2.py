@@ -13,6 +13,7 @@ from raftkv.rpc import frames
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
 from tests.etcd.test_http import post
 from tests.support.bare_rpc import Bare
+from tests.support.long_tests import slow_test
 from tests.support.processes import run, wait_until
 
 
@@ -47,6 +48,7 @@ def status_of(client, stream):
     return client.fields(client.hear_until(frames.HEADERS, stream))[":status"]
 
 
+@slow_test
 def test_pages_are_served(curl):
     assert curl("/health?serializable=true") == (200, '{"health":"true","reason":""}')
     assert "etcd_server_has_leader 1" in curl("/metrics")[1]

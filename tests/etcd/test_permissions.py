@@ -11,7 +11,7 @@ import pytest
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.api.access.test_random_requests import LETTERS, Requests
 from tests.etcd.comparison import ETCD, Reference, Server
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import Cluster
 
 SETTINGS = {"BCRYPT_COST": 4}
@@ -46,6 +46,7 @@ def transaction(requests):
 
 @pytest.mark.skipif(ETCD is None, reason="etcd is not installed")
 @pytest.mark.parametrize("seed", range(30 if LONG else 1))
+@slow_test
 def test_user_gets_the_same_responses_as_from_etcd(seed, tmp_path):
     rng = random.Random(seed)
     with Cluster(tmp_path, 1, SETTINGS, is_forked=True) as cluster, ExitStack() as opened:

@@ -46,6 +46,7 @@ def test_write_that_crosses_the_notice_of_the_stop_gets_a_response_or_refused(cl
     assert node.wait(60).status == 0
 
 
+@slow_test
 def test_calls_that_cannot_succeed_get_an_error_when_the_member_stops(cluster):
     """A waiting Lock keeps the member busy, so that a client of HTTP/1.1 can be seen to be sent away meanwhile."""
     node = cluster.followers()[0]

@@ -9,12 +9,13 @@ import pytest
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.comparison import ETCD, Reference, Server, compare, etcdctl
 from tests.etcd.generator import Generator
-from tests.support.long_tests import LONG, slow_test
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.processes import Cluster
 
 
 @pytest.mark.skipif(ETCD is None, reason="etcd is not installed")
 @pytest.mark.parametrize(("seed", "members"), [(1, 1), (2, 3)] if not LONG else [(1, 1), (2, 3), (3, 1), (4, 3)])
+@slow_variants
 def test_random_requests_get_the_same_responses_as_from_etcd(seed, members):
     assert compare(seed, 800 if LONG else 400, members) is None
 

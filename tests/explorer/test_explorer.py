@@ -11,7 +11,7 @@ from tests.explorer.former_rules import FORMER_RULES
 from tests.explorer.search import BEGINNINGS, PROGRAMS, Found, Setting, explore, quietly, wander
 from tests.explorer.site import Site
 from tests.support.compiled import plain_only
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 
 pytestmark = plain_only
 
@@ -212,6 +212,7 @@ def test_restored_member_that_is_put_back_to_an_older_copy_is_repaired():
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
+@slow_variants
 def test_old_members_that_boot_together_with_their_successor_give_way(program):
     site = play(program, "stop a b c, force a, add d, start d, add e, start e, stop a d e, start a b c d e", size=5)
     assert [each.machine.name for each in site.running] == ["a", "d", "e"]

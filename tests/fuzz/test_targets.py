@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.fuzz import TARGETS, files
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 
 
 def mutated(rng, data):
@@ -21,6 +21,7 @@ def mutated(rng, data):
 
 @pytest.mark.parametrize("name", TARGETS)
 @pytest.mark.parametrize("seed", range(10 if LONG else 1))
+@slow_variants
 def test_mutated_examples_pass(name, seed):
     target, rng = importlib.import_module(TARGETS[name]), random.Random(seed)
     examples = target.examples()

@@ -60,6 +60,7 @@ def worker(pool):
 # ---- the catalogue ---------------------------------------------------------------------------------------------------
 
 
+@slow_test
 def test_each_patch_fits_the_code() -> None:
     misfits = {}
     for mutant in MUTANTS:

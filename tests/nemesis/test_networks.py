@@ -124,6 +124,7 @@ def check_network(network: Network, conversation: Conversation) -> None:
     assert conversation.heard in ("ConnectionResetError", "closed")
 
 
+@slow_test
 def test_proxies_cut_delay_and_reset_connections() -> None:
     with ExitStack() as stack:
         network = ProxiedNetwork(3)

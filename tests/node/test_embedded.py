@@ -15,6 +15,7 @@ from raftkv import Error, RaftNode
 from raftkv.node.node import NodeRuntime
 from raftkv.peers.probe import seems_stopped
 from tests.support.compiled import plain_only
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 from tests.support.settings import STEADY
 
@@ -106,6 +107,7 @@ def test_ctrl_c_during_the_election_of_the_only_voter_reaches_the_program(tmp_pa
         assert again.client(60).get("k") is None
 
 
+@slow_test
 def test_forked_child_does_not_keep_the_address(tmp_path):
     program = """
 import os, sys
@@ -201,6 +203,7 @@ def test_join_that_fails_in_its_directory_removes_the_member_that_it_has_added(t
         assert [member.id for member in founder.client().members()] == [1]
 
 
+@slow_test
 def test_empty_founder_waits_beside_a_cluster_that_lacks_it_and_joins_once_it_is_added(tmp_path):
     addresses = free_addresses(3)
     with RaftNode(1, addresses[0], tmp_path / "1") as alone:
@@ -212,6 +215,7 @@ def test_empty_founder_waits_beside_a_cluster_that_lacks_it_and_joins_once_it_is
             client.remove_member(2)
 
 
+@slow_test
 def test_empty_founder_stops_and_names_the_id_that_the_cluster_has_for_its_address(tmp_path):
     addresses = free_addresses(2)
     with RaftNode(1, addresses[0], tmp_path / "1") as alone:

@@ -7,6 +7,7 @@ from raftkv.cli import admin
 from raftkv.peers.cluster_identity import ClusterIdentity
 from tests.support.certificates import Authority
 from tests.support.compiled import plain_only
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.platforms import needs_loopback_addresses
 from tests.support.ports import free_port
 from tests.support.processes import free_addresses, wait_until
@@ -14,6 +15,7 @@ from tests.support.processes import free_addresses, wait_until
 
 @plain_only
 @pytest.mark.parametrize("command", ["restore", "force-new-cluster"])
+@slow_variants
 def test_copy_on_the_machine_of_a_former_peer_stops_nobody(tmp_path, monkeypatch, command):
     first, second = addresses = free_addresses(2)
     old, forced, backup, copy = (str(tmp_path / name) for name in ("old", "forced", "backup", "copy"))
@@ -38,6 +40,7 @@ def test_copy_on_the_machine_of_a_former_peer_stops_nobody(tmp_path, monkeypatch
 
 
 @needs_loopback_addresses
+@slow_test
 def test_empty_founders_wait_beside_a_cluster_whose_tls_refuses_their_hosts(tmp_path, caplog):
     authority, hosts = Authority(tmp_path), {id: f"127.0.0.{id}" for id in (1, 2, 3)}
     addresses = [f"{host}:{free_port()}" for host in hosts.values()]

@@ -10,6 +10,7 @@ from raftkv.node import joining
 from raftkv.peers.belonging.types import CannotJoin, Place
 from raftkv.storage.interface import Identity
 from tests.support.fake_cluster import FakeCluster
+from tests.support.long_tests import slow_test
 from tests.support.places import find_place
 from tests.support.processes import free_addresses
 
@@ -42,6 +43,7 @@ def test_new_node_learns_which_entry_added_it():
         assert find_place(3, None, cluster.addresses).joined == cluster.machine.applied_index > 0
 
 
+@slow_test
 def test_response_of_a_leader_that_can_not_serve_reads_is_ignored():
     """It may have been stopped or cut off, and tell of an earlier member with this id."""
     with FakeCluster() as cluster:
@@ -51,6 +53,7 @@ def test_response_of_a_leader_that_can_not_serve_reads_is_ignored():
             find_place(3, None, cluster.addresses)
 
 
+@slow_test
 def test_uncommitted_addition_does_not_count():
     """The member may yet be added by another entry, with a lower index."""
     with FakeCluster() as cluster:
@@ -117,6 +120,7 @@ def test_outdated_leader_can_not_refuse_a_directory():
         assert find_place(3, replace(known(3), joined=2), cluster.addresses, repairs=False)
 
 
+@slow_test
 def test_new_node_needs_a_leader():
     with pytest.raises(CannotJoin, match=r"cannot join the cluster: no member responds at .*; name members that are"):
         find_place(3, None, free_addresses(1))

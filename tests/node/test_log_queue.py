@@ -6,6 +6,7 @@ from contextlib import closing
 
 from raftkv import RaftNode
 from raftkv.node.log_queue import CAPACITY, LogQueue, QueuedLogger
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_port, wait_until
 
 
@@ -64,6 +65,7 @@ def test_two_nodes_in_a_process_write_each_record_once_and_leave_no_filter():
     assert (output.lines, logger.filters) == (["a line"], [])
 
 
+@slow_test
 def test_node_inside_a_program_serves_and_closes_while_a_handler_blocks(tmp_path, caplog):
     logger, output = logging.getLogger("raftkv"), BlockedOutput()
     caplog.set_level(logging.INFO, "raftkv")

@@ -17,6 +17,7 @@ from raftkv.raft.types import EntryKind
 from raftkv.replica.inputs import Unreachable
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
+from tests.support.long_tests import slow_test
 from tests.support.nodes import Members
 from tests.support.places import find_place
 from tests.support.processes import wait_until
@@ -39,6 +40,7 @@ def test_disk_that_an_earlier_version_has_met_has_the_vote_until_the_log_names_o
 # ---- an old directory that returns -----------------------------------------------------------------------------------
 
 
+@slow_test
 def test_removed_member_that_returns_has_no_vote(steady: Members, tmp_path: Path) -> None:
     """It lacks an entry that its successor has acknowledged, and could elect a leader that lacks it too."""
     steady.start()

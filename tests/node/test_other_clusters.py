@@ -9,11 +9,13 @@ import pytest
 from raftkv.rpc import stream
 from tests.support.compiled import plain_only
 from tests.support.etcd_calls import Calls
+from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
 
 
 @plain_only
+@slow_test
 def test_follower_sends_nothing_to_a_leader_of_another_cluster(tmp_path, monkeypatch):
     ours, other = Members(tmp_path / "ours", 2, STEADY), Members(tmp_path / "other", 1)
     ours.start()

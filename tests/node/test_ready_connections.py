@@ -6,6 +6,7 @@ from dataclasses import replace
 from raftkv.raft.configuration import Remove
 from raftkv.replica.inputs import Applied, ConfigurationChange
 from raftkv.server.host import BlockingCaller
+from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY
 from tests.support.processes import wait_until
 
@@ -27,6 +28,7 @@ def connected(new_members):
     return members
 
 
+@slow_test
 def test_new_leader_needs_no_new_call_to_be_elected_and_to_commit(new_members):
     members = connected(new_members)
     methods = "RequestVote", "TimeoutNow", "ControlStream", "AppendEntriesStream"
@@ -36,6 +38,7 @@ def test_new_leader_needs_no_new_call_to_be_elected_and_to_commit(new_members):
     assert calls(members, *methods) == before
 
 
+@slow_test
 def test_leader_does_not_hand_over_to_a_member_that_is_stopping(new_members):
     members = connected(new_members)
     for leader, stopping, successor in ((1, 2, 3), (3, 2, 1)):
@@ -44,6 +47,7 @@ def test_leader_does_not_hand_over_to_a_member_that_is_stopping(new_members):
         wait_until(lambda node=members.nodes[successor]: node.status().serving, f"node {successor} serves")
 
 
+@slow_test
 def test_leader_hands_over_at_once_after_another_member_has_stopped(new_members):
     """An election timeout takes ten seconds here, and would end with a note."""
     members = connected(new_members)
@@ -53,6 +57,7 @@ def test_leader_hands_over_at_once_after_another_member_has_stopped(new_members)
     assert members.nodes[3].status().term == 2
 
 
+@slow_test
 def test_leader_contacts_a_restarted_member_without_waiting_for_its_back_off(new_members):
     members = connected(new_members)
     leader = members.nodes[1]
@@ -66,6 +71,7 @@ def test_leader_contacts_a_restarted_member_without_waiting_for_its_back_off(new
     wait_until(lambda: members.nodes[3].status().leader_id == 1, "node 3 follows")
 
 
+@slow_test
 def test_members_close_their_connections_to_a_removed_one(new_members):
     members = connected(new_members)
     caller = BlockingCaller()

@@ -25,6 +25,7 @@ from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.server import RpcServer
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import fake_node
+from tests.support.long_tests import slow_variants
 from tests.support.processes import free_port, wait_until
 from tests.support.sending import BULK, HEARTBEAT, NONE, VOTE, Bench, agree, agree_after, peer_at
 from tests.support.stalling_proxy import StallingProxy, stalling_proxy
@@ -111,6 +112,7 @@ def test_pauses_grow_up_to_the_limit(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("request_", [VOTE, HEARTBEAT], ids=["call", "heartbeats' stream"])
+@slow_variants
 def test_restarted_peer_is_reached_soon(request_: AppendEntries | RequestVote) -> None:
     """The pauses of grpcio would grow up to two minutes."""
     bench = Bench(max_backoff=0.2)

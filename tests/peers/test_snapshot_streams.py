@@ -33,6 +33,7 @@ from raftkv.wire import raft_pb2 as wire
 from tests.support.bare_rpc import Bare, bare_server, ignore_all_packets, message
 from tests.support.compiled import plain_only
 from tests.support.fake_host import FakeNode, fake_node
+from tests.support.long_tests import slow_test
 from tests.support.machines import digest_of
 from tests.support.memory_storage import MemoryStorage
 from tests.support.processes import free_port, wait_until
@@ -335,6 +336,7 @@ def test_follower_that_stops_during_a_transfer_is_reported() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a filter for a socket's packets")
+@slow_test
 def test_follower_whose_machine_dies_while_it_installs_the_snapshot_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

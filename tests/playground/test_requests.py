@@ -8,6 +8,7 @@ import pytest
 from raftkv.local.process import wait_until
 from raftkv.playground.cluster import ActionError
 from raftkv.playground.requests import MAX_WAITING, PlaygroundRequests
+from tests.support.long_tests import slow_variants
 from tests.support.ports import free_addresses
 
 
@@ -16,6 +17,7 @@ def find(requests, number):
 
 
 @pytest.mark.parametrize(("key", "value"), [("\ud800", "v"), ("k", "\ud800"), ("k" * 1001, "v"), ("k", "ü" * 501)])
+@slow_variants
 def test_text_that_the_page_cannot_send_or_show_is_refused(playground, key, value):
     before = playground.situation()["requests"]
     with pytest.raises(ActionError):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.long_tests import slow_variants
 from tests.support.processes import ROOT, Finished, free_addresses, run
 
 A, B, C = free_addresses(3)  # a node that accepts a mistake listens there
@@ -52,6 +53,7 @@ USAGE_ERRORS = {
 
 
 @pytest.mark.parametrize(("words", "named"), USAGE_ERRORS.values(), ids=USAGE_ERRORS.keys())
+@slow_variants
 def test_wrong_arguments_of_a_node_give_one_line_and_status_2(tmp_path: Path, words: list[str], named: str) -> None:
     assert_one_line(node(tmp_path, *words), 2, named)
     assert list(tmp_path.iterdir()) == []

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from raftkv import Client
 from tests.processes.conftest import MakeCluster
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import Cluster, Node, size_of, unexpected_in, wait_until
 
 SMALL = {"SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 10_000, "SEGMENT_BYTES": 8192}
@@ -77,6 +77,7 @@ def make_cluster_without_3(make_cluster: MakeCluster, settings: Mapping[str, obj
     return cluster
 
 
+@slow_test
 def test_a_node_that_was_down_during_a_compaction_catches_up(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3, settings=SMALL)
     cluster.start()

@@ -61,6 +61,7 @@ def small_disk(directory: Path, megabytes: int) -> Iterator[None]:
         subprocess.run(["umount", "-l", str(directory)], check=True)
 
 
+@slow_test
 def test_a_node_with_a_full_disk_stops_and_starts_again_once_there_is_space(
     make_cluster: MakeCluster,
 ) -> None:

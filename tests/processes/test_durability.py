@@ -114,6 +114,7 @@ if LONG:
 
 
 @pytest.mark.parametrize(("failure", "call"), FAILURES)
+@slow_test
 def test_a_leader_with_a_disk_error_stops_and_the_others_continue(
     make_cluster: MakeCluster, tmp_path: Path, failure: str, call: str
 ) -> None:

@@ -7,7 +7,7 @@ import shutil
 from raftkv import Client
 from tests.processes.conftest import MakeCluster
 from tests.processes.test_bad_arguments import assert_one_line
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import Cluster, Node, free_addresses, wait_until
 from tests.support.settings import STEADY
 
@@ -28,6 +28,7 @@ def test_a_second_node_on_the_same_port_is_refused(make_cluster: MakeCluster) ->
         assert len(client.keys()) == 20
 
 
+@slow_test
 def test_a_running_cluster_refuses_a_node_with_another_member_list(make_cluster: MakeCluster) -> None:
     """Node 3 of a new cluster gets the first two addresses of a running one."""
     works: Cluster = make_cluster(size=3, settings=STEADY)
@@ -59,6 +60,7 @@ def start_both(first: Cluster, second: Cluster) -> None:
     first.start([first[1]])
 
 
+@slow_test
 def test_two_new_clusters_with_a_common_address_do_not_mix(make_cluster: MakeCluster) -> None:
     """Both are new and include the same address. The node there belongs to one of them."""
     shared = free_addresses(1)

@@ -17,7 +17,7 @@ from raftkv.rpc.transports import TRANSPORTS, stream_type
 from raftkv.testing import RaftCluster
 from raftkv.wire.etcd import rpc_pb2 as etcd
 from tests.support.certificates import Authority
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, free_addresses, run, unexpected_in, wait_until
 
 pytestmark = pytest.mark.builtin_transport  # these tests choose for themselves
@@ -146,6 +146,7 @@ def test_unknown_transport_of_a_client_is_refused():
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
+@slow_variants
 def test_streams_of_both_transports_end_alike(tmp_path, transport):
     def outcome(address, method="/RaftNode/Status", cancels=False, **options):
         ends = SimpleQueue()

@@ -73,6 +73,7 @@ def test_a_stopped_leader_still_names_its_successor_for_a_moment(make_cluster: M
     assert {*named} - replaced == {named[-1]} == {cluster.leader().id}
 
 
+@slow_test
 def test_a_leader_without_followers_can_be_stopped(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3)
     cluster.start()

@@ -9,7 +9,7 @@ from raftkv.doctor.diagnosis import report_on
 from raftkv.doctor.view import look
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.quarantine import MAX_FOLDERS
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import Cluster, Node, free_addresses, run, wait_until
 
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "PEER_BACKOFF": 0.1}
@@ -89,6 +89,7 @@ def stopped_follower(cluster):
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
+@slow_variants
 def test_damaged_member_is_repaired_and_its_files_are_kept(cluster, damage):
     node = stopped_follower(cluster)
     DAMAGE[damage](node)

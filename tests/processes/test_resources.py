@@ -40,6 +40,7 @@ def test_a_node_raises_its_limit_of_file_descriptors(make_cluster: MakeCluster) 
 
 @pytest.mark.builtin_transport  # grpcio does not close idle connections
 @needs_linux
+@slow_test
 def test_a_node_without_free_file_descriptors_loses_nothing_and_recovers(
     make_cluster: MakeCluster,
 ) -> None:

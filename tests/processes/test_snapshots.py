@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from tests.processes.conftest import MakeCluster
-from tests.support.long_tests import LONG, long_test
+from tests.support.long_tests import LONG, long_test, slow_test
 from tests.support.processes import Cluster, size_of, wait_until
 
 SMALL = {"SNAPSHOT_LOG_BYTES": 20_000, "KEPT_LOG_BYTES": 10_000, "SEGMENT_BYTES": 8192}
@@ -58,6 +58,7 @@ def test_a_million_overwrites_leave_a_small_directory_and_a_quick_start(
     assert 1 < status.first_log_index <= status.snapshot_index + 1
 
 
+@slow_test
 def test_every_member_keeps_its_directory_small(make_cluster: MakeCluster) -> None:
     """Followers save their own snapshots and compact their own logs."""
     cluster: Cluster = make_cluster(size=3, settings={**SMALL, "MAX_HISTORY_REVISIONS": 100})

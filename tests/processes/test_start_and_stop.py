@@ -120,6 +120,7 @@ def test_each_program_has_a_help_text(tmp_path: Path, program: str) -> None:
     assert not finished.stderr
 
 
+@slow_test
 def test_a_new_cluster_elects_a_leader_without_waiting_for_one(tmp_path):
     with Cluster(tmp_path, settings={"ELECTION_TIMEOUT": 100}, is_forked=True) as cluster:
         cluster[1].start()

@@ -9,7 +9,7 @@ import pytest
 from raftkv.raft.messages import RequestVoteReply
 from raftkv.raft.types import Config, HardState
 from tests.support.lone_member import DEFAULTS, LoneMember, Persisted, at
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.raft_cluster import Cluster
 
 HEARTBEAT = DEFAULTS.heartbeat_interval
@@ -58,6 +58,7 @@ def test_repeated_vote_counts_once(pre_vote: bool) -> None:
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
+@slow_variants
 def test_stuck_leader_is_replaced_within_two_election_timeouts(size: int) -> None:
     """For example, because a sync of its disk does not return."""
     for seed in range(30 if LONG else 8):
@@ -89,6 +90,7 @@ def test_slow_leader_transfers_its_leadership() -> None:
     assert cluster.serving() not in (None, leader)
 
 
+@slow_test
 def test_members_with_any_terms_elect_a_leader() -> None:
     """PreVote and CheckQuorum must not keep each other from electing a leader, whatever terms the members have."""
     for seed in range(30 if LONG else 8):

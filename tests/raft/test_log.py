@@ -12,6 +12,7 @@ from raftkv.raft.log import Compacted, Diverged, InvariantBroken, Log
 from raftkv.raft.types import ORIGIN, Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.storage.interface import StorageError
 from tests.support.lone_member import at, entries
+from tests.support.long_tests import slow_test
 from tests.support.memory_storage import MemoryStorage
 
 EVERYTHING = 1 << 30
@@ -307,6 +308,7 @@ class Model:
 
 
 @given(st.data())
+@slow_test
 def test_random_operations_agree_with_the_model(data: st.DataObject) -> None:
     log, model = log_of(), Model()
     term = 1

@@ -18,7 +18,7 @@ import pytest
 
 from raftkv.raft.types import Config
 from raftkv.replica.inputs import SeemsStopped
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 from tests.support.machines import digest_of
 from tests.support.raft_cluster import Cluster
 from tests.support.raft_member import Member
@@ -105,6 +105,7 @@ def name(cut: set[Link]) -> str:
 
 
 @pytest.mark.parametrize("cut", GRAPHS_OF_3, ids=name)
+@slow_variants
 def test_three_members_survive_every_combination_of_failed_links(cut: set[Link]) -> None:
     check_new_cluster(3, cut, seed=3)
     check_working_cluster(3, cut, seed=3)

@@ -22,7 +22,7 @@ import pytest
 from raftkv.raft.messages import Message
 from raftkv.raft.types import Config
 from raftkv.replica.inputs import Applied, NotLeader, SeemsStopped, Served, Unknown
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 from tests.support.machines import digest_of
 from tests.support.raft_cluster import Cluster
 from tests.support.raft_member import Response
@@ -168,6 +168,7 @@ def finished_run(size: int, seed: int) -> RandomRun:
 
 
 @pytest.mark.parametrize(("size", "seed"), RUNS)
+@slow_variants
 def test_committed_writes_survive_random_failures(size: int, seed: int) -> None:
     finished_run(size, seed)
 

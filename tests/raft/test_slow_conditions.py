@@ -6,6 +6,7 @@ from raftkv.raft.configuration import Add
 from raftkv.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from raftkv.raft.types import Config
 from tests.support.lone_member import DEFAULTS, LoneMember, only, text
+from tests.support.long_tests import slow_variants
 from tests.support.raft_cluster import Cluster
 
 TIMEOUT, HEARTBEAT = DEFAULTS.election_timeout, DEFAULTS.heartbeat_interval
@@ -26,6 +27,7 @@ def sync(lone, seconds):
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("seed", range(3))
+@slow_variants
 def test_round_trip_of_a_second_elects_a_leader_that_stays(size, seed):
     cluster = distant(1.0, size, seed)
     for _ in range(2):

@@ -10,7 +10,7 @@ import pytest
 from raftkv.raft.messages import InstallSnapshot, InstallSnapshotReply, Message
 from raftkv.raft.types import Config
 from raftkv.replica.inputs import Applied
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 from tests.support.machines import digest_of
 from tests.support.raft_cluster import Cluster
 from tests.support.raft_member import Member
@@ -209,6 +209,7 @@ def some_time(rng: random.Random) -> Sequence[float]:
 
 
 @pytest.mark.parametrize("seed", range(30 if LONG else 8))
+@slow_variants
 def test_late_and_repeated_snapshots_among_entries(seed: int) -> None:
     rng = random.Random(seed)
     cluster = Cluster(3, seed=seed)

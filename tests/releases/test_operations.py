@@ -20,6 +20,7 @@ from raftkv.state.entries import UNCHECKED, proposal_of
 from raftkv.state.term_settings import encode_settings, encode_version
 from tests.releases import released_machine
 from tests.state.coordination.test_rows import draw_operation
+from tests.support.long_tests import slow_variants
 from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import Workplace
@@ -49,6 +50,7 @@ def random_log(limit):
 
 
 @pytest.mark.parametrize("limit", [0, 2500])
+@slow_variants
 def test_last_release_has_this_table_and_the_same_effects(limit, tmp_path):
     entries = [*random_log(limit)]
     environment = {**os.environ, "PYTHONPATH": str(program_of(LAST_RELEASE, tmp_path).parent)}

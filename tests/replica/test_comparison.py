@@ -25,6 +25,7 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode
 from raftkv.state.state_hash import hash_state
 from tests.support.lone_replica import ManualSaver
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.memory_storage import MemoryStorage
 from tests.support.raft_member import Response
 from tests.support.snapshots import BytesSource, encoded, file_with
@@ -234,6 +235,7 @@ def test_two_that_differ_raise_the_alarm_if_the_third_stays_away():
     assert Cluster("aba", down=[3]).run(ALARM_AFTER + 10).outcome == ([], True)
 
 
+@slow_test
 def test_members_of_an_earlier_version_cause_no_verdict_and_no_work():
     cluster = Cluster("baa")
     cluster[2].compares = cluster[3].compares = False
@@ -364,6 +366,7 @@ def test_member_that_is_past_the_index_gives_no_hash():
 
 
 @pytest.mark.parametrize("phase", range(STEPS_IN_TICK))
+@slow_variants
 def test_single_writes_delay_no_comparison(phase):
     cluster = Cluster("aaa", interval=1.0).run(2 + phase * TICK / STEPS_IN_TICK)
     for _ in range(15):

@@ -17,6 +17,7 @@ from raftkv.storage.interface import StorageError
 from raftkv.storage.quarantine import MAX_FOLDERS
 from raftkv.storage.snapshot_file import checksum_of
 from tests.support.lone_replica import POLICY, SavingReplica
+from tests.support.long_tests import slow_variants
 from tests.support.raft_member import Response
 from tests.support.steps import finish
 
@@ -109,6 +110,7 @@ def test_intact_files_are_left_alone(make):
 @pytest.mark.parametrize(
     "name", ["identity", "metadata", "snapshot", "first segment", "middle segment", "last segment"]
 )
+@slow_variants
 def test_damaged_file_is_set_aside_and_replaced(make, name, harm, writes):
     member = make(writes_after_snapshot=writes)
     path = member.file(name)

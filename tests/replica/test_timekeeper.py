@@ -5,10 +5,11 @@ import pytest
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE
 from tests.simulation.deadlines import ClockedCluster, DeadlineRun
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 
 
 @pytest.mark.parametrize("seed", range(60 if LONG else 4))
+@slow_variants
 def test_keys_with_deadlines_are_linearizable_and_end_on_time(seed):
     DeadlineRun(seed).run()
 

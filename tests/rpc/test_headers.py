@@ -15,6 +15,7 @@ from raftkv.rpc import hpack as hpack_module
 from raftkv.rpc.frames import ProtocolError
 from raftkv.rpc.headers import Reader
 from raftkv.rpc.hpack import Decoder
+from tests.support.long_tests import slow_test
 
 USUAL = [(":method", "POST"), (":scheme", "http"), ("te", "trailers"), ("content-type", "application/grpc")]
 
@@ -41,6 +42,7 @@ def test_host_names_may_have_any_letters(address: str, authority: str) -> None:
 
 @given(st.sampled_from(list(StatusCode)), st.text(max_size=100))
 @example(StatusCode.NOT_FOUND, "100 % 'größer'\n\x00\x7f")
+@slow_test
 def test_trailers_are_valid_hpack(code: StatusCode, details: str) -> None:
     block = headers.end_with(code, details)
     fields = decoded(block)

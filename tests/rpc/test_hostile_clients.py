@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from raftkv.rpc import frames, http2, messages
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
 from tests.support.bare_rpc import Bare, Busy, Serving, message, serving
+from tests.support.long_tests import slow_test
 
 
 @pytest.fixture(scope="module")
@@ -117,6 +118,7 @@ def test_protocol_error_ends_the_connection_with_its_code(rpc: Serving, another:
         noted.over.get(timeout=10)
 
 
+@slow_test
 def test_client_that_pings_without_reading_is_disconnected(
     rpc: Serving, another: Bare, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -170,6 +172,7 @@ def any_frame(client: Bare) -> st.SearchStrategy[bytes]:
 
 @given(st.data())
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@slow_test
 def test_random_frames_do_not_stop_the_server(rpc: Serving, data: st.DataObject) -> None:
     with rpc.connect() as client:
         said = data.draw(st.lists(any_frame(client), max_size=30))

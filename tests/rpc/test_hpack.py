@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from raftkv.rpc.frames import COMPRESSION_ERROR, ProtocolError
 from raftkv.rpc.hpack import _STATIC, Decoder
+from tests.support.long_tests import slow_test
 
 TEXTS = st.one_of(st.binary(max_size=40), st.sampled_from([b"a", b"b", b"x" * 2000, b"y" * 5000]))
 FIELDS = st.lists(st.tuples(TEXTS.filter(bool), TEXTS, st.booleans()), max_size=8)
@@ -22,6 +23,7 @@ def test_the_static_table_is_that_of_the_standard() -> None:
 
 
 @given(st.lists(st.tuples(FIELDS, st.booleans(), st.none() | st.integers(0, 4096)), max_size=10))
+@slow_test
 def test_blocks_are_decoded_to_what_was_encoded(
     blocks: list[tuple[list[tuple[bytes, bytes, bool]], bool, int | None]],
 ) -> None:

@@ -297,6 +297,7 @@ def test_silent_connection_is_closed_when_a_response_is_due(monkeypatch: pytest.
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a filter for a socket's packets")
+@slow_test
 def test_machine_that_dies_after_its_response_to_the_ping_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """No other ping may follow for minutes."""
     monkeypatch.setattr(Stream, "_listen_s", 0.05)

@@ -10,6 +10,7 @@ import pytest
 from raftkv.cli.startup import install_command
 from tests.scripts.conftest import Clone, assert_one_line
 from tests.support.copies import ROOT
+from tests.support.long_tests import slow_variants
 from tests.support.processes import run
 
 
@@ -103,6 +104,7 @@ def test_a_program_whose_ctrl_c_is_ignored_goes_on_ignoring_it(tmp_path: Path) -
         ("raftkv-node 1 127.0.0.1:1", "h11"),
     ],
 )
+@slow_variants
 def test_installed_command_names_a_missing_package_in_one_line(command: str, package: str, tmp_path: Path) -> None:
     name, *words = command.split()
     module = "__main__" if name == "raftkv" else "cli.node"

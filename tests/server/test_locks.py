@@ -16,6 +16,7 @@ from raftkv.state.sorting import Sorter
 from raftkv.wire.etcd import lock_pb2 as locks
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import UNCHECKED
+from tests.support.long_tests import slow_test
 from tests.support.request_machine import Machine
 
 LEASE = 7
@@ -117,6 +118,7 @@ def test_lock_is_kept_if_an_earlier_call_at_another_member_was_given_up(machine)
         machine.run(request_operation(RequestKind.DELETE_RANGE, rpc.DeleteRangeRequest(key=KEY)))
 
 
+@slow_test
 def test_no_key_is_left_if_all_calls_were_given_up(machine):
     for order in ORDERS:
         for step in range(len(order)):

@@ -7,6 +7,7 @@ from dataclasses import replace
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.comparison import Server
 from tests.support.auth_requests import random_auth_request
+from tests.support.long_tests import slow_test
 from tests.support.nodes import QUICK, Members
 from tests.support.processes import wait_until
 
@@ -38,6 +39,7 @@ def ask_as_root(server, request):
     return response
 
 
+@slow_test
 def test_members_have_the_same_users_after_random_requests(tmp_path):
     rng = random.Random(5)
     members = Members(tmp_path, 3, replace(QUICK, bcrypt_cost=4))

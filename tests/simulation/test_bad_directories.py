@@ -15,7 +15,7 @@ from raftkv.replica.comparison import Comparison
 from tests.simulation.plan import BAD_DIRECTORIES_FROM, OF_DIRECTORIES, Fault, draw
 from tests.simulation.simulation import Report, simulate
 from tests.simulation.summary import replay_command, summarize
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test
 
 
 def runs_with(fault: Fault, most: int) -> Iterator[Report]:
@@ -26,6 +26,7 @@ def is_found(fault: Fault, *texts: str) -> bool:
     return any(text in report.violation for report in runs_with(fault, 60) for text in texts)
 
 
+@slow_test
 def test_a_cluster_heals_by_itself() -> None:
     report = simulate(223)
     assert not report.violation, f"{report.violation}\nreplay with: {replay_command(report.seed)}"

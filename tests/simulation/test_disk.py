@@ -12,6 +12,7 @@ from raftkv.raft.types import Entry, EntryKind, HardState
 from raftkv.storage import Storage
 from raftkv.storage.interface import StorageError
 from tests.simulation.disk import Boundary, Crashed, SimulatedDisk
+from tests.support.long_tests import slow_test
 
 A, B = b"a" * 2000, b"b" * 2000
 
@@ -187,6 +188,7 @@ def test_a_sync_stalls_once() -> None:
     assert machine.spent == 3.0
 
 
+@slow_test
 def test_a_start_notices_each_flipped_bit_until_the_data_is_restored() -> None:
     machine = Machine()
     storage = machine.storage()

@@ -7,10 +7,11 @@ from tests.simulation.cli import main
 from tests.simulation.liveness import LivenessSimulation
 from tests.simulation.simulation import simulate
 from tests.simulation.summary import replay_command
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 
 
 @pytest.mark.parametrize("seed", range(1, 101) if LONG else [15, 36, 95])
+@slow_variants
 def test_intact_majority_serves(seed):
     report = simulate(seed, kind=LivenessSimulation)
     assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed, is_liveness=True)}"

@@ -16,6 +16,7 @@ from tests.simulation.plan import draw
 from tests.simulation.recording import Recording, difference
 from tests.simulation.simulation import Report, Simulation, simulate
 from tests.support.compiled import plain_only
+from tests.support.long_tests import slow_test
 
 SEED = 7
 """A short run with crashes, partitions, a disk that is full, and changes of the membership."""
@@ -57,6 +58,7 @@ def recorded() -> tuple[Simulation, dict[str, Any], list[str]]:
 
 
 @plain_only
+@slow_test
 def test_recording_ends_with_the_whole_memory_of_each_member(recorded) -> None:
     simulation, content, _ = recorded
     state: dict[str, Any] = {}

@@ -17,7 +17,7 @@ from tests.simulation.clients import Client
 from tests.simulation.plan import EXTRA_ROUNDS_BELOW, Fault, draw
 from tests.simulation.simulation import Report, Simulation, simulate
 from tests.simulation.summary import EXPECTED, replay_command, summarize
-from tests.support.long_tests import LONG, long_test, slow_test
+from tests.support.long_tests import LONG, long_test, slow_test, slow_variants
 from tests.support.memory_disk import SECTOR_BYTES
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -45,6 +45,7 @@ if LONG:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@slow_variants
 def test_a_run_violates_no_invariant(seed: int) -> None:
     report = simulated(seed)
     assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed)}"

@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.plan import draw
 from tests.simulation.simulation import Simulation
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 
 
 def with_snapshots(seeds: range) -> list[int]:
@@ -14,6 +14,7 @@ def with_snapshots(seeds: range) -> list[int]:
 
 
 @pytest.mark.parametrize("seed", with_snapshots(range(1, 9)) if LONG else [5])
+@slow_test
 def test_no_unfinished_snapshot_file_stays(seed: int) -> None:
     """At most one snapshot, and no other file."""
     simulation = Simulation(draw(seed))

@@ -12,6 +12,7 @@ from tests.simulation.disk import Boundary
 from tests.simulation.plan import Fault
 from tests.simulation.simulation import Report
 from tests.simulation.summary import ENOUGH_SEEDS, EXPECTED, Summary, summarize
+from tests.support.long_tests import slow_variants
 
 EVERYTHING = Counter({(table, row): 1 for table, rows in EXPECTED.items() for row in rows})
 WELL = Report(seed=1, violation="", events=10, seconds=1.0, counts=EVERYTHING, cpu_seconds=0.1)
@@ -35,6 +36,7 @@ def test_a_thousand_runs_without_a_crash_at_some_boundary_fail(boundary: Boundar
 
 
 @pytest.mark.parametrize("fault", Fault)
+@slow_variants
 def test_a_thousand_runs_without_some_fault_fail(fault: Fault) -> None:
     assert not summary_without("faults", fault.value, runs=ENOUGH_SEEDS).is_well
 

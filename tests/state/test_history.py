@@ -16,6 +16,7 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.record import mod_revision_of, pack_head
 from raftkv.state.snapshot_format import decode
 from raftkv.wire.etcd.rpc_pb2 import CompactionRequest, DeleteRangeRequest, RangeRequest
+from tests.support.long_tests import slow_variants
 from tests.support.request_machine import SETTINGS, Machine
 from tests.support.snapshots import BytesSource, encoded
 
@@ -37,6 +38,7 @@ def keys_at(machine, revision):
 
 
 @pytest.mark.parametrize("seed", range(10))
+@slow_variants
 def test_each_revision_since_the_compaction_can_be_read(seed, monkeypatch):
     monkeypatch.setattr(history_module, "_CHUNK_CHANGES", [1, 3, 7, 20, 4096][seed % 5])
     rng, machine, copies = random.Random(seed), Machine(), {}

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftkv.state.key_index import KeyIndex, sort_keys
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 
 SEEDS = range(20 if LONG else 4)
 
@@ -32,6 +32,7 @@ class Model:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@slow_variants
 def test_ranges_follow_the_changes(seed):
     model = Model(random.Random(seed))
     for _ in range(30):

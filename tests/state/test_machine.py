@@ -23,7 +23,7 @@ from raftkv.state.term_settings import encode_settings
 from tests.state.model import Model
 from tests.state.random_logs import log_of_writers, random_log
 from tests.support.compiled import plain_only
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.machines import digest_of, record_of
 from tests.support.snapshots import BytesSource
 from tests.support.state_driver import (
@@ -74,6 +74,7 @@ def restored(state):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("make_log", LOGS)
+@slow_variants
 def test_machine_agrees_with_the_model_after_every_entry(make_log, seed):
     rng = random.Random(seed)
     machine, undisturbed, model = StateMachine(), StateMachine(), Model()
@@ -205,6 +206,7 @@ def test_invalid_entry_has_an_error_as_its_result_and_changes_nothing(driver, ki
 
 
 @pytest.mark.parametrize("kind", EntryKind)
+@slow_variants
 def test_no_payload_makes_apply_fail(driver, kind):
     rng = random.Random(kind)
     sample = encode_batch(Batch([set_(b"key", b"value", 1), OPEN, CLOSE], session=driver.open_session()))
@@ -355,6 +357,7 @@ def test_different_clusters_have_different_digests(driver):
     assert digest_of(driver.machine) != digest_of(Driver(replace(SETTINGS, cluster_id=b"d" * 16)).machine)
 
 
+@slow_test
 def test_digest_is_the_same_in_every_process():
     """Python's hashes of bytes differ between processes."""
     program = "from tests.state.test_machine import *; print(digest_of(replayed(random_log(1, 400))).hex())"

@@ -12,6 +12,7 @@ import pytest
 from raftkv.protocol.operations import Batch, Code, Operation, Status, encode_batch
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.machine import StateMachine
+from tests.support.long_tests import slow_test
 from tests.support.state_driver import (
     CLOSE,
     DONE,
@@ -152,6 +153,7 @@ def test_ids_are_unique_and_never_zero():
     assert len({result.value for result in results} - {0}) == 5
 
 
+@slow_test
 def test_batch_cannot_open_more_sessions_than_it_has_ids():
     driver = Driver(replace(SETTINGS, max_sessions=1))
     results = driver.batch(*[OPEN] * 65_537)

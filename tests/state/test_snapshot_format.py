@@ -13,7 +13,7 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import decode, encode
 from raftkv.storage.interface import StorageError
 from tests.state.random_logs import random_log
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 from tests.support.machines import digest_of
 from tests.support.snapshots import BytesSource
 from tests.support.state_driver import DONE, Driver, delete, replayed, set_, set_if_absent
@@ -78,6 +78,7 @@ def test_pieces_have_a_bounded_size():
     assert max(map(len, pieces)) < (256 << 10) + 200_000 + 1000
 
 
+@slow_test
 def test_many_leases_are_one_frame_in_small_pieces():
     """Earlier versions read only one frame with leases."""
     leases = {n: LeaseRecord(60, {b"key-%d" % n}) for n in range(1, 10_000)}

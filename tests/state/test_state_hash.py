@@ -12,7 +12,7 @@ from raftkv.state.snapshot_format import decode
 from raftkv.state.state_hash import HASH_VERSION, hash_state
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.state.random_logs import random_log
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 from tests.support.request_machine import Machine
 from tests.support.snapshots import BytesSource, encoded, machine_after
 from tests.support.steps import finish
@@ -41,6 +41,7 @@ def test_hash_changes_only_with_its_version():
 
 
 @pytest.mark.parametrize("seed", range(10 if LONG else 3))
+@slow_variants
 def test_member_that_has_loaded_a_snapshot_has_the_hash_of_one_that_has_applied_the_log(seed):
     applied, loaded = StateMachine(), StateMachine()
     for entry in random_log(seed, 200):

@@ -5,6 +5,7 @@
     @pytest.mark.parametrize("seed", range(500 if LONG else 10))    # more cases in a long run
     @long_test                                                      # only in a long run, or when named by its node id
     @slow_test                                                      # not if scripts/test.sh runs everything
+    @slow_variants                                                  # the same for all but its first parameters
 
 RAFTKV_LONG_TESTS=1 in the environment asks for a long run. `.ci/run` has the slow tests, and so has `scripts/test.sh`
 with any argument.
@@ -19,5 +20,5 @@ IS_QUICK = _ASKED_FOR == "quick"
 """scripts/test.sh runs everything."""
 LONG = _ASKED_FOR not in ("", "0", "quick")
 
-long_test, slow_test = pytest.mark.long, pytest.mark.slow
+long_test, slow_test, slow_variants = pytest.mark.long, pytest.mark.slow, pytest.mark.slow_variants
 """tests/conftest.py leaves these tests out."""

@@ -165,6 +165,7 @@ def test_only_nodes_can_be_cut_off(cluster):
         cluster.cut_off(1)
 
 
+@slow_test
 def test_node_that_restarts_stays_cut_off(cluster):
     node = cluster.nodes[0]
     cluster.cut_off(node)

@@ -144,6 +144,7 @@ def queues(node, token=None, **tls):
     return json.loads(get(node, "/queues.json", token, **tls)[1])["queues"]
 
 
+@slow_test
 def test_age_of_a_job_grows_at_a_follower_of_an_idle_cluster_and_is_shown_without_a_leader(cluster):
     with cluster.client() as client:
         client.queue(b"\xff").put(1)
@@ -155,6 +156,7 @@ def test_age_of_a_job_grows_at_a_follower_of_an_idle_cluster_and_is_shown_withou
     assert (queue["name"], queue["waiting"], queue["failed"]) == ("/w==", 1, 0)
 
 
+@slow_test
 def test_findings_are_those_of_the_command(cluster):
     stopped, node = cluster.followers()
     stopped.kill()

@@ -20,6 +20,7 @@ from raftkv.storage.disk import OS_DISK
 from raftkv.storage.snapshot_file import SnapshotFile
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import fake_node
+from tests.support.long_tests import slow_test
 from tests.support.nodes import STEADY, Members
 from tests.support.processes import wait_until
 
@@ -38,6 +39,7 @@ def restored(path: Path) -> StateMachine:
     return machine
 
 
+@slow_test
 def test_backup_has_every_write_that_was_acknowledged_before_it(members: Members, tmp_path: Path) -> None:
     members.start()
     leader = members.elect(1)

@@ -34,6 +34,7 @@ from raftkv.state.term_settings import encode_settings
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.fake_host import LIMITS, FakeNode, fake_node
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.request_machine import SETTINGS
 
@@ -536,6 +537,7 @@ def test_stopping_node_responds_to_its_requests_and_ends_the_stream(node: FakeNo
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+@slow_test
 def test_exception_while_a_request_is_handled_stops_the_node() -> None:
     bug = ZeroDivisionError("in the reading thread")
 
@@ -549,6 +551,7 @@ def test_exception_while_a_request_is_handled_stops_the_node() -> None:
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+@slow_test
 def test_exception_while_a_response_is_made_stops_the_node() -> None:
     """The thread that responds must not log it and continue."""
 

@@ -14,6 +14,7 @@ from raftkv.cli.client import main
 from raftkv.cli.commands.locks import elect
 from raftkv.cli.words import UsageError
 from tests.api.access.members import members_with_users
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, free_port, wait_until
 from tests.support.programs import printed, run_main, run_until_ctrl_c
 from tests.support.terminal import CTRL_C, ENTER, Terminal
@@ -84,6 +85,7 @@ def test_lock_that_is_not_free_in_time_gives_status_124(run, client):
 
 
 @pytest.mark.parametrize("command", [["LOCK", "nightly"], ["ELECT", "nightly", "me"]])
+@slow_variants
 def test_cluster_that_does_not_respond_is_not_taken_for_another_holder(command):
     done = run_main(main, f"127.0.0.1:{free_port()}", *command, "--timeout", "100ms", "--", "true")
     assert (done.status, done.out) == (125, b"")
@@ -169,6 +171,7 @@ sys.exit(client.main())
     wait_until(lambda: not is_running(pid), "the program has ended")
 
 
+@slow_test
 def test_program_is_killed_when_the_client_is(node, tmp_path):
     script = f"echo $$ > {tmp_path}/pid; mv {tmp_path}/pid {tmp_path}/up; sleep 1000; true"
     command = [*PROGRAM, *node.addresses, "LOCK", "killed", *shell(script)]

@@ -9,6 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 from raftkv.cli.daemon.service_manager import ServiceManager
+from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, free_port
 
 
@@ -21,6 +22,7 @@ def notified(tmp_path):
         yield manager
 
 
+@slow_test
 def test_node_reports_its_start_its_heartbeat_and_its_stop(notified, tmp_path):
     environment = {"NOTIFY_SOCKET": notified.getsockname(), "WATCHDOG_USEC": "200000"}
     words = [sys.executable, str(ROOT / "raft_node.py"), "1", f"127.0.0.1:{free_port()}"]

@@ -15,7 +15,7 @@ from raftkv.testing.cluster import RaftCluster
 from tests.nemesis.conditions import Conditions, prepare
 from tests.nemesis.proxy import ProxiedNetwork
 from tests.support.fake_cluster import FakeCluster
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_test, slow_variants
 from tests.support.processes import Cluster, wait_until
 from tests.support.settings import STEADY
 
@@ -26,12 +26,14 @@ def cluster():
         yield cluster
 
 
+@slow_test
 def test_doctor_finds_nothing_wrong_with_a_new_cluster(cluster, capfd):
     assert main(["doctor", cluster.addresses[0]]) == 0
     assert capfd.readouterr().out.startswith("all is well: 3 of 3 members respond, member ")
 
 
 @pytest.mark.parametrize("command", [["doctor"], ["-c", "DOCTOR"]])
+@slow_variants
 def test_url_may_follow_the_command_like_an_address(command, cluster, capfd):
     main([*command, f"raftkv://{cluster.addresses[0]}?timeout=60"])
     assert "3 of 3 members respond" in capfd.readouterr().out

@@ -19,6 +19,7 @@ from raftkv.storage.disk import OS_DISK
 from tests.cli.etcd.test_flags import etcd  # noqa: F401 (a fixture)
 from tests.etcd.snapshots import SAMPLES, unpacked
 from tests.support.etcd_program import ETCD_35, needs_etcd_35
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.programs import run_main
 
 # ruff: noqa: F811
@@ -111,6 +112,7 @@ def test_placeholder_is_no_backup_and_hides_no_database(etcd):
     assert "holds etcd's data" in etcd(START, status=1)
 
 
+@slow_test
 def test_migration_survives_a_crash_at_each_step():
     before = earlier_directory()
     (DATA / ".profile").touch()
@@ -236,6 +238,7 @@ def test_restore_with_force_new_cluster_makes_one_member(etcd):
 
 @needs_etcd_35
 @pytest.mark.parametrize("damage", ["no log", "short log", "another database", "short database"])
+@slow_variants
 def test_incomplete_restore_is_refused_and_untouched(etcd, damage):
     etcdutl_restore("data", "a")
     [wal], database = DATA.glob("member/wal/*.wal"), DATA / "member/snap/db"

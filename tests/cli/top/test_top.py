@@ -13,7 +13,7 @@ from raftkv.cli.top.live import ObservedCluster, is_quit
 from raftkv.protocol.versions import TOO_OLD
 from raftkv.testing import RaftCluster
 from raftkv.wire.raft_pb2 import Member
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import free_addresses, wait_until
 from tests.support.settings import STEADY
 from tests.support.terminal import CTRL_C, Terminal
@@ -46,6 +46,7 @@ def test_program_gets_a_moment(real):
 
 
 @pytest.mark.parametrize("key", ["q", "\x1b", CTRL_C])
+@slow_variants
 def test_terminal_shows_the_cluster_until_a_key_is_pressed(real, tmp_path, key):
     with Terminal([sys.executable, CLIENT, "top", real.addresses[0]], {"LINES": "30"}, str(tmp_path)) as terminal:
         for _ in range(3):

@@ -10,6 +10,7 @@ from raftkv.cli.commands.users import has_password
 from raftkv.client.access import login
 from raftkv.client.users import Permission
 from raftkv.testing import RaftCluster
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.programs import run_main
 from tests.support.settings import STEADY
@@ -21,6 +22,7 @@ def cluster():
         yield cluster
 
 
+@slow_test
 def test_users_of_a_cluster_may_use_all_keys_at_once(cluster):
     alice = cluster.client(user="alice")
     alice.set("key", "value")
@@ -31,6 +33,7 @@ def test_users_of_a_cluster_may_use_all_keys_at_once(cluster):
         alice.users.add("bob", "secret")
 
 
+@slow_test
 def test_permission_denied_fails_only_the_call_that_needs_it(cluster):
     users = cluster.client().users
     users.add("bob", "first")
@@ -81,6 +84,7 @@ def test_mirror_fails_once_its_user_may_not_read_it(cluster, caplog):
     users.remove("grace")
 
 
+@slow_test
 def test_tools_work_within_the_rights_of_a_user_and_survive_a_new_password(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(login, "_NEW_PASSWORD_S", 1.0)
     users, password = cluster.client().users, tmp_path / "password"

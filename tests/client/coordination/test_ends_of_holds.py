@@ -16,7 +16,7 @@ from raftkv.protocol.operations import Code
 from tests.client.coordination.test_outages import lone  # noqa: F401
 from tests.client.timeouts import timeout_of
 from tests.support.interrupts import Interrupted, at_line, interrupt
-from tests.support.long_tests import LONG, slow_test
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.processes import ROOT, run, wait_until
 
 
@@ -58,6 +58,7 @@ def lines():
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("kind", ["lock", "semaphore", "election", "job", "lease"])
+@slow_variants
 def test_nothing_is_held_after_an_interrupt_at_any_line_of_exit(client, name, kind, lines):
     for line in lines:
         if not interrupt_exit(hold(client, kind, name), line):

@@ -16,6 +16,7 @@ from raftkv.client.coordination import leases
 from raftkv.client.coordination.leases import AsyncLease, LeaseRenewer
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.client.real_nodes import call_lease
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 
 
@@ -29,6 +30,7 @@ def test_end_of_the_block_deletes_the_keys(client):
     assert not lease.lost.is_set()
 
 
+@slow_test
 def test_lease_outlives_its_time(client):
     with client.lease(ttl=3) as lease:
         client.put("kept", "v", lease)

@@ -13,6 +13,7 @@ from raftkv.client.coordination import leases
 from raftkv.protocol.operations import Code
 from tests.client.real_nodes import call_lease
 from tests.support.interrupts import Interrupted, at_line, interrupt
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
 
@@ -486,6 +487,7 @@ def test_readers_share_a_lock_that_writers_have_alone(client, other):
 
 
 @pytest.mark.filterwarnings("ignore:.*coroutine:pytest.PytestUnraisableExceptionWarning")  # it was never begun
+@slow_test
 def test_lock_is_free_after_an_interrupt_at_any_line(client, other, tickets):
     """Ctrl-C may strike in the library's own lines, too."""
     number, is_over = 0, False

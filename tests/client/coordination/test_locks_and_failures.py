@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from raftkv import AsyncClient, Client, Error, NotApplied
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.processes import Cluster, free_port, wait_until
 
 
@@ -29,6 +29,7 @@ def nodes(tmp_path):
         lambda client: client.election("down").campaign("me", timeout=0.1),
     ],
 )
+@slow_variants
 def test_timeout_without_a_response_from_the_cluster_is_an_error(take):
     """False would say that another client holds the lock."""
     with Client([f"127.0.0.1:{free_port()}"]) as client:
@@ -39,6 +40,7 @@ def test_timeout_without_a_response_from_the_cluster_is_an_error(take):
 
 
 @pytest.mark.parametrize("take", [lambda c, t: c.lock("late").acquire(timeout=t), lambda c, t: c.queue("late").take(t)])
+@slow_variants
 def test_timed_attempt_gives_up_on_a_cluster_that_hangs(nodes, take):
     with nodes.client(timeout=3600) as client:
         with client.lock("late"):  # its lease is kept, so the next attempt sends its key at once
@@ -108,6 +110,7 @@ class Contender(threading.Thread):
 
 
 @pytest.mark.parametrize("seed", range(10 if LONG else 1))
+@slow_test
 def test_at_most_one_holds_the_lock_whatever_happens_to_the_nodes(nodes, seed):
     draw, locks, is_over = random.Random(seed), [], threading.Event()
     contenders = [Contender(nodes.addresses, locks, is_over) for _ in range(4)]

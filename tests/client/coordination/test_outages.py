@@ -267,6 +267,7 @@ def test_error_that_waiting_cannot_fix_ends_the_wait(lone):
             assert refusal.value.code == "UNAUTHENTICATED"
 
 
+@slow_test
 def test_schedule_waits_a_while_for_the_file_of_a_changed_password(lone, tmp_path, caplog, monkeypatch):
     (file := tmp_path / "password").write_text("old")
     runs = []

@@ -30,7 +30,7 @@ from raftkv.client.coordination import tickets
 from raftkv.client.coordination.once import Once
 from raftkv.protocol.operations import Code
 from tests.client.real_nodes import call_lease, leases
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster
 
 
@@ -108,6 +108,7 @@ def test_waiting_workers_do_each_job_once(addresses, client, name):
         assert sorted(value for worker in workers for value in worker.result()) == [*range(30)]
 
 
+@slow_test
 def test_job_of_a_dead_worker_returns(addresses, client, name):
     queue = client.queue(name)
     queue.put("job")
@@ -158,6 +159,7 @@ def test_function_runs_elsewhere_after_a_death_or_an_exception(addresses, client
 
 @pytest.mark.parametrize("code", ["UNAVAILABLE", "ABORTED", "RESOURCE_EXHAUSTED", "NOT_FOUND"])
 @pytest.mark.parametrize("kind", [NotApplied, OutcomeUnknown])
+@slow_variants
 def test_completion_is_recorded_once_the_cluster_is_back(client, name, monkeypatch, kind, code):
     async def fail_once(*_):
         monkeypatch.undo()

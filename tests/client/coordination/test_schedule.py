@@ -96,6 +96,7 @@ def test_schedule_in_a_thread_logs_any_exception_and_goes_on(client, name, kind,
     assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [kind] * 2
 
 
+@slow_test
 def test_exit_in_the_main_thread_ends_the_program(addresses, name):
     for call in ("Client(*A).every(*B)", "asyncio.run(AsyncClient(*A).every(*B))"):
         program = (

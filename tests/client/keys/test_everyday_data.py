@@ -10,6 +10,7 @@ import pytest
 
 from raftkv import Absent, AsyncClient, Client, NotApplied, Put, WrongType, WrongValue
 from tests.client.real_nodes import leases
+from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
 
 # ---- incr ------------------------------------------------------------------------------------------------------------
@@ -73,6 +74,7 @@ def test_first_increment_succeeds_after_the_leader_has_died(tmp_path):
 # ---- time to live ----------------------------------------------------------------------------------------------------
 
 
+@slow_test
 def test_keys_with_a_time_to_live_go_away(client):
     client.set("ttl/set", "", ttl=2)
     assert client.set_if_absent("ttl/absent", "", ttl=2)

@@ -8,6 +8,7 @@ import pytest
 from raftkv import AsyncClient, Entry, NotApplied
 from raftkv.client.errors import WrongType, WrongValue
 from tests.client.real_nodes import leases
+from tests.support.long_tests import slow_test
 
 
 def test_entry_has_the_revisions_of_its_key(client):
@@ -40,6 +41,7 @@ def test_key_with_a_time_to_live_keeps_it_until_the_next_put(client):
         assert (client.entry("expires").lease == lease) == keeps_it
 
 
+@slow_test
 def test_key_expires(client):
     with client.watch("short") as changes:
         client.put("short", "1", ttl=2)

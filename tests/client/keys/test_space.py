@@ -14,6 +14,7 @@ from raftkv.testing import RaftCluster
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.support.etcd_calls import Calls
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
 
@@ -102,6 +103,7 @@ def test_wrong_quotas_say_why_and_change_nothing(client):
     assert client.quotas() == before
 
 
+@slow_test
 def test_user_neither_lifts_a_quota_of_root_nor_evicts_or_sees_the_keys_of_others(monkeypatch):
     monkeypatch.setattr("raftkv.doctor.view.PAUSE_S", 0.01)
     with RaftCluster(1, users={}, tls=True) as cluster:

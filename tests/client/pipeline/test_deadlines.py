@@ -15,6 +15,7 @@ from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
 from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang, hang_undone, then
+from tests.support.long_tests import slow_variants
 from tests.support.processes import wait_until
 from tests.support.ways import PIPELINED
 
@@ -65,6 +66,7 @@ def test_write_may_have_been_applied_if_it_was_sent_and_the_clients_thread_is_bl
 
 
 @pytest.mark.parametrize("timeout", [0.05, 0.2, 1.0])
+@slow_variants
 def test_calls_do_not_wait_for_the_search_for_a_leader(cluster: FakeCluster, way: type[Client], timeout: float) -> None:
     pause_all(cluster)
     with way(cluster.addresses, timeout) as client:
@@ -74,6 +76,7 @@ def test_calls_do_not_wait_for_the_search_for_a_leader(cluster: FakeCluster, way
             assert seconds < timeout + SOON
 
 
+@slow_variants
 def test_call_in_flight_does_not_wait_for_the_other_members(cluster: FakeCluster, way: type[Client]) -> None:
     """A response that takes long makes the client ask whether somebody else leads by now; here all hang."""
     with way(cluster.addresses, timeout=1.0) as client:
@@ -92,6 +95,7 @@ def test_call_in_flight_does_not_wait_for_the_other_members(cluster: FakeCluster
         assert seconds < 1.0 + SOON
 
 
+@slow_variants
 def test_read_times_out_after_the_whole_cluster_was_lost(cluster: FakeCluster, way: type[Client]) -> None:
     """Though another message's reads, which have more time, are lost with it."""
     with way(cluster.addresses, timeout=2 * ENDLESS) as client:

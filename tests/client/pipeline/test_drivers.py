@@ -17,6 +17,7 @@ from tests.client.timeouts import timeout_of
 from tests.support.client_programs import run
 from tests.support.fake_cluster import wait_for
 from tests.support.interrupts import Interrupted, at_line, interrupt
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
 lists_threads = pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="the system does not list threads")
@@ -122,6 +123,7 @@ def test_clients_tick_less_often_while_many_of_them_wait(cluster, client):
     assert ([read.result() for read in reads], client._driver._spaced(0.02)) == ([None] * 8, 0.02)
 
 
+@slow_test
 def test_writes_of_other_threads_are_applied_once_while_one_is_interrupted(cluster):
     rng, stop = random.Random(1), threading.Event()
 

@@ -34,6 +34,7 @@ from tests.support.fake_cluster import (
     wait_for,
 )
 from tests.support.fake_host import LIMITS
+from tests.support.long_tests import slow_variants
 from tests.support.machines import record_of
 from tests.support.processes import wait_until
 from tests.support.state_driver import SETTINGS, Driver
@@ -69,6 +70,7 @@ def random_steps(cluster: FakeCluster, rng: random.Random) -> list[Step]:
         *((Tasks, seed) for seed in range(12, 18 if long_tests.LONG else 14)),
     ],
 )
+@slow_variants
 def test_random_faults_keep_writes_in_order_and_apply_them_once(seed: int, way: type[Client]) -> None:
     rng = random.Random(seed)
     window = rng.choice([4, 50, 1000])

@@ -32,6 +32,7 @@ from tests.support.fake_cluster import (
     then,
     wait_for,
 )
+from tests.support.long_tests import slow_variants
 from tests.support.machines import record_of
 from tests.support.processes import free_addresses, wait_until
 from tests.support.state_driver import SETTINGS, Driver
@@ -71,6 +72,7 @@ def test_write_is_applied_once_after_a_lost_response_and_a_new_leader(cluster: F
 
 
 @pytest.mark.parametrize("step", [lose_reply, lose_request, doubtful, hang, hang_undone])
+@slow_variants
 def test_write_is_applied_once_whatever_becomes_of_the_first_attempt(
     cluster: FakeCluster, client: Client, step: Step
 ) -> None:
@@ -103,6 +105,7 @@ def test_write_follows_a_lost_response_to_the_opening_of_a_session(cluster: Fake
     ("way", "seed"),
     [*((Client, seed) for seed in range(5 if long_tests.LONG else 1)), (Futures, 5), (Tasks, 6), (Tasks, 7)],
 )
+@slow_variants
 def test_random_faults_never_apply_a_write_twice(cluster: FakeCluster, seed: int, way: type[Client]) -> None:
     rng = random.Random(seed)
     faults = [respond, respond, lose_reply, lose_request, doubtful, refuse(grpc.StatusCode.RESOURCE_EXHAUSTED)]
@@ -296,6 +299,7 @@ def failure_of_a_write(cluster: FakeCluster, *steps: Step, way: type[Client] = C
 
 @pytest.mark.parametrize("way", UNLIKE)
 @pytest.mark.parametrize("step", [hang, hang_undone])
+@slow_variants
 def test_no_response_in_time_is_unknown(cluster: FakeCluster, way: type[Client], step: Step) -> None:
     error = failure_of_a_write(cluster, step, way=way)
     assert isinstance(error, OutcomeUnknown)
@@ -304,6 +308,7 @@ def test_no_response_in_time_is_unknown(cluster: FakeCluster, way: type[Client],
 
 
 @pytest.mark.parametrize("code", ["UNAVAILABLE", "DEADLINE_EXCEEDED", "INTERNAL"])
+@slow_variants
 def test_write_is_retried_after_an_ambiguous_status_and_then_unknown(cluster: FakeCluster, code: str) -> None:
     error = failure_of_a_write(cluster, *[refuse(grpc.StatusCode[code])] * 100)
     assert isinstance(error, OutcomeUnknown)
@@ -352,6 +357,7 @@ def test_write_on_refused_streams_is_definitely_not_applied(cluster: FakeCluster
     ("before", "code"),
     [([], grpc.StatusCode.RESOURCE_EXHAUSTED), ([grpc.StatusCode.FAILED_PRECONDITION], grpc.StatusCode.UNAVAILABLE)],
 )
+@slow_variants
 def test_outcome_is_unknown_if_an_accepted_stream_ends(
     cluster: FakeCluster, before: list[grpc.StatusCode], code: grpc.StatusCode
 ) -> None:
@@ -371,6 +377,7 @@ def test_write_refused_by_a_follower_is_definitely_not_applied(cluster: FakeClus
 @pytest.mark.parametrize(
     "code", [grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.FAILED_PRECONDITION, grpc.StatusCode.RESOURCE_EXHAUSTED]
 )
+@slow_variants
 def test_later_refusal_does_not_remove_the_doubt_about_an_earlier_attempt(
     cluster: FakeCluster, code: grpc.StatusCode
 ) -> None:
@@ -380,6 +387,7 @@ def test_later_refusal_does_not_remove_the_doubt_about_an_earlier_attempt(
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_outcome_is_unknown_if_the_leader_is_lost_after_the_write_was_sent(
     cluster: FakeCluster, way: type[Client]
 ) -> None:
@@ -388,6 +396,7 @@ def test_outcome_is_unknown_if_the_leader_is_lost_after_the_write_was_sent(
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_write_that_no_leader_accepted_is_definitely_not_applied(cluster: FakeCluster, way: type[Client]) -> None:
     error = failure_of_a_write(cluster, then(lambda: cluster.elect(0), respond), way=way)
     assert isinstance(error, NotApplied)
@@ -395,6 +404,7 @@ def test_write_that_no_leader_accepted_is_definitely_not_applied(cluster: FakeCl
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_write_begun_without_any_member_is_definitely_not_applied(cluster: FakeCluster, way: type[Client]) -> None:
     with way(cluster.addresses, timeout=1) as client:
         with timeout_of(client):
@@ -419,6 +429,7 @@ def test_pause_of_the_process_beyond_the_deadline_does_not_hide_why_a_call_has_f
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_write_is_definitely_not_applied_if_no_session_could_be_opened(cluster: FakeCluster, way: type[Client]) -> None:
     cluster.next_calls(*[lose_reply] * 100)
     with way(cluster.addresses, timeout=1) as client, pytest.raises(NotApplied, match="the write was not applied"):
@@ -426,6 +437,7 @@ def test_write_is_definitely_not_applied_if_no_session_could_be_opened(cluster: 
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_failed_read_is_never_unknown(cluster: FakeCluster, way: type[Client]) -> None:
     cluster.next_calls(*[lose_reply] * 100)
     with way(cluster.addresses, timeout=1) as client, pytest.raises(NotApplied, match="nothing was read"):
@@ -451,6 +463,7 @@ def test_outcome_is_unknown_after_a_response_that_can_not_be_decoded(cluster: Fa
 
 
 @pytest.mark.parametrize("way", UNLIKE)
+@slow_variants
 def test_calls_that_time_out_do_not_disturb_the_others(cluster: FakeCluster, way: type[Client]) -> None:
     """Some requests hang for ever; the calls in them, and those that wait behind them, end in time."""
     with way(cluster.addresses, timeout=1) as client:

@@ -269,6 +269,7 @@ def test_clients_work_with_the_sockets_of_macos(addresses):
 # ---- Windows ---------------------------------------------------------------------------------------------------------
 
 
+@slow_test
 def test_library_needs_nothing_that_windows_lacks(addresses, tmp_path):
     backup = f"assert Client(addresses).backup({str(tmp_path / 'backup')!r}).keys"
     in_asyncio = "asyncio.run(AsyncClient(addresses).put(name, ''))"

@@ -57,6 +57,7 @@ class Writer(threading.Thread):
 
 
 @pytest.mark.parametrize("seed", range(20 if LONG else 1))
+@slow_test
 def test_watch_returns_each_change_once_and_in_order_while_members_are_killed(nodes, seed):
     rng = random.Random(seed)
     with nodes.client() as client, client.watch(prefix="n/") as watch:

@@ -15,6 +15,7 @@ from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 
 
+@slow_test
 def test_consumer_that_gets_slow_returns_what_it_has_taken_beyond_its_prefetch_count(connection, client, prefix):
     queue, received = Queue("quick"), []
     for number in range(200):
@@ -36,6 +37,7 @@ def test_consumer_that_gets_slow_returns_what_it_has_taken_beyond_its_prefetch_c
         wait_until(has_only_its_share, "the other jobs are free for other workers")
 
 
+@slow_test
 def test_consumer_leaves_most_tasks_with_a_countdown_in_the_queue(app, connection, client, prefix, monkeypatch):
     monkeypatch.setattr("raftkv.contrib.celery.receiver._MOST_HELD", 2)
     for countdown in (3600, 3600, 3600, 3600, 5):
@@ -105,6 +107,7 @@ def test_messages_return_when_they_are_requeued_or_their_connection_closes(conne
     assert (stats.waiting, stats.running, stats.delayed) == (1, 0, 1)
 
 
+@slow_test
 def test_queue_that_expires_is_deleted_only_without_a_consumer(connection, client, prefix):
     exchange = Exchange("events", "topic")
     kept, left = (Queue(name, exchange, "task.#", expires=ttl) for name, ttl in [("kept", 3), ("left", 4)])
@@ -122,6 +125,7 @@ def test_queue_that_expires_is_deleted_only_without_a_consumer(connection, clien
     assert not [key for key in client.keys(prefix) if b"left" in key]
 
 
+@slow_test
 def test_queue_expires_although_nothing_is_published_to_it(connection, client, prefix):
     connection.Producer().publish("x" * 2**20, routing_key="left", declare=[Queue("left", expires=1)])
     with connection.Consumer([Queue("kept", expires=2)]):

@@ -17,6 +17,7 @@ from raftkv.state.snapshot_format import decode, encode
 from raftkv.state.term_settings import TermSettings, encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.auth_requests import random_auth_entry
+from tests.support.long_tests import slow_variants
 from tests.support.machines import digest_of
 from tests.support.snapshots import BytesSource
 
@@ -213,6 +214,7 @@ def restored(machine):
 
 
 @pytest.mark.parametrize("seed", range(5))
+@slow_variants
 def test_members_agree_after_random_requests(seed):
     """One member applies the log, the other is replaced by one from its own snapshot again and again."""
     rng = random.Random(seed)

@@ -8,7 +8,7 @@ from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.state.etcd.ranges import copy_ranges, read_range, takes_long
 from raftkv.state.key_index import sort_keys
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 from tests.support.request_machine import Machine
 
 LINE = {"key": b"line/", "range_end": b"line0", "sort_target": rpc.RangeRequest.CREATE}
@@ -48,6 +48,7 @@ def draw_request(machine, draw):
 
 
 @pytest.mark.parametrize("seed", range(10 if LONG else 3))
+@slow_variants
 def test_responses_are_those_of_a_search_among_all_keys(seed):
     draw, machine = random.Random(seed), Machine()
     for _ in range(400 if LONG else 100):

@@ -15,7 +15,7 @@ from raftkv.state.hooks import Hooks
 from raftkv.state.term_settings import TermSettings
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.generator import Generator
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 from tests.support.machines import digest_of, record_of
 from tests.support.request_machine import Machine
 
@@ -94,6 +94,7 @@ def test_name_of_a_lease_counts_for_the_limit_of_the_state(is_transaction):
 
 
 @pytest.mark.parametrize("seed", range(100 if LONG else 3))
+@slow_variants
 def test_reads_are_left_out_if_nobody_waits_for_them_and_change_nothing_else(seed, monkeypatch):
     """Members for which this differs must still agree. A log may have requests that the leader would refuse now."""
     generator, machines, statuses, reads = Generator(random.Random(seed)), [Machine(), Machine()], set(), [0, 0]
