@@ -26,7 +26,7 @@ from raftkv.protocol.operations import (
     has_any,
     without_operations,
 )
-from raftkv.protocol.versions import OLDEST_VERSION
+from raftkv.protocol.versions import OLDEST_VERSION, STATE_VERSION
 from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Refused, Served, Unknown, Write
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -88,7 +88,8 @@ class NativeRequests:
         if not (is_forwarded or self.caller.is_unchecked):
             batch, denied = authorize_batch(self.caller, batch)
         codes = codes_of(batch)
-        outdated = self._find_outdated(codes) if has_any(codes, _NEW_OPERATIONS) else {}
+        may_be_new = has_any(codes, _NEW_OPERATIONS) and self.context.host.state.cluster_version < STATE_VERSION
+        outdated = self._find_outdated(codes) if may_be_new else {}
         refused: Refusals = {}
         if denied or invalid or outdated:
             refused = self.refuse(denied, invalid, outdated)
