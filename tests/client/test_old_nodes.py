@@ -30,6 +30,7 @@ _NEED_NEW_NODES = (
     "without_using_an_attempt",
     "do_not_wait_take_a_ttl",
     "sees_no_other_queue",
+    "at_a_full_quota",
     # This starts a node of its own.
     "small_limit_on_values",
 )

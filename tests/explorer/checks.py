@@ -244,7 +244,7 @@ def _bring_in(site: Site, machine: Machine, leader: Process) -> None:
         moves.make(site, f"add {machine.name}")
         machine.listed = tuple(sorted({*machine.listed, *leader.raft.configuration.addresses.values()}))
     is_refusing = machine.process and machine.process.is_empty and not machine.process.accepts_host(leader.machine)
-    if not machine.process or is_refusing or any("start that member here with --join" in line for line in machine.log):
+    if not machine.process or is_refusing or any("this node with that id, --join" in line for line in machine.log):
         machine.listed = tuple(sorted({*machine.listed, leader.machine.address}))
         machine.is_existing |= len(machine.listed) > len(site.founders)
         moves.make(site, f"start {machine.name}")
