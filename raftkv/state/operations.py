@@ -13,20 +13,39 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from functools import cache
+from importlib import import_module
 from typing import Any, Final
 
 from raftkv.protocol import errors
+from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import GUARDED, MAX_TTL_S, OPERATIONS, Code, Fields, Malformed, Result, Status
 from raftkv.protocol.versions import DEADLINES_VERSION
 from raftkv.rpc.errors import RpcError
 from raftkv.state import effects
 from raftkv.state.coordination import locks, queues
-from raftkv.state.etcd import requests
 from raftkv.state.quotas.admission import surely_fit
 from raftkv.state.store import MALFORMED, Store
 
 _NOSPACE, _CORRUPT = 1, 2
 """etcd's AlarmType."""
+
+
+@cache
+def _etcd_requests() -> Any:
+    """Imported at the first use, so that importing the state machine needs no protobuf."""
+    return import_module("raftkv.state.etcd.requests")
+
+
+def _put(store: Store, op: ops.Put) -> Result:
+    result: Result = _etcd_requests().execute_put(store, op)
+    return result
+
+
+def _request(store: Store, op: ops.Request) -> Result:
+    result: Result = _etcd_requests().execute_request(store, op)
+    return result
+
 
 EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.SET: effects.set_key,
@@ -35,8 +54,8 @@ EFFECTS: Final[dict[int, Callable[[Store, Any], Result]]] = {
     Code.COMPARE_AND_SET: effects.compare_and_set,
     Code.OPEN_SESSION: effects.misplaced,
     Code.CLOSE_SESSION: effects.misplaced,
-    Code.PUT: requests.execute_put,
-    Code.REQUEST: requests.execute_request,
+    Code.PUT: _put,
+    Code.REQUEST: _request,
     Code.INCREMENT: effects.increment,
     Code.SET_WITH_TTL: effects.set_with_ttl,
     Code.PUT_WITH_TTL: effects.put_with_ttl,
