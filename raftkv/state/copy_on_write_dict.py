@@ -108,6 +108,11 @@ class CopyOnWriteDict:
             record = self.below.slots[slot].get(key)
         return record or None
 
+    def get_all(self, keys: list[bytes]) -> list[bytes]:
+        """Return the records of keys that have one."""
+        on_top, below = self.on_top, self.below.slots
+        return [on_top[hash(key) >> SLOT_SHIFT].get(key) or below[hash(key) >> SLOT_SHIFT][key] for key in keys]
+
     def stored_key(self, key: bytes) -> bytes:
         slot = hash(key) >> SLOT_SHIFT
         return stored_key(key, self.below.slots[slot], self.on_top[slot])
@@ -135,7 +140,7 @@ class CopyOnWriteDict:
         if self.is_merged:
             slots = self.below.slots
             return [slots[hash(key) >> SLOT_SHIFT].pop(key) for key in keys]
-        records = [record for key in keys if (record := self.get(key))]
+        records = self.get_all(keys)
         for key in keys:
             self.delete(key)
         return records

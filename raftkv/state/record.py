@@ -113,6 +113,10 @@ def size_of(key: bytes, record: bytes) -> int:
     return size + INDEX_BYTES if record[FLAGS_AT] >= TIMED_FLAGS else size
 
 
+def size_of_all(keys: list[bytes], records: list[bytes]) -> int:
+    return count_state_bytes(len(keys), sum(map(len, keys)) + sum(map(len, records))) + count_index_bytes(records)
+
+
 def count_state_bytes(count: int, size: int) -> int:
     """How much `count` records add to `Store.state_bytes`. `size`: the bytes of these records and their keys."""
     return size + count * (KEY_OVERHEAD_BYTES - VALUE_AT)

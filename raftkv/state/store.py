@@ -43,13 +43,13 @@ from raftkv.state.record import (
     VALUE_AT,
     VERSION_MASK,
     count_index_bytes,
-    count_state_bytes,
     deletion_at,
     encode_record,
     lease_of,
     pack_deadline,
     pack_head,
     size_of,
+    size_of_all,
     ttl_of,
     unpack_head,
     value_of,
@@ -187,6 +187,10 @@ class Store:
         """The key's record, encoded as in record.py. None if there is no such key. Safe from any thread."""
         return self._records.get(key)
 
+    def find_all(self, keys: list[bytes]) -> list[bytes]:
+        """The records of keys that exist."""
+        return self._records.get_all(keys)
+
     def find_each(self, keys: Iterable[bytes]) -> Found:
         """Look up several keys, without copying their values. Stops before the values exceed MAX_READ_BYTES, but always
         returns the first one. Safe from any thread; without the lock, it is not atomic."""
@@ -298,7 +302,7 @@ class Store:
         self.activity.puts += changes
         if self.quotas.all:
             keys, records = history.new_keys[-changes:], history.new_records[-changes:]
-            self.quotas.update_all(keys, history.new_previous[-changes:], records, self.leases)
+            self.quotas.update_for_sets(keys, history.new_previous[-changes:], records, self.leases)
         if has_detached or IN_QUEUES in b"".join(history.new_keys[-changes:]):
             for key, record, old in history.changes(len(history) - changes):
                 self._update_indexes(key, old, record)
@@ -421,16 +425,13 @@ class Store:
         deleted: list[bytes] = []
         for some in in_pieces(keys, self.pause):
             records = self._records.pop_all(some)
-            self.state_bytes -= count_state_bytes(len(some), sum(map(len, some)) + sum(map(len, records)))
-            self.state_bytes -= count_index_bytes(records)
+            self.state_bytes -= size_of_all(some, records)
             self._key_count -= len(some)
-            are_indexed = IN_QUEUES in b"".join(some) or not self.tickets.keys.isdisjoint(some)
-            if self.leases or self.leases.deadlines.count or are_indexed:
+            if self.leases or self.leases.deadlines.count:
+                self.leases.detach_all([lease_of(record) for record in records], some)
+            if IN_QUEUES in b"".join(some) or not self.tickets.keys.isdisjoint(some):
                 for key, record in zip(some, records, strict=True):
-                    if record[FLAGS_AT] & 0x80:
-                        self.leases.detach(lease_of(record), key)
-                    if are_indexed:
-                        self._update_indexes(key, record, None)
+                    self._update_indexes(key, record, None)
             if self.quotas.all and not by_quota:
                 self.quotas.update_all(some, records, [None] * len(some), self.leases)
             self.history.add_all(some, [pack_head(0, revision, 0) for _ in some], records)

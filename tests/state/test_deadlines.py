@@ -191,6 +191,17 @@ def test_index_agrees_with_a_sorted_dict():
     assert (index.count, [*index]) == (0, [])
 
 
+def test_index_removes_neighbouring_scattered_and_unknown_ids_together():
+    index = DeadlineIndex()
+    model = {index.add_new(b"%d" % n, n, 0, ()): b"%d" % n for n in range(4000)}
+    ids = sorted(model)
+    for some in ids[:10], ids[300:2000], [1, *ids[::3], ids[-1] + 1], ids[2000:], ids:
+        index.remove_all(some)
+        for id in some:
+            model.pop(id, None)
+        assert (index.count, index.between(0, ids[-1], 4000)) == (len(model), sorted(model.items()))
+
+
 def grant_for_keys(machine, id, ttl):
     machine.run(request_operation(RequestKind.LEASE_GRANT, rpc.LeaseGrantRequest(ID=id, TTL=ttl), ENDS_WITH_KEYS))
 

@@ -230,6 +230,25 @@ def test_members_agree_whenever_they_have_loaded_a_snapshot_and_usage_is_that_of
     assert evicted > 10, f"seed {seed}"
 
 
+@pytest.mark.parametrize("is_saving", [False, True])
+def test_large_batches_evict_exactly_the_oldest_keys(is_saving):
+    draw, machine, sizes = random.Random(1), limited(limit := 400_000, evicts=1), {}
+    for step in range(24):
+        names = [b"q/%d" % number for number in draw.sample(range(5000), draw.choice([5, 300, 700]))]
+        names += [[], [], names[:1], [b"other"], [], [b"q/.failed/job"]][step % 6]
+        batch = [sized(name, draw.randrange(200, 400)) for name in names]
+        if step == 8 and is_saving:
+            machine.freeze()
+        assert machine.run(*batch) == [DONE] * len(batch)
+        for each in batch:
+            sizes.pop(each.key, None)
+            sizes[each.key] = (160 + len(each.key + each.value)) * (each.key != b"other")
+        size, oldest = sum(sizes.values()), iter([key for key in sizes if key[2:].isdigit()])
+        while size > limit:
+            size -= sizes.pop(next(oldest))
+        assert (sorted(machine.all_keys()), machine.quotas.all[0].size) == (sorted(sizes), size), step
+
+
 def test_lock_of_an_etcd_client_stays_although_its_lease_was_a_deadline():
     machine = Workplace(9)
     machine.do(Code.SET_WITH_TTL, name=b"q/ttl", ttl=60)

@@ -124,12 +124,30 @@ class DeadlineIndex:
         at = 0 if ids and ids[0] == id else bisect_left(ids, id)
         if at == len(ids) or ids[at] != id:
             return None
+        key = self._keys[chunk][at]
+        self._remove_at(chunk, at, at + 1)
+        return key
+
+    def remove_all(self, ids: list[int]) -> None:
+        """Like `remove`, for sorted ids. Keys that go together usually have neighbouring deadlines."""
+        begin = 0
+        while begin < len(ids):
+            chunk = bisect_right(self._bounds, ids[begin])
+            end = bisect_left(ids, self._bounds[chunk]) if chunk < len(self._bounds) else len(ids)
+            some, at = ids[begin:end], bisect_left(self._ids[chunk], ids[begin])
+            if self._ids[chunk][at : at + len(some)].tolist() == some:
+                self._remove_at(chunk, at, at + len(some))
+            else:
+                for id in some:
+                    self.remove(id)
+            begin = end
+
+    def _remove_at(self, chunk: int, begin: int, end: int) -> None:
+        ids = self._ids[chunk]
         with self._lock:
-            del ids[at]
-            key = self._keys[chunk].pop(at)
+            del ids[begin:end], self._keys[chunk][begin:end]
             if not ids and self._bounds:
                 del self._ids[chunk], self._keys[chunk], self._bounds[max(chunk - 1, 0)]
-            elif len(ids) % 64 == 8:
+            elif len(ids) % 64 == 8 or end - begin > 1:
                 self._ids[chunk] = ids[:]  # an array that shrinks item by item keeps its memory
-        self.count -= 1
-        return key
+        self.count -= end - begin

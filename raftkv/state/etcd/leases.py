@@ -80,6 +80,16 @@ class Leases(dict[int, LeaseRecord]):
         if found.ends_with_keys and not found.keys:
             self.emptied.append(lease)
 
+    def detach_all(self, leases: list[int], keys: list[bytes]) -> None:
+        """Detach each key from its lease; 0: it has none."""
+        others: set[int] = set()
+        for lease, key in zip(leases, keys, strict=True):
+            if lease and lease in self:
+                self.detach(lease, key)
+            elif lease:
+                others.add(lease)
+        self.deadlines.remove_all(sorted(others))
+
     def drop_emptied(self) -> None:
         """End the leases that end with their keys, and have lost the last one."""
         for id in self.emptied + self.replaced:

@@ -7,9 +7,11 @@ by ranges of revisions, and only the oldest group is sorted. So no step takes lo
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections.abc import Collection
 from typing import Final
 
 _GROUP_BITS: Final = 8
+_GROUP_SIZE: Final = 1 << _GROUP_BITS
 
 
 class EvictionOrder:
@@ -32,6 +34,16 @@ class EvictionOrder:
             group = self._groups[number] = {}
             insort(self._numbers, number)
         group[key] = revision - (number << _GROUP_BITS)
+
+    def add_all(self, keys: list[bytes], revision: int) -> None:
+        """Add keys that have consecutive revisions, from this one on."""
+        begin = 0
+        while begin < len(keys):
+            self.add(keys[begin], revision + begin)
+            number, low_bits = divmod(revision + begin, _GROUP_SIZE)
+            end = begin + _GROUP_SIZE - low_bits
+            self._groups[number].update(zip(keys[begin:end], range(low_bits, _GROUP_SIZE), strict=False))
+            begin = end
 
     def remove(self, key: bytes, revision: int) -> bool:
         """Returns whether the key was in the order."""
@@ -59,6 +71,13 @@ class EvictionOrder:
                 if not group:
                     self._drop(number)
                 return key
+
+    def oldest_group(self) -> Collection[bytes]:
+        """Some keys that are older than all others, in any order. There must be one."""
+        return self._groups[self._numbers[0]]
+
+    def drop_oldest_group(self) -> None:
+        self._drop(self._numbers[0])
 
     def _drop(self, number: int) -> None:
         if number == self._numbers[0]:

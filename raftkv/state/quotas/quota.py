@@ -10,7 +10,7 @@ from raftkv.protocol.lock_keys import DONE_MARK, TICK, key_of
 from raftkv.protocol.queue_keys import IN_QUEUES, split_key
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.quotas.eviction_order import EvictionOrder
-from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of, mod_revision_of, size_of, value_of
+from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of, mod_revision_of, size_of, size_of_all, value_of
 
 _MARKS: Final = DONE_MARK, TICK
 _DJANGO_TASKS: Final = b"django/tasks/results/"
@@ -75,6 +75,16 @@ class PrefixQuota:
         else:
             self.kept_bytes += size
 
+    def add_all(self, keys: list[bytes], records: list[bytes]) -> None:
+        """Like `add`, for keys that `are_ordinary`, with consecutive revisions and without leases."""
+        size = size_of_all(keys, records)
+        self.keys += len(keys)
+        self.size += size
+        if self.evicts:
+            self.order.add_all(keys, mod_revision_of(records[0]))
+        else:
+            self.kept_bytes += size
+
     def remove(self, key: bytes, record: bytes) -> None:
         size = size_of(key, record)
         self.keys -= 1
@@ -89,6 +99,12 @@ class PrefixQuota:
         """The least that the current entry will evict if the prefix grows by so much more."""
         ceiling = max(self.size, self.max_bytes) if self.ceiling < 0 else self.ceiling
         return max(0, min(self.size + growth - ceiling, self.size - self.kept_bytes))
+
+
+def are_ordinary(keys: list[bytes]) -> bool:
+    """If this holds, the keys are distinct, and none has a name that protects it from eviction."""
+    names = b"".join(keys)
+    return len(set(keys)) == len(keys) and not any(part in names for part in (IN_QUEUES, *_MARKS, *_TASK_DATA))
 
 
 def _is_dispensable(key: bytes, record: bytes, leases: Leases) -> bool:

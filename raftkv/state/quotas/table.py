@@ -20,12 +20,13 @@ from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.copy_on_write_dict import PARTS, part_of
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.pauses import let_others_run
-from raftkv.state.quotas.quota import PrefixQuota, QuotaRecord
-from raftkv.state.record import size_of
+from raftkv.state.quotas.quota import PrefixQuota, QuotaRecord, are_ordinary
+from raftkv.state.record import KEY_OVERHEAD_BYTES, size_of, size_of_all
 
 MAX_QUOTAS: Final = 1000
 _COUNTED_KEYS: Final = 4000
 _EVICTED_KEYS: Final = 500
+_FEW_KEYS: Final = 3
 
 
 class LimitedStore(Protocol):
@@ -43,6 +44,7 @@ class LimitedStore(Protocol):
 
     def __len__(self) -> int: ...
     def find(self, key: bytes) -> bytes | None: ...
+    def find_all(self, keys: list[bytes]) -> list[bytes]: ...
     def copy_parts(self, first: int = 0) -> Iterator[dict[bytes, bytes]]: ...
     def delete_all(self, keys: list[bytes], revision: int, *, by_quota: bool) -> list[bytes]: ...
 
@@ -161,6 +163,19 @@ class Quotas:
             for key, before, after in zip(keys, old, new, strict=True):
                 self.update(key, before, after, leases)
 
+    def update_for_sets(self, keys: list[bytes], old: list[bytes | None], new: list[bytes], leases: Leases) -> None:
+        """A faster `update_all` for the changes of `Store.set_all`."""
+        quota = self.of(min(keys)) if len(keys) > _FEW_KEYS else None
+        if quota is None or quota.uncounted_parts or self.of(max(keys)) is not quota or not are_ordinary(keys):
+            self.update_all(keys, old, new, leases)
+            return
+        if quota.ceiling < 0:
+            self.set_ceiling(quota, max(quota.size, quota.max_bytes))
+        for key, record in zip(keys, old, strict=True):
+            if record is not None:
+                quota.remove(key, record)
+        quota.add_all(keys, new)
+
     def set_ceiling(self, quota: PrefixQuota, size: int) -> None:
         if quota.ceiling < 0:
             self._touched.append(quota)
@@ -197,6 +212,15 @@ class Quotas:
         victims: list[bytes] = []
         size, find, pop = quota.size, store.find, quota.order.pop
         at_most, enough = size - quota.excess(), max(quota.max_bytes, quota.kept_bytes)
+        # A group that goes as a whole needs no sorting.
+        while size > at_most and len(quota.order.oldest_group()) * KEY_OVERHEAD_BYTES <= size - at_most:
+            keys = list(quota.order.oldest_group())
+            left = size - size_of_all(keys, store.find_all(keys))
+            if left < at_most:
+                break
+            quota.order.drop_oldest_group()
+            victims += keys
+            size = left
         while size > at_most or (size > enough and spare_keys):
             spare_keys -= size <= at_most
             victims.append(key := pop())
