@@ -3,7 +3,7 @@
     6   raftkv 0.1.0 (9add7d6282dd). Every member has at least this version: older ones are refused
     7   raftkv 1.0.0: learners that are promoted only on request; the schemes of the members' peer URLs
     8   raftkv 1.1.0: operations for times to live, locks and queues
-    9   a time to live is a deadline
+    9   raftkv 1.2.0: deadlines, quotas, priorities and expiry of jobs, and entries that several sessions share
 
 A new operation raises the version by its row in operations.py.
 

@@ -5,7 +5,8 @@
 more of them in ../shared/released. make_sample.py makes one of the present formats: `padded` is the first
 with padded segments, a commit mark, and votes that are bound to directories. `snapshot-4` is the first with the
 times of leases (version 6 of the log, format 4 of snapshots) and the members' names. `machine-8` is the first with the
-operations of times to live, locks and queues, and the times of revisions. `identities` has the file
+operations of times to live, locks and queues, and the times of revisions. `machine-9` is the first with deadlines and
+quotas (version 7 of the log, format 5 of snapshots). `identities` has the file
 `identity` of node 1 of `log-5` with each optional field.
 
 The other samples are single directories of versions before the first release:
