@@ -301,14 +301,19 @@ def cut_off(members: Members) -> NodeRuntime:
     return leader
 
 
+def stop_without_hanging(node: NodeRuntime, grace: float) -> None:
+    """The callers give an hour to all that the node must not wait for."""
+    stopping = threading.Thread(target=node.stop, args=(grace,), daemon=True)
+    stopping.start()
+    wait_until(lambda: not stopping.is_alive(), "the node has stopped")
+
+
 def test_write_without_a_quorum_ends_as_unknown_when_the_node_stops(steady: Members) -> None:
     leader = cut_off(steady)
     last = leader.status().last_log_index
-    calls = [steady.begin(leader, f"SET k{i} v", timeout=30) for i in range(5)]
+    calls = [steady.begin(leader, f"SET k{i} v", timeout=3600) for i in range(5)]
     wait_until(lambda: leader.status().last_log_index == last + 5, "the writes are proposed")
-    begin = time.monotonic()
-    steady.stop(leader.membership.me)
-    assert time.monotonic() - begin < 3
+    stop_without_hanging(steady.nodes.pop(leader.membership.me), grace=0.1)
     for call in calls:
         error = call.exception(timeout=5)
         assert error.code() is grpc.StatusCode.UNAVAILABLE
@@ -355,11 +360,9 @@ def test_call_that_has_not_begun_ends_as_not_leader_when_the_node_stops(new_memb
 
 def test_read_without_a_quorum_gets_a_response_when_the_node_stops(steady: Members) -> None:
     leader = cut_off(steady)
-    call = steady.begin(leader, "GET k", timeout=30)
+    call = steady.begin(leader, "GET k", timeout=3600)
     wait_until(lambda: steady.listeners[1].calls.count == 1, "the read has arrived")
-    begin = time.monotonic()
-    steady.stop(leader.membership.me)
-    assert time.monotonic() - begin < 3
+    stop_without_hanging(steady.nodes.pop(leader.membership.me), grace=0.1)
     wait_until(call.done, "the response", seconds=5)
     wait_until(lambda: steady.listeners[1].calls.count == 0, "the call is over", seconds=5)
 
@@ -409,13 +412,11 @@ def test_idle_client_is_served_at_once_after_a_restart_of_its_node(new_members) 
     assert members.ask(leader, "GET k").data == "v"
 
 
-def test_idle_node_stops_promptly(three: Members) -> None:
+def test_idle_node_does_not_wait_for_its_grace_period(three: Members) -> None:
     three.start()
     three.leader()
-    begin = time.monotonic()
     for id in list(three.nodes):
-        three.nodes.pop(id).stop()
-    assert time.monotonic() - begin < 3
+        stop_without_hanging(three.nodes.pop(id), grace=3600)
 
 
 def test_open_streams_do_not_delay_a_stop(steady: Members) -> None:
@@ -432,9 +433,7 @@ def test_open_streams_do_not_delay_a_stop(steady: Members) -> None:
     requests.put(wire.ClientRequest(id=7, get=[b"k"]).SerializeToString())
     assert wire.ClientReply.FromString(next(responses)).values == [b"v"]
     for id in (3, 1, 2):
-        began = time.monotonic()
-        steady.nodes.pop(id).stop(grace=20.0)
-        assert time.monotonic() - began < 10.0, "the node has waited for a stream to end"
+        stop_without_hanging(steady.nodes.pop(id), grace=3600)
     with suppress(grpc.RpcError):  # the node has ended the stream
         assert not list(responses)
     requests.put(None)

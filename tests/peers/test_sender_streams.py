@@ -211,16 +211,17 @@ def test_refusal_of_a_stream_is_logged_with_the_peers_reason(bench: Bench) -> No
         assert bench.notes[1:] == [f"node 2 at {bench.address} can be reached again"]
 
 
-def test_sender_with_pending_requests_closes_at_once(bench: Bench) -> None:
-    held = threading.Event()
-    with peer_at(bench.address, agree_after(held)) as peer:
-        bench.sender.send(BULK)
-        bench.sender.send(BULK)
-        wait_until(lambda: peer.requests, "the request has arrived")
-        closing = threading.Thread(target=bench.sender.close, daemon=True)
-        closing.start()
-        closing.join(5)
-        assert not closing.is_alive()
-        held.set()
+def test_sender_with_pending_requests_closes_at_once() -> None:
+    bench, held = Bench(timeout=3600), threading.Event()
+    with peer_at(bench.address, lambda request, context: held.wait() and agree(request, context)) as peer:
+        try:
+            bench.sender.send(BULK)
+            bench.sender.send(BULK)
+            wait_until(lambda: peer.requests, "the request has arrived")
+            closing = threading.Thread(target=bench.sender.close, daemon=True)
+            closing.start()
+            wait_until(lambda: not closing.is_alive(), "the sender is closed")
+        finally:
+            held.set()
     assert not bench.failures
     assert not bench.bugs

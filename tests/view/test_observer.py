@@ -2,9 +2,9 @@
 
 import json
 import threading
-import time
 from collections import Counter
 from functools import partial
+from queue import SimpleQueue
 
 import pytest
 
@@ -148,9 +148,9 @@ def test_first_moment_does_not_wait_longer_if_all_members_are_silent(observed, m
     monkeypatch.setattr(observer, "TIMEOUT_S", 0.05)
     for member in members.members.values():
         member.is_silent = True
-    began = time.monotonic()
-    assert states(observed.moment()) == ["unreachable"] * 3
-    assert time.monotonic() - began < 15  # its timeout is 20 s
+    moments = SimpleQueue()
+    threading.Thread(target=lambda: moments.put(observed.moment(timeout=3600)), daemon=True).start()
+    assert states(moments.get(timeout=30)) == ["unreachable"] * 3
 
 
 def test_dead_member_is_shown_as_it_was_last(observed, members):

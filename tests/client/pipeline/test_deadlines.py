@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable
-from concurrent.futures import Future
-from typing import Any
 
 import pytest
 
 import raftkv.client.search
 from raftkv.client.client import Client, Error, NotApplied, OutcomeUnknown
+from raftkv.rpc.stream import Stream
 from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang, hang_undone, then
@@ -19,10 +16,9 @@ from tests.support.long_tests import slow_variants
 from tests.support.processes import wait_until
 from tests.support.ways import PIPELINED
 
-ENDLESS = 20.0
-"""Seconds that a search for the leader may take here, or a look around."""
-SOON = 5.0
-"""With this much to spare for a busy machine, a call ends in its time."""
+ENDLESS = 3600.0
+"""Seconds that a search for the leader may take here, so a call that waited for one would never end."""
+LONG = 30.0
 
 
 @pytest.fixture(params=PIPELINED)
@@ -35,18 +31,12 @@ def way(request: pytest.FixtureRequest) -> type[Client]:
 def slow_searches(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("FIRST_ROUND_S", "LONGEST_ROUND_S", "_SILENCE_S"):
         monkeypatch.setattr(raftkv.client.search, name, ENDLESS)
+    monkeypatch.setattr(Stream, "_max_silent_intervals", 3600)  # a connection that was given up would end a call too
 
 
 def pause_all(cluster: FakeCluster) -> None:
     for member in cluster.members.values():
         member.pause()
-
-
-def end_of(begin: Callable[[], Future[Any]]) -> tuple[BaseException | None, float]:
-    """How a call ends, and after how many seconds."""
-    start = time.monotonic()
-    error = begin().exception(2 * ENDLESS)
-    return error, time.monotonic() - start
 
 
 def test_write_may_have_been_applied_if_it_was_sent_and_the_clients_thread_is_blocked(
@@ -71,9 +61,7 @@ def test_calls_do_not_wait_for_the_search_for_a_leader(cluster: FakeCluster, way
     pause_all(cluster)
     with way(cluster.addresses, timeout) as client:
         for begin in (lambda: client.set_async("key", ""), lambda: client.get_async("key")):
-            error, seconds = end_of(begin)
-            assert isinstance(error, NotApplied)
-            assert seconds < timeout + SOON
+            assert isinstance(begin().exception(LONG), NotApplied)
 
 
 @slow_variants
@@ -83,16 +71,10 @@ def test_call_in_flight_does_not_wait_for_the_other_members(cluster: FakeCluster
         with timeout_of(client):
             client.set("key", "")
         has_arrived = script(cluster, hang_undone)
-
-        def begin() -> Future[None]:
-            future = client.set_async("key", "")
-            wait_until(has_arrived, "it has been sent")
-            pause_all(cluster)
-            return future
-
-        error, seconds = end_of(begin)
-        assert isinstance(error, OutcomeUnknown)
-        assert seconds < 1.0 + SOON
+        write = client.set_async("key", "")
+        wait_until(has_arrived, "it has been sent")
+        pause_all(cluster)
+        assert isinstance(write.exception(LONG), OutcomeUnknown)
 
 
 @slow_variants
@@ -101,7 +83,6 @@ def test_read_times_out_after_the_whole_cluster_was_lost(cluster: FakeCluster, w
     with way(cluster.addresses, timeout=2 * ENDLESS) as client:
         client.set("key", "")
         has_first, has_second = script(cluster, hang_undone), script(cluster, hang_undone)
-        start = time.monotonic()
         with timeout_of(client, 2.0):
             short = client.get_async("key")
             wait_until(has_first, "it has been sent")
@@ -110,8 +91,7 @@ def test_read_times_out_after_the_whole_cluster_was_lost(cluster: FakeCluster, w
         cluster.elect(0)
         for member in cluster.members.values():
             member.kill()
-        assert isinstance(short.exception(2 * ENDLESS), NotApplied)
-        assert time.monotonic() - start < 2.0 + SOON
+        assert isinstance(short.exception(LONG), NotApplied)
         assert not long.done()
         client.close()
 
