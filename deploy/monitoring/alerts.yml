@@ -46,8 +46,8 @@ groups:
         annotations:
           summary: "the leader {{ $labels.instance }} can't reach member {{ $labels.peer }}"
           description: >-
-            This member gets no writes, and counts for no majority. Look at the network between the two, and at both
-            logs.
+            This member gets no writes, so it does not count towards a majority. Look at the network between the two,
+            and at both logs.
 
       # In normal operation a member lacks the entries of some milliseconds. One that has just started, or gets a
       # snapshot, catches up within minutes.
@@ -159,7 +159,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the alarm {{ $labels.alarm }} is raised"
           description: >-
-            Mend the cause, then run etcdctl alarm disarm.
+            Fix the cause, then run etcdctl alarm disarm.
 
       # The member stops by itself, so the others report it. It may hold the only copy of a write.
       - alert: RaftkvStateDiffers
@@ -206,7 +206,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: only {{ $value | humanize1024 }}B are free on the disk of the data directory"
           description: >-
-            Free some space. A node without any stops, and starts again once there is some.
+            Free some space. If the disk fills up, the node stops, and you can start it only after you have made space.
 
       # Without snapshots the log grows until the disk is full, and a restart takes longer each time.
       - alert: RaftkvSnapshotsFail
@@ -227,7 +227,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} calls a second"
           description: >-
-            It has too many calls, too many waiting bytes, or no room for the state. The error that clients get names the
+            It has too many calls, too many waiting bytes, or a full store. The error that clients get names the
             setting.
 
       # Each connection needs a descriptor, and so do files. Without any, new clients have to wait.
@@ -289,7 +289,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} jobs of {{ $labels.queue }} have failed"
           description: >-
-            The command FAILED shows them. Mend the cause, and then run RETRY.
+            The command FAILED shows them. Fix the cause, and then run RETRY.
 
       # The time comes from BACKUP --metrics or from kube-state-metrics, since a node can't know whether a backup has
       # reached the disk. The limit is for hourly backups, and lets two of them fail.
@@ -312,4 +312,4 @@ groups:
         annotations:
           summary: "no backup is known"
           description: >-
-            Set backups up, as "Make backups regularly" in the manual says.
+            Set up backups, as "Make backups regularly" in the manual says.

@@ -186,7 +186,7 @@ def _files_for_etcd(path: str) -> str:
     directory = MemberDirectory(Path(path))
     try:
         if not directory.is_empty:
-            raise Failed(f"{path}: is not empty, it holds the data of a member; move them aside first")
+            raise Failed(f"{path}: is not empty: it holds the data of a member; move it aside first")
     except OSError as error:
         raise Failed(f"{path}: {error.strerror}; name a new directory") from None
     return str(directory.files)
@@ -220,7 +220,7 @@ def _make_member(
             make_directory(directory, state, state.applied_term, member, members, cluster_id, former, progress)
 
         if arguments.together and member != first:
-            say(f"waits for the same command of member {first} at {members[first]}")
+            say(f"waits until you run this command for member {first} too, at {members[first]}")
             cluster_id = id_exchange.fetch(members[first], member, write)
         else:
             new_id = new_cluster_id(fingerprint, members, state.cluster_id, found.configuration)
@@ -229,16 +229,16 @@ def _make_member(
             say(f"warning: {warning}")
         if listener is not None:
             instead = f"--cluster-id {cluster_id.hex()}"
-            say(f"member {member} is restored, and waits for the same command of the others (or give them {instead})")
+            say(f"member {member} is restored, and waits until you restore the others too (or give them {instead})")
             if missing := id_exchange.hand_out(listener, cluster_id, others):
-                raise Failed(f"no restore of member {missing[0]} has asked for the id; give it {instead} instead")
+                raise Failed(f"member {missing[0]} has not fetched the cluster id; restore it with {instead}")
     return found, state, cluster_id
 
 
 def _describe(found: Backup, state: FrozenState) -> str:
     keys = shown_keys(len(state.records))
     if not found.is_from_etcd:
-        return f"{keys}, as entry {state.applied_index} of the log left them"
+        return f"{keys}, as of log entry {state.applied_index}"
     auth = state.auth
     return (
         f"{keys} at revision {to_etcd(state.revision)} (changes in the history: {len(state.history)}, leases: "
@@ -281,7 +281,7 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
     keys = shown_keys(len(survivor.state.records))
     return [
         f"made a new cluster {cluster_id.hex()} of member {member} alone, with {keys}, in {new}",
-        f"{old} is as it was; do not start it, nor any other member of the old cluster, again",
+        f"{old} is unchanged; do not start a node on it, or any other member of the old cluster",
         "start the new one with",
         f"  {_start(member, [f'{member}={address}'], new)}",
         'then restart your programs, and add the other members, as "Loss of a majority" in the manual says',

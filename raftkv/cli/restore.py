@@ -95,7 +95,7 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
     for member in Path(path, "member"), Path(path):
         if os.path.isfile(member / "snap/db") and not os.path.exists(member / "raftkv"):
             return _read_etcds_member(member, progress)
-    advice = "copy it once more from where it came from, or take another backup"
+    advice = "copy the original file again, or take another backup"
     if not os.path.exists(path):
         advice = "check the name"
     elif os.path.isdir(path):
@@ -114,7 +114,7 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
 
 def _read_etcds_member(member: Path, progress: Progress) -> Backup:
     path, logs = str(member / "snap/db"), sorted(member.glob("wal/*.wal"))
-    advice = f"let etcd run on it and stop it with SIGTERM, or restore {path} to do without them"
+    advice = f"let etcd run on it and stop it with SIGTERM, or restore {path} and lose those writes"
     with _advising(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
         backup = read_backup(path, progress)
         if not (logs and backup.is_from_etcd):
@@ -263,7 +263,7 @@ def check_directory(directory: str) -> None:
     except OSError as error:
         raise Failed(f"{directory}: {error.strerror}; name a new directory") from None
     if UNFINISHED in names:
-        raise Failed(f"{directory}: holds what is left of a restore that did not end; remove all that is in it")
+        raise Failed(f"{directory}: holds the files of an interrupted restore; empty it, and restore again")
     if names:
         raise Failed(f"{directory}: is not empty, it holds {min(names)!r}; name a new directory")
     outer = os.path.dirname(os.path.abspath(directory))

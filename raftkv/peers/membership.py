@@ -162,7 +162,7 @@ class Membership:
         if header.recipient_joined and not self.cluster_id and self.digest:
             # This node takes itself for a founding member. If one with the same id was removed, this node might vote in
             # its place.
-            what = f"{self._here} has been added to a cluster that ran already, but was started as a founding member"
+            what = f"{self._here} has been added to an existing cluster, but was started as a founding member"
             raise MisdirectedRequest(f"{what}: start it with --join and a new directory")
 
     def _unknown_peer(self, claimed: int, header: wire.Identity) -> str:

@@ -232,7 +232,7 @@ FOR_PINGS: Final = 2
 FOR_LOCKS: Final = 3
 """Levels of the reserve above a full store or quota. A transaction may ask for those up to FOR_PINGS."""
 
-NO_SPACE_TEXT: Final = "the state is as large as it may be (MAX_STATE_BYTES): delete something, or raise the limit"
+NO_SPACE_TEXT: Final = "the store is full (MAX_STATE_BYTES): delete some keys, or raise the limit"
 """The error message for NO_SPACE."""
 
 MISSING, FOUND, ASK_AGAIN = 0, 1, 2

@@ -359,7 +359,7 @@ def test_no_node_starts_in_what_a_crash_has_left_of_a_restore(
     with pytest.raises(StorageError, match="but no identity of a node"):
         Storage("data/node-1", member_id=1, members=NEW_MEMBERS)
     again = admin.refused("restore", "backup", "1", *ADDRESSES)
-    assert "node-1: holds what is left of a restore that did not end" in again
+    assert "node-1: holds the files of an interrupted restore" in again
 
 
 @pytest.mark.parametrize("seed", range(30))

@@ -34,7 +34,7 @@ def backup(client: Client, path: bytes, keep: int = 0, metrics: Path | None = No
     if keep and not is_directory:
         raise UsageError(f"--keep needs a directory, and {place} is none: make it first")
     made = _with_progress(client, place)
-    text = f"OK: {shown_keys(made.keys)}, as entry {made.last_index} of the log left them, in {made.size} bytes"
+    text = f"OK: {shown_keys(made.keys)}, as of log entry {made.last_index}, in {made.size} bytes"
     try:
         for old in earlier_backups(made)[keep - 1 :] if keep else ():
             old.unlink(missing_ok=True)

@@ -146,7 +146,7 @@ class MemberDirectory:
         """Its folder is no file of an installer: the member would begin an empty cluster in place of the backup."""
         left = self.path / UNFINISHED
         if left.exists() and not any((folder / IDENTITY).exists() for folder in (self.path, self.files)):
-            raise StorageError(f"{left}: is left of a restore that did not end; empty {self.path}, and restore again")
+            raise StorageError(f"{left}: is left from an interrupted restore; empty {self.path}, and restore again")
 
     def _earlier_files(self) -> list[str]:
         """The files that release 9add7d6282dd kept in the directory itself, in the order in which to move them. The

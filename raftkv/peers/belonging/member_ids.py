@@ -85,6 +85,6 @@ def _without_foreign_clusters(stored: Identity, addresses: Sequence[str], peers:
         if status.cluster_id != stored.cluster_id:
             raise CannotJoin(f"the data directory belongs to another cluster, perhaps an earlier one; {advice}")
         if entry_of(stored.member_id, status) is None and entry.joined > stored.joined:
-            raise CannotJoin(f"{REMOVED}, and the data directory is still its own; {advice}")
+            raise CannotJoin(f"{REMOVED}, but this is still its old data directory; {advice}")
     ids = {address: status.cluster_id for address, status in responses.items()}
     return [each for each in addresses if ids.get(each, b"") in (b"", stored.cluster_id)]

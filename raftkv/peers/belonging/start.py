@@ -237,7 +237,7 @@ def decide_repair(
             entry is None or entry.disk in (b"", NO_INCARNATION, LOST_INCARNATION) or set(incarnations) <= {entry.disk}
         )
     if not is_its_own:
-        raise CannotJoin("it is not repaired, since it belongs to another cluster or member: name the node's own one")
+        raise CannotJoin("it is not repaired, since it belongs to another cluster or member: check --data-dir")
     if entry is None or not has_member(status, member, address):
         raise CannotJoin(f"it is not repaired, since the cluster has no node {member} at {address} (see MEMBERS)")
     return replace(_new_place(entry, status), address=address)

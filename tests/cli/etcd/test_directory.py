@@ -134,7 +134,7 @@ def test_restore_that_did_not_end_is_not_taken_for_an_empty_member(etcd):
     DATA.rename(UNFINISHED)
     DATA.mkdir()
     shutil.move(UNFINISHED, DATA)
-    assert "a restore that did not end" in etcd(START, status=1)
+    assert "an interrupted restore" in etcd(START, status=1)
     assert os.listdir(DATA) == [UNFINISHED]
     for path in (DATA / UNFINISHED).iterdir():
         shutil.move(path, DATA)
