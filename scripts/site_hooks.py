@@ -10,9 +10,9 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
-DIRECTIVE = re.compile(r"<!-- ::: (.*) -->")
+DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
 """Names a class for mkdocstrings, and perhaps the only members to show. `Name()` also shows the constructor, for the
-classes that programs create themselves. GitHub hides the comment."""
+classes that programs create themselves. GitHub hides the comments, and shows the text between them."""
 OUTSIDE = "repository/"
 """The site's folder for the files outside of docs/ that a page links to."""
 

@@ -106,6 +106,11 @@ def test_reference_has_every_public_name_or_its_blocking_twin():
     assert {name.removeprefix("Async") for name in raftkv.__all__} - set(documented) == {"__version__"}
 
 
+def test_reference_is_current(tmp_path):
+    done = run([sys.executable, str(ROOT / "scripts/generate_reference.py"), "--check"], tmp_path, 60)
+    assert done.status == 0, done.stderr
+
+
 # ---- Settings --------------------------------------------------------------------------------------------------------
 
 
