@@ -1,7 +1,7 @@
 """Released operations never change, and no new one claims a released version: members would diverge.
 
-operations.json is the table of LAST_RELEASE, as released_machine.py prints it. A test compares the two, so a new row
-can't join the file.
+operations.json is the table of the latest of FROZEN_MACHINES, as released_machine.py prints it. A test compares the two,
+so a new row can't join the file.
 """
 
 import json
@@ -19,14 +19,15 @@ from raftkv.raft.types import EntryKind
 from raftkv.state.entries import UNCHECKED, proposal_of
 from raftkv.state.term_settings import encode_settings, encode_version
 from tests.releases import released_machine
+from tests.state import test_quotas
 from tests.state.coordination.test_rows import draw_operation
 from tests.support.long_tests import slow_variants
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import FROZEN_MACHINES, program_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import Workplace
 
 RELEASED = json.loads(Path(__file__).with_name("operations.json").read_text())
-VERSION = max(row[1] for row in RELEASED.values())
+VERSION = max(FROZEN_MACHINES)
 
 
 def test_released_versions_have_exactly_their_operations():
@@ -34,28 +35,31 @@ def test_released_versions_have_exactly_their_operations():
     assert claimed == RELEASED, f"a new operation needs version={VERSION + 1}, and a released one must not change"
 
 
-def random_log(limit):
-    draw, machine = random.Random(limit), Workplace(VERSION, max_state_bytes=limit)
+def random_log(version, limit):
+    draw, machine = random.Random(limit), Workplace(version, max_state_bytes=limit)
     yield EntryKind.SETTINGS, encode_settings(replace(SETTINGS, max_state_bytes=limit)).hex()
-    yield EntryKind.SETTINGS, encode_version(VERSION).hex()
+    yield EntryKind.SETTINGS, encode_version(version).hex()
     for _ in range(1500):
         batch = [draw_operation(draw, machine) for _ in range(draw.randint(1, 3))]
         if draw.random() < 0.4:
             values = draw.choices([b"", b"1", b"99", b"x", bytes(8)], k=2)
             batch.append(Operation(Code(draw.randint(Code.SET, Code.INCREMENT)), batch[0].key, *values))
-        batch = [each for each in batch if OPERATIONS[each.code].version <= VERSION]
+        if draw.random() < 0.3:
+            batch.append(test_quotas.draw_operation(draw))
+        batch = [each for each in batch if OPERATIONS[each.code].version <= version]
         proposal = proposal_of(encode_operations(batch, 0, 0), UNCHECKED)
         machine.enter(proposal.kind, proposal.payload)
         yield proposal.kind, proposal.payload.hex()
 
 
 @pytest.mark.parametrize("limit", [0, 2500])
+@pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, reverse=True))
 @slow_variants
-def test_last_release_has_this_table_and_the_same_effects(limit, tmp_path):
-    entries = [*random_log(limit)]
-    environment = {**os.environ, "PYTHONPATH": str(program_of(LAST_RELEASE, tmp_path).parent)}
+def test_release_has_this_table_and_the_same_effects(version, limit, tmp_path):
+    entries = [*random_log(version, limit)]
+    environment = {**os.environ, "PYTHONPATH": str(program_of(FROZEN_MACHINES[version], tmp_path).parent)}
     command = [sys.executable, released_machine.__file__]
     released = json.loads(subprocess.check_output(command, input=json.dumps(entries).encode(), env=environment))
-    assert released["table"] == RELEASED
+    assert released["table"] == {name: row for name, row in RELEASED.items() if row[1] <= version}
     for entry, now, then in zip(entries, released_machine.outcomes(entries), released["outcomes"], strict=True):
         assert now == then, entry

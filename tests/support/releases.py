@@ -11,6 +11,8 @@ BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
 PEER_RELEASES = ["9add7d6282dd", BEFORE_QUEUES, LAST_RELEASE]
 """The releases whose nodes work with those of this version."""
+FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "504bef92eb45"}
+"""For each version of the state machine, the commit since which its operations must not change."""
 OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 
 
