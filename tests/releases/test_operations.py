@@ -1,7 +1,7 @@
 """Released operations never change, and no new one claims a released version: members would diverge.
 
-operations.json is the table of the latest of FROZEN_MACHINES, as released_machine.py prints it. A test compares the two,
-so a new row can't join the file.
+operations.json is the table of the latest of FROZEN_MACHINES, as released_machine.py prints it. A test compares the
+two, so a new row can't join the file.
 """
 
 import json
