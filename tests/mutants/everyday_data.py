@@ -8,6 +8,7 @@ _REQUESTS = "state/etcd/requests.py"
 _TEST_DATA = ("tests/client/keys/test_everyday_data.py",)
 
 _QUEUES, _LOCKS = "state/coordination/queues.py", "state/coordination/locks.py"
+_JOB_INDEX = "state/coordination/job_index.py"
 _TEST_WORKERS = ("tests/state/coordination",)
 _EFFECTS = "state/effects.py"
 
@@ -16,7 +17,26 @@ def _simulated(name: str, module: str, place: str, old: str, new: str) -> Mutant
     return Mutant(f"everyday: {name}", (Patch(module, place, old, new),), seeds=(12, 28, 44, 60))
 
 
+def _of_queues(name: str, place: str, old: str, new: str, module: str = _QUEUES) -> Mutant:
+    return Mutant(f"queues: {name}", (Patch(module, place, old, new),), ("tests/state/coordination/test_queues.py",))
+
+
 EVERYDAY_DATA = [
+    _of_queues("the lowest priority comes first", "JobIndex.most_urgent", "max(", "min(", _JOB_INDEX),
+    _of_queues(
+        "a job inherits the priority of a deleted one",
+        *("JobIndex.priority", " or mod_revision_of(record) < create_revision_of(job)", "", _JOB_INDEX),
+    ),
+    _of_queues("priorities count before the upgrade", "_choose", "store.cluster_version >= DEADLINES_VERSION", "True"),
+    _of_queues("a finished job leaves its priority", "_delete_job", "name, id, job):", "name, id, job) and None:"),
+    _of_queues("an expired job leaves its priority", "put_job_with_options", "priority, op.expires", "priority, 0"),
+    _of_queues("an expired job is handed out", "_take", "not store.is_overdue(job)", "True"),
+    _of_queues("a take deletes any number of expired jobs", "_take", "+= _BYTES_PER_EXPIRED_JOB", "+= 0"),
+    _of_queues("a taken job still expires", "_take", "value_of(job), 0,", "value_of(job), lease_of(job),"),
+    _of_queues("the priority of a taken job still expires", "_take", "if lease_of(job) and", "if False and"),
+    _of_queues("a group ignores priorities", "_choose", "jobs.priority(name, id, job)", "0"),
+    _of_queues("a group starves its later queues", "_choose", "(turn - 1) % len(highest)", "0"),
+    _of_queues("an ordered group ignores its order", "_choose", "if not turn:", "if False:"),
     _simulated("a returned job is deleted", _QUEUES, "return_job", "job and op.sets_aside:", "job:"),
     _simulated(
         "a taken job stays free",

@@ -166,6 +166,14 @@ def test_take_from_several_queues_goes_by_priority_and_turn_or_by_their_order(tu
     assert (bytes(job.id[0] for job in jobs), [job.has_more for job in jobs]) == (order, [True] * 6 + [False])
 
 
+def test_priority_expires_with_its_job():
+    machine = Workplace(9)
+    machine.run(put(b"a", priority=1, expires=5))
+    for seconds, keys in ((4, 2), (6, 0)):
+        run_at(machine, seconds, *[Operation(Code.DELETE, b"other")] * 2)  # each write deletes an overdue key
+        assert len(machine) == keys
+
+
 def test_expired_jobs_are_skipped_in_bounded_steps_and_a_taken_job_no_longer_expires():
     machine = Workplace(9)
     machine.run(*[put(b"%d" % id, expires=5) for id in range(3000)], put(b"last"), put(b"a", priority=1, expires=5))
