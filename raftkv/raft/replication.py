@@ -255,7 +255,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         _record_match(member, leader, reply.sender, reply.match_index)
     elif progress.has_lost_entries(reply.rejected_index, reply.round):
         _reset_progress(member, leader, reply.sender)
-    elif not progress.is_stale_rejection(reply.rejected_index):
+    elif reply.round >= progress.rewound_in_round and not progress.is_stale_rejection(reply.rejected_index):
+        progress.rewound_in_round = leader.rounds.current
         conflict = reply.conflicting_term, reply.conflicting_index
         progress.probe(member.log.next_index_after(reply.rejected_index, *conflict))
         # If `next_index` has not decreased, another probe at once would get the same reply, in an endless loop. So the

@@ -136,6 +136,16 @@ REPLICATION = [
         _TESTS,
     ),
     Mutant(
+        "a late rejection repeats the entries in flight",
+        (Patch(_REPLICATION, "handle_append_reply", "reply.round >= progress.rewound_in_round and ", ""),),
+        _TESTS,
+    ),
+    Mutant(
+        "a late reply to a heartbeat ends a probe",
+        (Patch(_PROGRESS, "Progress.acknowledged", "self.match_index < self.next_index - 1", "False"),),
+        _TESTS,
+    ),
+    Mutant(
         "a leader in state PROBE obeys an outdated rejection",
         (
             Patch(

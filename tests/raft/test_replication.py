@@ -7,7 +7,7 @@ import random
 import pytest
 
 from raftkv.raft.core import NotLeaderError
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply
+from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Message
 from raftkv.raft.replication import MAX_APPEND_ENTRIES
 from raftkv.raft.tracker.progress import ProgressState
 from raftkv.raft.types import ORIGIN
@@ -16,6 +16,10 @@ from tests.support.lone_member import DEFAULTS, NO_LEASES, LoneMember, at, only,
 from tests.support.raft_cluster import Cluster
 
 HEARTBEAT = DEFAULTS.heartbeat_interval
+
+
+def entries_in(sent: list[Message]) -> list[int]:
+    return [entry.index for message in sent if isinstance(message, AppendEntries) for entry in message.entries]
 
 
 def test_single_member_commits_nothing_before_it_is_durable() -> None:
@@ -105,6 +109,30 @@ def test_late_rejection_changes_nothing() -> None:
     assert sent == []
     assert lone.leader.progress[2] == before
     assert (before.state, before.match_index, before.next_index) == (ProgressState.REPLICATE, 4, 5)
+
+
+def test_late_rejection_of_an_overtaken_probe_sends_no_entry_twice() -> None:
+    lone = LoneMember([1, 1, 1], config=NO_LEASES)
+    lone.lead()
+    of_the_probe = lone.rejection(2, 3, 0, 2, round=1)
+    lone.wait(HEARTBEAT)
+    assert entries_in(lone.step(lone.rejection(2, 3, 0, 2, round=2))) == [2, 3, 4]
+    lone.wait(HEARTBEAT)
+    lone.step(lone.ack(2, match=1))
+
+    assert entries_in(lone.step(of_the_probe)) == []
+    assert entries_in(lone.step(lone.rejection(2, 4, 0, 2, round=3))) == [2, 3, 4], "unless they are lost"
+
+
+def test_late_reply_to_a_heartbeat_does_not_end_a_probe() -> None:
+    lone = LoneMember([1, 1, 1], config=NO_LEASES)
+    lone.lead()
+    assert entries_in(lone.step(lone.rejection(2, 3, 0, 3))) == [3, 4]
+
+    assert entries_in(lone.step(lone.ack(2, match=0))) == []
+    assert lone.leader.progress[2].state is ProgressState.PROBE
+    assert entries_in(lone.step(lone.ack(2, match=2))) == []
+    assert entries_in(lone.step(lone.rejection(2, 4, 0, 3))) == [3, 4], "unless they are lost"
 
 
 def test_repeated_rejection_moves_the_probe_once() -> None:

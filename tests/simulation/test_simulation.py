@@ -68,6 +68,7 @@ FOUND = {
     470: "a member whose identity was damaged before it had got an entry was taken for one of another cluster",
     782: "after a rollback, a snapshot from a second leader of the same term silently replaced committed entries",
     866: "the same, though both leaders had begun the term at the same index",
+    667: "late replies made a leader send entries again that were still on their way over a thin link",
     176: "(checker) the search for an order tried all subsets of the unknown transactions",
     502351: "a new directory whose sync had failed was considered durable by the next start",
     503159: "a late response of a removed member counted for the one that was added again under its id",

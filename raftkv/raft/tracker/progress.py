@@ -46,6 +46,9 @@ class Progress:
     the follower loses entries, the leader replaces this whole object."""
     matched_in_round: int = 0
     """The leader's round when `match_index` last increased."""
+    rewound_in_round: int = 0
+    """The leader's round when a rejection last made it go back. Rejections of earlier rounds report the same gap. On a
+    slow link they arrive long after that of a heartbeat, when the missing entries are already in flight."""
     state: ProgressState = ProgressState.PROBE
     probe_sent: bool = False
     """PROBE only: no more entries are sent until the follower responds to the last request or a heartbeat."""
@@ -112,17 +115,19 @@ class Progress:
         """Record that the follower's log equals the leader's up to `match_index`. Returns whether that is new."""
         is_new = match_index > self.match_index
         self.match_index = max(self.match_index, match_index)
+        if self.state is ProgressState.PROBE and self.in_flight and self.match_index < self.next_index - 1:
+            # The reply says nothing about the pending probe. To go on from here would send the probe's entries twice.
+            return is_new
         # In SNAPSHOT, `next_index` is the entry that the follower lacked. A reply with a lower `match_index` belongs to
         # a heartbeat or an earlier request, not the snapshot.
         if self.state is ProgressState.PROBE or (
             self.state is ProgressState.SNAPSHOT and self.match_index >= self.next_index
         ):
             self.state = ProgressState.REPLICATE
-            if self.in_flight and self.match_index >= self.next_index - 1:
+            if self.in_flight:
                 self.next_index = self.in_flight[-1].last_index + 1  # a heartbeat may have overtaken the probe
             else:
                 self.next_index = self.match_index + 1
-                self._forget_in_flight()
         self.next_index = max(self.next_index, self.match_index + 1)
         while self.in_flight and self.in_flight[0].last_index <= self.match_index:
             _, size, sent_at = self.in_flight.popleft()
