@@ -231,7 +231,7 @@ def _make_member(
             instead = f"--cluster-id {cluster_id.hex()}"
             say(f"member {member} is restored, and waits until you restore the others too (or give them {instead})")
             if missing := id_exchange.hand_out(listener, cluster_id, others):
-                raise Failed(f"member {missing[0]} has not fetched the cluster id; restore it with {instead}")
+                raise Failed(f"member {missing[0]} has not fetched the cluster id; restore it with {instead} instead")
     return found, state, cluster_id
 
 
