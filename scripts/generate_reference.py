@@ -72,7 +72,7 @@ def section(found: re.Match[str]) -> str:
         names.insert(0, kind.__name__)
     for name in names:
         arguments, text = described.get(name, ("", ""))
-        lines.append(f"* **`{name}{arguments}`**" + ("\n" + textwrap.indent(text, "  ") if text else ""))
+        lines.append(f"* **`{name}{arguments}`**" + (": " + textwrap.indent(text, "  ").lstrip() if text else ""))
     return "\n".join(lines).rstrip() + "\n\n<!-- end -->"
 
 
