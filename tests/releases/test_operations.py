@@ -15,8 +15,10 @@ from pathlib import Path
 import pytest
 
 from raftkv.protocol.operations import OPERATIONS, Code, Operation, encode_operations
+from raftkv.protocol.versions import DEADLINES_VERSION, GROUPS_VERSION
 from raftkv.raft.types import EntryKind
-from raftkv.state.entries import UNCHECKED, proposal_of
+from raftkv.state.deadlines.clock import Tick
+from raftkv.state.entries import UNCHECKED, can_join_group, group_of, proposal_of
 from raftkv.state.term_settings import encode_settings, encode_version
 from tests.releases import released_machine
 from tests.state import test_quotas
@@ -39,7 +41,12 @@ def random_log(version, limit):
     draw, machine = random.Random(limit), Workplace(version, max_state_bytes=limit)
     yield EntryKind.SETTINGS, encode_settings(replace(SETTINGS, max_state_bytes=limit)).hex()
     yield EntryKind.SETTINGS, encode_version(version).hex()
-    for _ in range(1500):
+    for step in range(1500):
+        if version >= DEADLINES_VERSION and draw.random() < 0.1:
+            wall_ms = 10**12 + 150 * step
+            tick = Tick(draw.choice([None, (wall_ms, wall_ms + 20)])).encode()
+            machine.enter(EntryKind.SETTINGS, tick)
+            yield EntryKind.SETTINGS, tick.hex()
         batch = [draw_operation(draw, machine) for _ in range(draw.randint(1, 3))]
         if draw.random() < 0.4:
             values = draw.choices([b"", b"1", b"99", b"x", bytes(8)], k=2)
@@ -48,6 +55,9 @@ def random_log(version, limit):
             batch.append(test_quotas.draw_operation(draw))
         batch = [each for each in batch if OPERATIONS[each.code].version <= version]
         proposal = proposal_of(encode_operations(batch, 0, 0), UNCHECKED)
+        parts = [proposal_of(encode_operations([each], 0, 0), UNCHECKED) for each in batch]
+        if version >= GROUPS_VERSION and len(parts) > 1 and all(map(can_join_group, parts)):
+            proposal = group_of(parts)
         machine.enter(proposal.kind, proposal.payload)
         yield proposal.kind, proposal.payload.hex()
 
