@@ -39,6 +39,9 @@ _NOT_CONNECTED: Final = socket.socket()
 """The socket of a stream that is not connected yet. It is closed, so that creating a stream needs no file descriptor,
 and can't fail if there is none left."""
 _NOT_CONNECTED.close()
+_HANDED_OVER: Final[set[object]] = set()
+"""The sockets of streams without a thread. Otherwise the garbage collector would close that of a dropped client, which
+still needs it to end its session."""
 _READ_BYTES: Final = 1 << 16
 _MAX_READS: Final = 16
 """A `read` returns after this many pieces, so that a large response does not block an event loop."""
@@ -253,6 +256,7 @@ class Stream(Channel):
                 if not self._receive():
                     self._silences = self._count_silence(self._silences)
             self._plain.setblocking(False)
+            _HANDED_OVER.add(self._plain)
             successor = self._successor
         except ConnectionLost as error:
             self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
@@ -269,6 +273,7 @@ class Stream(Channel):
         if writer is not None:  # it polls the descriptor, which a new connection may get after `close`
             writer.join()
         self.close()
+        _HANDED_OVER.discard(self._plain)
         with self.lock:
             self._http2.close(self._call)  # later messages are dropped
         self._is_finished = True

@@ -90,8 +90,12 @@ def resources():
 before = resources()
 with warnings.catch_warnings(record=True) as caught:
     warnings.simplefilter("always")
-    for _ in range(3):
-        Client(sys.argv[1:]).put("key", "")
+    for number in range(3):
+        client = Client(sys.argv[1:])
+        client.put("key", "")
+        if number == 2:
+            wait_until(lambda: resources()[1] == before[1], "no thread refers to the connection")
+        del client
         gc.collect()
 print(*[warning.message for warning in caught], sep="\\n")
 wait_until(lambda: resources() == before, "threads and descriptors have gone")
