@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from raftkv.client.cluster import Cluster
@@ -22,6 +23,9 @@ class LoopDriver(Driver):
         self._readers: dict[asyncio.AbstractEventLoop, _LoopReader] = {}
         self._ended_together = 0
         """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
+        self._has_new_holder = False
+        """The latest turn has passed a lock to a task, and leaves sending to the next turn. If the task releases the
+        lock at once, that would otherwise wait for a whole commit of other calls, and so would all later holders."""
 
     async def finish(self, call: PendingCall) -> Any:
         try:
@@ -54,10 +58,19 @@ class LoopDriver(Driver):
         if needs_turn and self._ended_together <= 1:
             reader.take_turn(False)
         elif needs_turn or (self._readable is not None and not reader.is_ticking()):
-            # Ctrl-C may strike any callback that is written in Python, so there is a second one.
-            for callback in reader.next_turn.clear, reader.send_inbox, reader.send_inbox:
-                loop.call_soon(callback)
-            reader.next_turn.append(None)
+            reader.send_soon()
+
+    def _turn(self, reads: bool, work: Callable[[], object] | None) -> None:
+        self._has_new_holder = False
+        Driver._turn(self, reads, work)
+
+    def _wake(self, token: int, revision: int) -> None:
+        self._has_new_holder |= revision > 0 and not self.worker.is_own_thread()
+        Driver._wake(self, token, revision)
+
+    def _send(self, now: float) -> None:
+        if not self._has_new_holder:
+            Driver._send(self, now)
 
     def _notify(self, calls: list[PendingCall]) -> None:
         self._ended_together = len(calls)
@@ -91,13 +104,22 @@ class _LoopReader:
         self._timer: asyncio.TimerHandle | None = None
         self._tick_at = NEVER
 
-    def send_inbox(self) -> None:
-        if self._driver._inbox:
+    def send_soon(self) -> None:
+        """Take a turn after the tasks that are ready have run."""
+        # Ctrl-C may strike any callback that is written in Python, so there is a second one.
+        for callback in self.next_turn.clear, self._send, self._send:
+            self._loop.call_soon(callback)
+        self.next_turn.append(None)
+
+    def _send(self) -> None:
+        if self._driver._inbox or self._driver._has_new_holder:
             self.take_turn(False)
 
     def take_turn(self, reads: bool) -> None:
         driver = self._driver
         driver.take_turn(reads)
+        if driver._has_new_holder:
+            self.send_soon()
         if self.stream is not (stream := driver._readable):
             self.unwatch()
             self._socket = None if stream is None else stream.duplicate_socket()

@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from raftkv import AsyncClient, Client, Error, NotApplied
+from raftkv.client.pipeline import session
 from tests.client.pipeline.together import LONG, script
 from tests.client.timeouts import timeout_of
 from tests.support.client_programs import run
-from tests.support.fake_cluster import wait_for
+from tests.support.fake_cluster import respond, wait_for
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
@@ -207,3 +208,36 @@ def test_copy_of_a_client_fails_fast_too(cluster):
         for text in "gave up after", "fail_fast":
             with pytest.raises(NotApplied, match=text):
                 client.get("key")
+
+
+@pytest.mark.parametrize("writes", [0, 1])
+def test_waiting_calls_share_a_request_with_those_of_a_new_holder(cluster, writes, monkeypatch):
+    monkeypatch.setattr(session, "_LINGER_S", LONG)
+
+    async def main():
+        def pass_lock(*arguments):
+            reply = respond(*arguments)
+            reply.wakeups.add(token=token, revision=7)
+            return reply
+
+        def count(*arguments):
+            sizes.append(len((reply := respond(*arguments)).statuses))
+            return reply
+
+        async def hold():
+            await has_lock.wait()
+            for _ in range(writes):
+                await client.set("key", "last")
+
+        async with AsyncClient(cluster.addresses, transport="builtin") as client:
+            await client.set("key", "")
+            wait_until(lambda: client._driver._readable, "the stream has been handed over")
+            await client.set("key", "")
+            token, _ = client._store.expect((has_lock := asyncio.Event()).set)
+            cluster.next_calls(pass_lock, count)
+            with client._driver.worker.lock:  # the worker would take turns if a response is late
+                await asyncio.gather(hold(), client.set("key", "first"), client.set("key", "second"))
+
+    sizes = []
+    asyncio.run(main())
+    assert (sizes, cluster.machine.get(b"key")) == ([1 + writes], b"last" if writes else b"second")
