@@ -47,11 +47,8 @@ _ATTEMPT_S: Final = 1.0
 class StoreCall(PendingCall):
     """A call whose errors speak of a request of etcd's API."""
 
-    def __init__(self, operation: Operation | tuple[int, bytes, bytes, bytes], deadline: float, meaning: str) -> None:
-        """`meaning` is the end of the error text if the call certainly had no effect."""
-        code, key, value, expected, *_ = operation
-        super().__init__(code, key, value, expected, deadline)
-        self.meaning = meaning
+    meaning = NOT_DONE
+    """The end of the error text if the call certainly had no effect."""
 
     def error(self, code: str, text: str) -> Error:
         is_void = code == "FAILED_PRECONDITION" and self.is_void is not None and self.is_void()
@@ -72,6 +69,9 @@ class RemoteStore:
         """The store keeps a reference to `client`. Otherwise the client would be garbage-collected, and closed, if the
         program keeps only a lock."""
         self.client = client
+        self.renew = client._renew
+        """After a fork, it lets the client replace its parts. An object that the program may keep, such as a lock,
+        calls it before it uses the store."""
         self.is_blocking = client._is_blocking
         self.at_start_over: list[Callable[[], None]] = []
         """Functions that forget what belonged to the former cluster."""
@@ -102,11 +102,6 @@ class RemoteStore:
         self._tasks: set[Task] = set()
         """An event loop keeps no reference to its tasks."""
         self._tokens = itertools.count(1)
-
-    def renew(self) -> None:
-        """After a fork, let the client replace its parts. An object that the program may keep, such as a lock, calls
-        this before it uses the store."""
-        self.client._renew()
 
     def start_over(self) -> None:
         """As `Driver.start_over`, from any thread. The leases count as lost before a call reaches the new cluster."""
@@ -308,7 +303,7 @@ class RemoteStore:
         self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"", deadline: float | None = None
     ) -> StoreCall:
         """A write for `finish`."""
-        return StoreCall((code, key, value, expected), deadline or time.monotonic() + self.timeout, NOT_DONE)
+        return StoreCall(code, key, value, expected, deadline or time.monotonic() + self.cluster.timeout)
 
     def apply(
         self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float | None = None
@@ -318,8 +313,8 @@ class RemoteStore:
 
     async def _call(self, method: str, request: Message, meaning: str, deadline: float | None = None) -> bytes:
         """Call a method of etcd's API at the leader, and repeat the call if the leader changes."""
-        deadline = deadline or time.monotonic() + self.timeout
-        call = StoreCall((CALL, method.encode(), request.SerializeToString(), b""), deadline, meaning)
+        call = self.new_call(CALL, method.encode(), request.SerializeToString(), b"", deadline)
+        call.meaning = meaning
         data: bytes = await self.finish(call)
         return data
 
@@ -327,7 +322,7 @@ class RemoteStore:
         self, operation: Operation, deadline: float | None = None, is_void: Callable[[], bool] | None = None
     ) -> RequestOutcome:
         """Apply a request of etcd's API in the client's session."""
-        call = StoreCall(operation, deadline or time.monotonic() + self.timeout, NOT_DONE)
+        call = self.new_call(*operation[:4], deadline)
         call.is_void = is_void
         outcome: RequestOutcome = await self.finish(call)
         return outcome
@@ -341,9 +336,9 @@ class RemoteStore:
         """Give the call up. Returns True if it has not been sent, and never will be."""
         return self._driver.for_caller().abandon(call)
 
-    async def finish(self, call: StoreCall) -> Any:
+    def finish(self, call: StoreCall) -> Awaitable[Any]:
         self.renew()
-        return await self._driver.finish(call)
+        return self._driver.finish(call)
 
     def spawn(self, coroutine: Coroutine[Any, Any, object], task: Task | None = None) -> Task:
         """Run the coroutine in the background. All those of a client run on one thread. Raises NotApplied."""

@@ -35,8 +35,8 @@ class AsyncReleasing:
             if kind is None and not isinstance(error, self._ignored):
                 raise
 
-    async def _end_block(self, has_failed: bool) -> None:
-        await self.release()
+    def _end_block(self, has_failed: bool) -> Coroutine[Any, Any, None]:
+        return self.release()
 
     async def release(self) -> None:
         raise NotImplementedError

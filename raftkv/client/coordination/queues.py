@@ -89,7 +89,7 @@ def _checked_delay(delay: Seconds) -> int | None:
 
 
 def _check_parts(what: str, text: bytes, *reserved: bytes) -> None:
-    if b"." in text and (found := {*reserved} & {*text.split(b"/")}):
+    if text.find(b".") >= 0 and (found := {*reserved} & {*text.split(b"/")}):
         raise WrongValue(f"the part {min(found).decode()} of {what} is reserved for the keys of queues; {NOT_DONE}")
 
 

@@ -66,6 +66,11 @@ class Line:
         self.width = width
         self.has_overflowed = False
 
+    def join(self, ticket: Ticket) -> bool:
+        """Returns whether the ticket is certainly at the front."""
+        self.tickets.append(ticket)
+        return len(self.tickets) <= self.width
+
     def front(self) -> list[Ticket]:
         return self.tickets[: self.width]
 
@@ -155,9 +160,11 @@ class Ticket:
         return True
 
     async def _wait_and_take(self, line: Line) -> bool:
-        await self._pass(line)
-        self._waiters = self._renewer.lines.setdefault(self._target, Line(MAX_WAITERS))
-        await self._pass(self._waiters)
+        if not line.join(self):
+            await self._wait_in(line)
+        waiters = self._waiters = self._renewer.lines.setdefault(self._target, Line(MAX_WAITERS))
+        if not waiters.join(self):
+            await self._wait_in(waiters)
         backoff = Backoff()
         while True:
             try:
@@ -172,12 +179,10 @@ class Ticket:
                 await self._store.outage.pause(error, backoff)
             self._is_behind, self.revision = False, 0
 
-    async def _pass(self, line: Line) -> None:
-        line.tickets.append(self)
-        if len(line.tickets) > line.width:
-            self.waits_in, line.has_overflowed = line, True
-            await self._sleep_until(lambda: self in line.front())
-            self.waits_in = None
+    async def _wait_in(self, line: Line) -> None:
+        self.waits_in, line.has_overflowed = line, True
+        await self._sleep_until(lambda: self in line.front())
+        self.waits_in = None
 
     async def _attach(self, operation: Callable[..., tuple[Any, ...]], may_queue: bool = False) -> Applied:
         """Apply an operation that may give the lease a key, and that grants the lease if it is new. With `may_queue`,
@@ -299,9 +304,7 @@ class Ticket:
     def hold(self, owner: object, report_loss: Callable[[], None]) -> None:
         self.owner, self.report_loss, self.depth = owner, report_loss, 1
         self._renewer.later[self._guard] = self._renewer.ticks
-        if (
-            self.lease not in self._renewer.kept and self.lease.has_run_out()
-        ):  # the background may have lost it just before
+        if self.lease not in self._renewer.kept and self.lease.has_run_out():  # the background has just lost it
             self._on_loss()
 
     def is_void(self) -> bool:

@@ -23,8 +23,10 @@ _NAMED: Final[dict[str, Functions[Any]]] = {
 
 class Codec(Generic[V]):
     def __init__(self, choice: Choice) -> None:
-        functions: Any = _NAMED.get(choice) if isinstance(choice, str) else choice
-        if not (isinstance(functions, (tuple, list)) and len(functions) == 2 and all(map(callable, functions))):
+        functions: Any = choice
+        if isinstance(choice, str) and choice in _NAMED:
+            functions = _NAMED[choice]
+        elif not (isinstance(functions, (tuple, list)) and len(functions) == 2 and all(map(callable, functions))):
             raise WrongValue(f'codec must be "json", "text" or a pair of functions (encode, decode), not {choice!r}')
         self._encode: Callable[[V], str | bytes] = functions[0]
         self._decode: Callable[[bytes], V] = functions[1]
