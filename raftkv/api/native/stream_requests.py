@@ -25,6 +25,8 @@ from raftkv.api.native.requests import NOT_READ, NativeRequests, Refusals
 from raftkv.api.native.stream_waits import LOCKS, StreamWaits
 from raftkv.api.native.write_order import WriteOrder
 from raftkv.protocol.operations import (
+    FOUND,
+    MISSING,
     Code,
     Result,
     Returns,
@@ -47,12 +49,14 @@ from raftkv.server.queues import bytes_to_take
 from raftkv.server.server import Server
 from raftkv.server.steps import run_steps
 from raftkv.state.etcd.responses import LargeResponse
+from raftkv.state.record import value_of
 from raftkv.state.store import Found
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _RETURN_NUMBERS: Final = codes_where(lambda row: row.returns is Returns.NUMBER)
 _REQUEST: Final = int(Code.REQUEST)
+_ONE_FOUND, _ONE_MISSING = bytes([FOUND]), bytes([MISSING])
 _SMALL_BATCH_BYTES: Final = 4096
 """The reply to a forwarded batch of at most this size is delayed until the next tick, unless it has a refusal. The
 follower needs it only for its flow control (server/leader_link.py). Sent at once, it would wake a second thread there
@@ -113,6 +117,8 @@ class StreamRequests(NativeRequests):
                 self.stream.postpone(data)
             elif batch:
                 self._write(request, batch)
+            elif len(keys) == 1 and not request.read and self._respond_at_once(request.id, keys[0]):
+                pass
             elif keys:
                 respond = partial(self._respond_with_keys, request.id, len(keys))
                 self.read_keys(request.id, keys, len(data), respond, request.read)
@@ -190,6 +196,20 @@ class StreamRequests(NativeRequests):
             self.context.run_within_budget(respond)
         else:
             respond()
+
+    def _respond_at_once(self, id: int, key: bytes) -> bool:
+        """A shortcut for `read_keys`, for the `get` of a blocking client. Returns False, and has done nothing, if the
+        read needs a check of rights, a quorum or the response budget."""
+        if not (self.caller.is_unchecked and 0 < len(key) <= self.context.limits.max_batch_bytes):
+            return False
+        found = self.context.host.read_under_lease([key])
+        if found is None or not self._call.takes(found.size):
+            return False
+        if (record := found.records[0]) is None:
+            self.stream.respond(wire.ClientReply(id=id, found=_ONE_MISSING))
+        else:
+            self.stream.respond(wire.ClientReply(id=id, found=_ONE_FOUND, values=[value_of(record)]))
+        return True
 
     def _respond_with_keys(self, id: int, count: int, refused: Refusals, found: Found) -> None:
         needs_budget = not self._call.takes(found.size)
