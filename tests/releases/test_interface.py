@@ -10,6 +10,7 @@ import json
 import re
 import sys
 import urllib.request
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from raftkv.config import NodeConfig
 from raftkv.wire import raft_pb2 as wire
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
-from tests.support.processes import ROOT, Cluster, run
+from tests.support.processes import ROOT, Cluster, run, wait_until
 from tests.support.settings import STEADY
 
 FILES = [*Path(__file__).parent.glob("interfaces/*.json"), *ROOT.parent.glob("shared/released/*/interface.json")]
@@ -127,4 +128,6 @@ def test_leader_has_all_metrics(tmp_path):
     settings = {**STEADY, "TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": authority.ca, "PLAIN": "on"}
     with Cluster(tmp_path / "cluster", 2, settings, is_forked=True) as cluster:
         cluster.start()
+        with suppress(AssertionError):  # the next assertion names the metrics
+            wait_until(lambda: not missing(cluster.leader().address), "the node has read its files in the background")
         assert missing(cluster.leader().address) == set()
