@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from raftkv.raft.types import Configuration
+from raftkv.raft.types import Configuration, payload_bytes
 from tests.linearizability.checker import check
 from tests.linearizability.history import Recorder
 from tests.simulation.aftermath import Aftermath
@@ -179,12 +179,20 @@ class Simulation:
         lacking, deadline = math.inf, 0.0
         while self._aftermath is None and not self._is_at_rest():
             if self._lacking() < lacking:  # it takes its time, an entry a message and an operation a call at worst
-                lacking, deadline = self._lacking(), self.world.now + REST_STEPS * step
+                lacking, deadline = self._lacking(), self.world.now + REST_STEPS * step + self._transmission_time()
             if self.world.now >= deadline:
                 raise Violation(
                     f"not recovered within {REST_STEPS * step:g} s after the last fault: {self._describe()}"
                 )
             self.world.run(self.world.now + step / 10)
+
+    def _transmission_time(self) -> float:
+        """How long a thin link needs to carry, once, the entries that the last member lacks. They may all be in one
+        request, so that no progress shows meanwhile."""
+        if not self.plan.lasting:
+            return 0.0
+        applied = min(member.replica.machine.applied_index if member.replica else 0 for member in self._belonging())
+        return self.plan.lasting.byte_time * payload_bytes(self.checks.committed[applied:])
 
     def _lacking(self) -> int:
         """How many entries are not applied yet, operations not completed, and programs not done."""

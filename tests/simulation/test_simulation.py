@@ -72,6 +72,7 @@ FOUND = {
     176: "(checker) the search for an order tried all subsets of the unknown transactions",
     502351: "a new directory whose sync had failed was considered durable by the next start",
     503159: "a late response of a removed member counted for the one that was added again under its id",
+    747: "(simulator) a member had less time to catch up than its thin link needed for the missing entries",
     503938: "(simulator) a member without data that gets one entry a message had too little time to catch up",
     502195: "(simulator) a removed member was asked for the leader",
     505281: "(simulator) a snapshot that had arrived completely was never installed",
