@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.raft.log import Log
 from raftkv.raft.types import LogPosition
+from raftkv.replica.snapshots import SnapshotPolicy
 from tests.simulation import lagging_followers
 from tests.simulation.fault_context import FaultContext
 from tests.simulation.member import Member
@@ -27,7 +28,7 @@ PLANS = [
 """Runs without other faults, and without programs, which work only within `simulate`."""
 
 
-LATE: dict[Scenario, int] = {lagging_followers._the_leader_crashes: 26, lagging_followers._it_piles_up: 511}
+LATE: dict[Scenario, int] = {lagging_followers._it_piles_up: 511}
 """The first seed in which a rare scenario gets to its end, to be tried first."""
 
 
@@ -37,7 +38,6 @@ LATE: dict[Scenario, int] = {lagging_followers._the_leader_crashes: 26, lagging_
     [
         (lagging_followers._all_goes_well, "has installed the state after entry"),
         (lagging_followers._it_crashes, "crashes at: "),
-        (lagging_followers._the_leader_crashes, "snapshots sent: gone on with where another had stopped"),
         (lagging_followers._the_leader_changes, "snapshots sent: given up, as the term was over"),
         (lagging_followers._pause_leader, "resumes"),
         (lagging_followers._it_has_no_capacity, "snapshots sent: refused, as the disk failed"),
@@ -50,6 +50,20 @@ def test_each_scenario_runs_to_its_end(monkeypatch: pytest.MonkeyPatch, scenario
     monkeypatch.setattr(lagging_followers, "_SCENARIOS", [scenario])
     plans = sorted(PLANS, key=lambda plan: plan.seed != LATE.get(scenario))
     assert any(end in trace_of(plan) for plan in plans)  # as many as it takes
+
+
+@long_test
+def test_the_next_leader_continues_the_transfer_of_one_that_has_crashed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That needs equal snapshots, so the members save at once after each entry. It also needs a crash between two
+    chunks, so a snapshot takes several windows of them."""
+    monkeypatch.setattr(lagging_followers, "_SCENARIOS", [lagging_followers._the_leader_crashes])
+    always = SnapshotPolicy(log_bytes=1, log_entries=1, kept_log_bytes=0)
+    plans = [
+        replace(plan, snapshots=always, save_pace=plan.step / 1000, chunk_bytes=4, network_delay=plan.step / 50)
+        for plan in PLANS
+        if len(plan.members) == 3 and not plan.has_etcd_clients
+    ]
+    assert any("snapshots sent: gone on with where another had stopped" in trace_of(plan) for plan in plans)
 
 
 def run_many() -> None:

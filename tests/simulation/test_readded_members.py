@@ -6,19 +6,26 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.raft import elections
 from raftkv.raft.member import Leader, Member
+from raftkv.raft.messages import RequestVote
 from raftkv.raft.types import Configuration
 from tests.simulation.plan import Fault, draw
+from tests.simulation.readded_members import _Scenario
 from tests.simulation.simulation import Simulation
 from tests.simulation.world import Violation
 from tests.support.long_tests import long_test
 
 PLANS = [
-    replace(plan, faults=frozenset({Fault.READDED_MEMBERS}))
+    replace(
+        plan,
+        faults=frozenset({Fault.READDED_MEMBERS}),
+        configs={member: replace(config, max_bytes_in_flight=0) for member, config in plan.configs.items()},
+    )
     for plan in map(draw, [*range(1, 80), 222])
     if plan.has(Fault.READDED_MEMBERS) and not plan.drift_violated
 ]
-"""Runs without other faults."""
+"""Runs without other faults. Few entries are in flight, or a member would get the whole log before it is cut off."""
 
 
 def run_them() -> int:
@@ -50,10 +57,17 @@ def test_taking_the_vote_of_an_added_predecessor_is_found(
     def by_its_id(member: Member, configuration: Configuration) -> bool:
         return not member.joined or member.id in dict(configuration.joined)
 
+    def with_any_incarnation(member: Member, request: RequestVote) -> bool:
+        return has_vote_for(member, replace(request, voter_incarnation=b""))
+
+    has_vote_for = elections._has_vote_for
+    # Otherwise, the scenario cuts a founder's successor off at the first entry, before it learns of an added one.
+    monkeypatch.setattr(_Scenario, "_is_named", lambda _, victim: victim.replica and victim.replica.raft.has_vote)
     monkeypatch.setattr(Member, "belongs_to", by_its_id)
     assert run_them()
-    monkeypatch.setattr(Configuration, "incarnation_of", lambda configuration, member: b"")
-    with pytest.raises(Violation, match="Leader Completeness"):
+    monkeypatch.setattr(elections, "_has_vote_for", with_any_incarnation)
+    monkeypatch.setattr(Configuration, "allows_incarnation", lambda configuration, member, incarnation: True)
+    with pytest.raises(Violation, match=r"Leader Completeness|by the votes of"):
         run_them()
 
 
