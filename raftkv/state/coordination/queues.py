@@ -29,14 +29,7 @@ _Next = tuple[bytes, bytes, bytes]
 
 
 def put_job(store: Store, op: ops.PutJob) -> Result:
-    key = op.name + JOBS + op.id
-    if op.delay or not op.id or store.find(key) is not None:
-        return put_job_with_options(store, ops.PutJobWithOptions(op.name, op.value, op.delay, 0, 0, op.id))
-    if not store.fits(key, len(op.value)):
-        return NO_SPACE
-    store.put(key, op.value, 0, store.revision + 1)
-    store.revision += 1
-    return DONE
+    return put_job_with_options(store, ops.PutJobWithOptions(op.name, op.value, op.delay, 0, 0, op.id))
 
 
 def put_job_with_options(store: Store, op: ops.PutJobWithOptions) -> Result:
