@@ -151,12 +151,13 @@ class Cluster:
 
     def statuses(self, deadline: float) -> list[tuple[KnownMember, StatusReply | None]]:
         """Return the status of each member, or None for one that fails or falls silent. That takes a second or two, so
-        `deadline` only limits how slowly a member may respond. A slow name server gets CONNECT_S."""
+        `deadline` only limits how slowly a member may respond or check a password. A slow name server gets
+        CONNECT_S."""
         responses = Mailbox[tuple[KnownMember, StatusReply | None] | None]()
         replies: dict[KnownMember, StatusReply | None] = {}
         again: list[KnownMember] = []
         first_asked_at: dict[KnownMember, float] = {}
-        missing, login = 0, self.access.login
+        missing = 0
         while True:
             # Each response may list more members. Ask these before the other responses arrive: some may never come.
             if unasked := again + [member for member in self.search.members if member not in replies]:
@@ -173,7 +174,7 @@ class Cluster:
                 missing -= 1
                 if member.awaits_name_server and time.monotonic() < first_asked_at[member] + CONNECT_S:
                     again.append(member)
-            elif not missing or time.monotonic() >= deadline or self.worker.is_closed or (login and login.is_overdue):
+            elif not missing or time.monotonic() >= deadline or self.worker.is_closed:
                 return [*replies.items()]
 
     def pause(self, backoff: Backoff, deadline: float) -> bool:

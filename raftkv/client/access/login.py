@@ -28,8 +28,6 @@ _AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 _STATUS: Final = "/RaftNode/Status"
 _TOKEN_WAIT_S: Final = 0.3
 """How long to wait for the token that another stream has asked for."""
-_OVERDUE_S: Final = 1.0
-"""After this time, and that of the network, a member that has not checked the password probably lacks a leader."""
 _NEW_PASSWORD_S: Final = 120.0
 """How long after a change of the password its file may follow. Kubernetes takes a minute or more to update a secret."""
 
@@ -51,9 +49,6 @@ class Login:
         """The addresses of members that have refused a call for lack of a valid token, and will be asked for one."""
         self.asked: set[str] = set()
         """The addresses of members that have been asked for a token and have not responded."""
-        self._asked_at = 0.0
-        self._refusal_s = 0.0
-        """How long the last refused status call took. A member needs as long to respond with a token."""
         self._asks_until = 0.0
         """Until this time (time.monotonic), refused streams wait for the token that the first of them asks for."""
         self._has_logged_in = False
@@ -61,11 +56,6 @@ class Login:
         """Since when the password is wrong, or its file can't be read."""
         self._responded = threading.Event()
         self._lock = threading.Lock()  # taken only in `_token_refused`, whose threads are allowed to wait
-
-    @property
-    def is_overdue(self) -> bool:
-        """Whether a member should have responded with a token by now."""
-        return bool(self.asked) and time.monotonic() > self._asked_at + _OVERDUE_S + 2 * self._refusal_s
 
     @property
     def has_just_changed(self) -> bool:
@@ -87,12 +77,8 @@ class Login:
         token, until the member refuses it."""
 
         def open_with(token: str) -> OpenedStream:
-            opened_at = time.monotonic()
-
             def ended_with_token(status: RpcError) -> None:
                 if is_token_refused(status.details):
-                    if method == _STATUS:
-                        self._refusal_s = time.monotonic() - opened_at
                     self._token_refused(token, address)
                 ended(status)
 
@@ -161,7 +147,6 @@ class Login:
             self._fails_since = self._fails_since or time.monotonic()
             done(None, RpcError(StatusCode.UNAUTHENTICATED, str(error)))
             return None
-        self._asked_at = time.monotonic()
         self.asked.add(address)
         request = AuthenticateRequest(name=self._user, password=password).SerializeToString()
         open_stream = partial(self._open, metadata=((status_login.HEADER, "1"),)) if method == _STATUS else self._open

@@ -97,9 +97,16 @@ def test_status_says_that_members_have_not_checked_the_password(cluster, users):
     users.before_login = has_leader.wait
     with Client(cluster.addresses, user="alice", password=SECRET) as client:
         expected = "it needs a leader for that"
-        wait_until(lambda: any(expected in row.error for row in client.status()), "the status gives the reason")
+        with timeout_of(client, 1):
+            wait_until(lambda: any(expected in row.error for row in client.status()), "the status gives the reason")
         has_leader.set()
         client.set("key", "value")
+
+
+def test_status_waits_for_members_that_check_the_password_slowly(cluster, users):
+    users.before_login = lambda: threading.Event().wait(1.5)  # as on an overloaded machine
+    with Client(cluster.addresses, timeout=60, user="alice", password=SECRET) as client:
+        assert sorted(row.role for row in client.status()) == ["follower", "follower", "leader"]
 
 
 def test_client_without_a_user_learns_that_it_needs_one(cluster):
