@@ -5,16 +5,17 @@ from hypothesis import strategies as st
 
 from raftkv.state.etcd.key_values import KVS, KeyValues, encoded_key_value
 from raftkv.state.etcd.ranges import key_value
-from raftkv.state.record import deletion_at, encode_record
+from raftkv.state.record import VERSION_MASK, deletion_at, encode_record
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeResponse
 
 TEXTS = st.sampled_from([0, 1, 100, 127, 128, 16_383, 16_384]).map(lambda size: b"t" * size)
 NUMBERS = st.builds(lambda bits, less: max(1, 2**bits - less), st.integers(0, 62), st.integers(0, 2))
+VERSIONS = NUMBERS.map(lambda number: min(number, VERSION_MASK))
 LEASES = st.sampled_from([0, 1, -1, 2**63 - 1, -(2**63)])
 
 
-@given(TEXTS, st.builds(encode_record, TEXTS, NUMBERS, NUMBERS, NUMBERS, LEASES), st.booleans())
+@given(TEXTS, st.builds(encode_record, TEXTS, NUMBERS, NUMBERS, VERSIONS, LEASES), st.booleans())
 def test_key_value_has_the_bytes_of_the_message(key, record, with_value):
     expected = key_value(key, record)
     if not with_value:
