@@ -30,27 +30,27 @@ _FEW: Final = 2000
 """Up to this many changed keys, a read inserts all of them. If there are more, it inserts only those in its range."""
 
 
-def sort_keys(keys: list[bytes], find: Callable[[bytes], bytes | None]) -> Generator[None, None, list[list[bytes]]]:
-    """Return chunks of the sorted keys, without duplicates and deleted keys, for `KeyIndex.replace`. Sorting needs no
-    lock. It yields about every millisecond, so that the caller can do other work in between.
+def sort_keys(keys: list[bytes]) -> Generator[None, None, list[list[bytes]]]:
+    """Sort distinct keys into chunks, for `KeyIndex.replace`. Sorting needs no lock. It yields about every
+    millisecond, so that the caller can do other work in between.
 
     For a million keys, this takes a third of the time of inserting them one by one, because each insertion looks at ten
     keys that are not in the processor's cache.
     """
     chunks: list[list[bytes]] = []
-    yield from _sort_into(chunks, keys, find)
+    yield from _sort_into(chunks, keys)
     return [chunk for chunk in chunks if chunk]
 
 
-def _sort_into(chunks: list[list[bytes]], keys: list[bytes], find: Callable[[bytes], bytes | None]) -> Iterator[None]:
+def _sort_into(chunks: list[list[bytes]], keys: list[bytes]) -> Iterator[None]:
     bounds = sorted(keys[:: _CHUNK_KEYS // 10])[10::10]
     chunks.extend([[] for _ in range(len(bounds) + 1)])
     for begin in range(0, len(keys), _CHUNK_KEYS):
         for key in keys[begin : begin + _CHUNK_KEYS]:
             chunks[bisect_right(bounds, key)].append(key)
         yield
-    for number, chunk in enumerate(chunks):
-        chunks[number] = sorted({key for key in chunk if find(key)})
+    for chunk in chunks:
+        chunk.sort()
         yield
 
 
@@ -60,7 +60,7 @@ def sorted_in_pieces(keys: Iterable[bytes], pause: Callable[[], None]) -> list[b
     if len(found) <= _CHUNK_KEYS:
         return sorted(found)
     chunks: list[list[bytes]] = []
-    for _ in _sort_into(chunks, found, lambda _: b"exists"):
+    for _ in _sort_into(chunks, found):
         pause()
     return [*chain.from_iterable(chunks)]
 
@@ -136,7 +136,7 @@ class KeyIndex(SortedKeys):
         self._find = find
         self._pause = pause
         self._is_copied = False
-        """True from `copy` until `replace`, which relies on `changed` to have all changes in between."""
+        """True from `begin_copy` until `replace`, which relies on `changed` to have all changes in between."""
         self._shared: set[int] = set()
         """The ids of the chunks that belong to a frozen copy, too. They are copied before they change."""
         self._orders: dict[tuple[bytes, bytes], CreationOrder] = {}
@@ -161,13 +161,14 @@ class KeyIndex(SortedKeys):
         self._shared = set(map(id, self._chunks))
         return SortedKeys(self._chunks.copy(), self._first.copy())
 
-    def copy(self) -> list[bytes]:
-        """Copy all keys, unsorted and with duplicates. This takes 10 ms for a million."""
+    def begin_copy(self) -> int:
+        """Call this before the store's keys are copied for `replace`. The copy need not be atomic: it may be wrong
+        about keys that change from now on."""
         self._is_copied = True
-        return [*chain.from_iterable(self._chunks), *self.changed]
+        return len(self.changed)
 
     def replace(self, chunks: list[list[bytes]], changed: int) -> None:
-        """Use the result of `sort_keys`. `changed` is the number of changed keys when `copy` was called."""
+        """Use the result of `sort_keys`. `changed` is the result of `begin_copy`."""
         del self.changed[:changed]
         self._is_copied = False
         self._chunks = chunks or [[]]

@@ -101,10 +101,14 @@ class Sorter:
     def _sort_all(self) -> Iterator[None]:
         """Sort all keys without the lock, in steps."""
         index = self._machine.index
-        copy = self._read_locally(lambda _: (index.copy(), len(index.changed)))
-        if copy is not None:
-            chunks = yield from sort_keys(copy[0], self._machine.find)
-            self._read_locally(lambda _: index.replace(chunks, copy[1]))
+        changed = self._read_locally(lambda _: index.begin_copy())
+        if changed is not None:
+            keys: list[bytes] = []
+            for part in self._machine.copy_parts():
+                keys += part
+                yield
+            chunks = yield from sort_keys(keys)
+            self._read_locally(lambda _: index.replace(chunks, changed))
 
 
 def replay(machine: StateMachine, entries: Iterable[Entry]) -> Iterator[int]:

@@ -52,8 +52,9 @@ def test_all_keys_can_be_sorted_while_they_change(seed):
     index, waiting = model.index, (b"005000", b"005500")
     model.change(3000)
     index.by_creation(*waiting)
-    copy, changed = index.copy(), len(index.changed)
-    steps = sort_keys(copy, lambda key: b"record" if key in model.keys else None)
+    changed = index.begin_copy()
+    model.change(100)
+    steps = sort_keys(list(model.keys))
     while True:
         try:
             next(steps)

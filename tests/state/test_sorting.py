@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftkv.protocol.operations import Code, Operation
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.state.sorting import PIECE, Sorter
 from raftkv.wire.etcd import rpc_pb2 as rpc
@@ -55,6 +56,26 @@ def test_all_keys_are_sorted_without_the_lock_after_a_start(many):
     node.sorter.tick()
     assert node.pieces == [0, many, 0], "the copy, the replacement, and what has changed in between"
     assert list(node.machine.index.keys(b"", None)) == [b"0", b"1", b"2"]
+
+
+def test_keys_that_change_while_all_are_copied_and_a_snapshot_is_saved_end_up_sorted(monkeypatch):
+    node = Node(110_000)
+    machine, copy_parts = node.machine, node.machine.copy_parts
+    for n in range(600):
+        machine.write(b"old/%d" % n)
+    machine.freeze()
+    machine.run(Operation(Code.DELETE, b"old/599"))
+
+    def copy_between_writes():
+        for n, part in enumerate(copy_parts()):
+            machine.run(Operation(Code.DELETE, b"old/%d" % n), Operation(Code.SET, b"new/%d" % n))
+            yield part
+
+    monkeypatch.setattr(machine, "copy_parts", copy_between_writes)
+    node.sorter.run_when_sorted(lambda: None)
+    node.sorter.tick()
+    assert machine.find(b"new/0")
+    assert list(machine.index.keys(b"", None)) == sorted(machine.all_keys())
 
 
 def test_sorting_ends_when_the_node_stops():

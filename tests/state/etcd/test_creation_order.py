@@ -26,7 +26,8 @@ def change(machine, draw):
 def sort_all(machine):
     """Sort all keys at once, as after a start."""
     index = machine.index
-    steps = sort_keys(index.copy(), machine.find)
+    index.begin_copy()
+    steps = sort_keys(machine.all_keys())
     while True:
         try:
             next(steps)

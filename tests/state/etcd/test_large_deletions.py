@@ -63,10 +63,12 @@ def test_sorted_index_lacks_exactly_the_deleted_range(machine, begin, end, is_be
     index = machine.index
     index.merge(len(index.changed))
     before = index.frozen(b"", None)
-    copy = index.copy() if is_being_sorted else None
+    copy = machine.all_keys()
+    if is_being_sorted:
+        index.begin_copy()
     request = rpc.DeleteRangeRequest(key=KEYS[begin], range_end=KEYS[end - 1] + b"\0")
     machine.run(request_operation(RequestKind.DELETE_RANGE, request))
-    if copy:
+    if is_being_sorted:
         index.replace([sorted_in_pieces(copy, machine.pause)], 0)
     machine.write(KEYS[2500])
     expected = [*KEYS[:begin], KEYS[2500], *KEYS[end:], b"other"]
