@@ -25,6 +25,8 @@ _VALUE: Final = b"N." + bytes(98)
 _KEY_BYTES: Final = len(_PREFIX) + 12 + len(_VALUE) + 160
 _IN_FLIGHT: Final = 2000
 _MANY: Final = 150_000
+_SETTINGS: Final = {"MAX_HISTORY_BYTES": "32 MiB"}
+"""With the default limit, the history alone would grow for the whole run."""
 
 
 def write(addresses: list[str], first: int, count: int, ttl: int | None = None) -> float:
@@ -41,16 +43,29 @@ def write(addresses: list[str], first: int, count: int, ttl: int | None = None) 
         return count / (time.monotonic() - began)
 
 
+def usual_rate(keys: int, ttl: int | None) -> float:
+    with three_nodes(_SETTINGS) as cluster:
+        cluster.leader()
+        return write(cluster.addresses, 0, keys, ttl)
+
+
 def rates(keys: int, rounds: int, ttl: int | None) -> None:
-    # With the default limit, the history alone would grow for the whole run.
-    with three_nodes({"MAX_HISTORY_BYTES": "32 MiB"}) as cluster, cluster.client() as client:
-        usual = write(cluster.addresses, 0, keys, ttl)
-        print(f"without a quota: {usual:.0f} new keys a second", flush=True)
+    """The machine's speed drifts, so each round is compared with a new cluster without a quota, just before."""
+    with three_nodes(_SETTINGS) as cluster, cluster.client() as client:
+        write(cluster.addresses, 0, keys, ttl)
         client.set_quota(_PREFIX, client.usage(_PREFIX).size, evict=True)
         for number in range(1, rounds + 1):
+            for node in cluster.nodes:
+                node.pause()  # or its background work would slow down the other cluster
+            try:
+                usual = usual_rate(keys, ttl)
+            finally:
+                for node in cluster.nodes:
+                    node.resume()
+            cluster.leader()
             rate = write(cluster.addresses, number * keys, keys, ttl)
             memory = max(memory_mb(node.pid) for node in cluster.nodes)
-            print(f"all are replaced: {rate:.0f} a second, {rate / usual:.2f} of that; {memory:.0f} MB", flush=True)
+            print(f"evicting: {rate:.0f} a second, {rate / usual:.2f} of {usual:.0f}; {memory:.0f} MB", flush=True)
 
 
 def take_step(addresses: list[str], keys: int, name: str) -> None:
