@@ -211,9 +211,11 @@ def test_leader_that_cannot_read_entries_for_a_follower_sends_a_new_snapshot(mak
     flip(member.file("first segment"))
 
     def follower_responds():
-        raft = member.replica.raft
         member.run_round(AppendEntriesReply(3, 1, raft.current_term, True, raft.role.rounds.current, 0))
 
+    raft = member.replica.raft
+    probed = raft.role.progress[3].next_index - 1
+    member.run_round(AppendEntriesReply(3, 1, raft.current_term, False, raft.role.rounds.current, 0, probed, 0, 1))
     follower_responds()
     assert not any(isinstance(message, AppendEntries) and message.entries for message in sent)
     member.save()
