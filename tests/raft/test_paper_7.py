@@ -206,6 +206,16 @@ def test_unreachable_follower_gets_a_snapshot_once_it_replies() -> None:
     assert message == InstallSnapshot(1, 3, lone.term, lone.snapshot(3, 1), sent_in_round=lone.leader.rounds.current)
 
 
+def test_follower_gets_a_snapshot_if_its_probe_is_lost_and_then_compacted() -> None:
+    """Heartbeats then ask about index 0, so no reply says anything about the probe."""
+    lone = leader([1, 1, 1, 2], compacted=0)
+    assert only(AppendEntries, lone.step(lone.rejection(3, rejected=4, conflicting_index=3)))
+    lone.compact(5)
+    lone.wait(HEARTBEAT)
+
+    assert [message.recipient for message in only(InstallSnapshot, lone.step(lone.ack(3, match=0)))] == [3]
+
+
 def test_log_can_be_compacted_while_a_follower_needs_it() -> None:
     """'Servers take snapshots independently, covering just the committed entries.'"""
     lone = leader([1, 1, 1, 2], compacted=0)
