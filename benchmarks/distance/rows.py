@@ -177,7 +177,7 @@ ROWS: Final = {
         "next write after the leader falls silent, s",
         partial(Bench.failover, stop=DistantCluster.pause, undo=DistantCluster.resume),
     ),
-    "catch-up": Row("a follower listens again and gets 4 MB, s", partial(Bench.catch_up, includes_start=False)),
+    "catch-up": Row("a follower reconnects and gets 4 MB, s", partial(Bench.catch_up, includes_start=False)),
     "restart": Row("the same with the start of its process, s", partial(Bench.catch_up, includes_start=True)),
     "small": Row("puts of 100 B a second, 64 callers", partial(Bench.rate, size=_SMALL), is_rate=True),
     "large": Row("puts of 64 KB a second, 64 callers", partial(Bench.rate, size=_LARGE), is_rate=True),
