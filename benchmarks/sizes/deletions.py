@@ -8,7 +8,6 @@ python -m benchmarks.sizes.deletions [--keys N] [--leases N] [WORK ...]
 from __future__ import annotations
 
 import argparse
-import asyncio
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -17,7 +16,7 @@ from typing import Any, Final
 import grpc
 
 from benchmarks.sizes.harness import fill, observed, three_nodes
-from raftkv import AsyncClient, Delete
+from raftkv import Delete
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.standalone import StandaloneCluster
 
@@ -117,20 +116,30 @@ def delete(work: str, keys: int) -> None:
     print(f"{work}, {keys:,} keys: {seen}")
 
 
-async def _grant_leases(cluster: StandaloneCluster, count: int, end: float) -> None:
+def _put_with_lease(channel: grpc.Channel, key: bytes, ttl: int) -> None:
+    """`Client.put` with a ttl would give the key a deadline, which expires by other rules than a lease."""
+    grant = channel.unary_unary("/etcdserverpb.Lease/LeaseGrant", None, rpc.LeaseGrantResponse.FromString)
+    lease = grant(rpc.LeaseGrantRequest(TTL=ttl).SerializeToString(), _TIMEOUT_S).ID
+    channel.unary_unary("/etcdserverpb.KV/Put")(rpc.PutRequest(key=key, lease=lease).SerializeToString(), _TIMEOUT_S)
+
+
+def _grant_leases(cluster: StandaloneCluster, count: int, end: float) -> None:
     """Write keys whose leases all end in the second before `end`."""
-    async with AsyncClient(cluster.addresses, timeout=_TIMEOUT_S) as client:
-        for first in range(0, count, 500):
-            ttl = max(int(end - time.monotonic()), 1)
-            numbers = range(first, min(first + 500, count))
-            await asyncio.gather(*(client.put(b"%b%07d" % (_PREFIX, number), "", ttl=ttl) for number in numbers))
+
+    def put(number: int) -> None:
+        ttl = int(end - time.monotonic())
+        assert ttl >= _LOCK_TTL_S, "the machine is too slow to grant all leases before the first one ends"
+        _put_with_lease(channel, b"%b%07d" % (_PREFIX, number), ttl)
+
+    with _connect(cluster.leader().address) as channel, ThreadPoolExecutor(64) as threads:
+        list(threads.map(put, range(count)))
 
 
 def expire(leases: int) -> None:
     """The lease of a dead program's lock ends just after all the others."""
     with three_nodes() as cluster, cluster.client(timeout=_TIMEOUT_S) as client:
-        end = time.monotonic() + 5 + leases / 1000
-        asyncio.run(_grant_leases(cluster, leases, end))
+        end = time.monotonic() + 5 + leases / 500
+        _grant_leases(cluster, leases, end)
         time.sleep(max(end - _LOCK_TTL_S - time.monotonic(), 0))
         with observed(cluster) as seen:
             due = time.monotonic() + _LOCK_TTL_S
@@ -151,8 +160,9 @@ def change_leaders(work: str) -> None:
 
     with three_nodes() as cluster, ThreadPoolExecutor(1) as thread, cluster.client(timeout=_TIMEOUT_S) as client:
         client.set("key", "")  # connects
-        began, changes = time.monotonic(), 0
-        client.put("key", "", ttl=_KEY_TTL_S)
+        with _connect(cluster.leader().address) as channel:
+            began, changes = time.monotonic(), 0
+            _put_with_lease(channel, b"key", _KEY_TTL_S)
         lived = thread.submit(lifetime)
         while not wait([lived], began + (changes + 1) * _CHANGE_INTERVAL_S - time.monotonic()).done:
             changes += 1
