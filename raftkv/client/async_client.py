@@ -455,7 +455,7 @@ class AsyncClient(BaseClient):
         """Call `function` every `interval` seconds in one of all processes that make this call with this name. Returns
         when the event `stop` is set or the client is closed; a run is completed first.
 
-        No tick runs twice, whatever the clocks of the machines show. Ticks that were missed are not made up for.
+        No run is repeated, whatever the clocks of the machines show. Runs that were missed are not made up for.
         Whatever the function raises is logged, and the schedule goes on; only Ctrl-C and `sys.exit()` in the main
         thread end it. If the process dies, another one takes over: `ttl` and `on_lost` are as for a lock. With an
         `AsyncClient`, `function` may be a coroutine function."""

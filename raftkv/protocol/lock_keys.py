@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 QUEUE, HOLDERS = b"/queue", b"/holders"
 READER, WRITER, PERMIT = b"read", b"write", b""
-TICK: Final = b"/tick"
-"""After the name of a lock, the key by which a schedule claims a run."""
+SCHEDULE_MARK: Final = b"/tick"
+"""After the name of a lock, the marker by which a schedule claims a run."""
 DONE_MARK: Final = b"/done"
 """Likewise, the key by which `run_once` records that its function has returned."""
 _CLAIM: Final = re.compile(rb"(read|write|) ([1-9][0-9]{0,18})")

@@ -21,7 +21,7 @@ STATE = [
         *("state/quotas/table.py", "Quotas.update", "part_of(key) < quota.uncounted_parts", "False"),
         _QUOTAS,
     ),
-    one_change("a job is evicted", "state/quotas/quota.py", "_is_dispensable", "split_key(key)[1]", "False", _QUOTAS),
+    one_change("a job is evicted", "protocol/spared_keys.py", "is_spared", "split_key(key)[1]", "False", _QUOTAS),
     # Sessions, and batches that are applied at once
     one_change(
         "a session keeps one result more than its limit",

@@ -78,7 +78,7 @@ class Service:
         self._is_ending = threading.Event()
         self._left: list[str] = []
         self._set_aside: list[str] = []
-        self._resumed_ticks = 0
+        self._resumed_runs = 0
 
     def _worker(self, name: str) -> Watched:
         worker = Watched(name, self._addresses, self._directory)
@@ -120,12 +120,12 @@ class Service:
         """Call this when the faults are over: stop the requests, and let the workers do the rest."""
         self._is_ending.set()
         self._sender.join()
-        ticks, deadline = len(self._told("reported")), time.monotonic() + _DRAIN_S
+        runs, deadline = len(self._told("reported")), time.monotonic() + _DRAIN_S
         with Client(self._addresses, 60) as client:
             mails = client.queue("mails")
-            while (mails.count() or self._resumed_ticks < 2) and time.monotonic() < deadline:
+            while (mails.count() or self._resumed_runs < 2) and time.monotonic() < deadline:
                 time.sleep(0.5)
-                self._resumed_ticks = len(self._told("reported")) - ticks
+                self._resumed_runs = len(self._told("reported")) - runs
             self._left = [value.decode() for _, value in client.items("mails/.jobs/")]
             self._set_aside = [*mails.failed.values()]
             mails.failed.clear()
@@ -153,13 +153,13 @@ class Service:
         if self._has_web_died or web_log.count("Booting worker") != 2 or statuses.keys() - {202, 429, 503}:
             died.append(f"web: {dict(statuses)}: {web_log[-500:]}")
         yield "no process of the service has died", died, f"responses: {dict(statuses)}"
-        ticks = sorted(map(float, self._told("reported")))
+        runs = sorted(map(float, self._told("reported")))
         yield (
-            "no tick has run twice",
-            double_ticks(ticks),
-            f"{len(ticks)} ticks, {min(gaps(ticks), default=0):.2f} s or more apart",
+            "no scheduled run was repeated",
+            double_runs(runs),
+            f"{len(runs)} runs, {min(gaps(runs), default=0):.2f} s or more apart",
         )
-        yield "ticks go on after the faults", ["they do not"] * (self._resumed_ticks < 2), ""
+        yield "scheduled runs go on after the faults", ["they do not"] * (self._resumed_runs < 2), ""
         sent = self._told("sent")
         wrong = wrong_mails(self._requests, sent, self._set_aside) + [f"{mail} is not done" for mail in self._left[:5]]
         details = f"{len({*sent})} done, {len(sent) - len({*sent})} done again, {len(self._set_aside)} set aside"
@@ -171,9 +171,9 @@ def gaps(times: Sequence[float]) -> list[float]:
     return [later - earlier for earlier, later in pairwise(times)]
 
 
-def double_ticks(times: Sequence[float]) -> list[str]:
+def double_runs(times: Sequence[float]) -> list[str]:
     """The library promises nine tenths of the interval. A busy machine may delay the function's look at the clock."""
-    return [f"two ticks are {gap:.3f} s apart" for gap in gaps(times) if gap < 0.7 * INTERVAL_S][:5]
+    return [f"two runs are {gap:.3f} s apart" for gap in gaps(times) if gap < 0.7 * INTERVAL_S][:5]
 
 
 def wrong_mails(requests: Sequence[Request], sent: Sequence[str], set_aside: Sequence[str]) -> list[str]:

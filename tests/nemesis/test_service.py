@@ -1,12 +1,12 @@
 """The checks of the manual's service notice what they are for."""
 
-from tests.nemesis.service import Request, above_limit, double_ticks, wrong_mails
+from tests.nemesis.service import Request, above_limit, double_runs, wrong_mails
 from tests.nemesis.service_run import growth
 
 
-def test_ticks_that_are_close_together_are_found():
-    assert double_ticks([0.0, 1.9, 30.0]) == []
-    assert double_ticks([0.0, 2.0, 2.5]) == ["two ticks are 0.500 s apart"]
+def test_runs_that_are_close_together_are_found():
+    assert double_runs([0.0, 1.9, 30.0]) == []
+    assert double_runs([0.0, 2.0, 2.5]) == ["two runs are 0.500 s apart"]
 
 
 def test_accepted_mail_must_be_sent_or_set_aside():

@@ -1,7 +1,7 @@
 """Runs a function at intervals in one of several processes (`client.every`), without comparing their clocks.
 
-The process that holds the name's lock times the ticks on its own monotonic clock. Before each run it *claims* the tick:
-it writes the key `<name>/tick`, guarded by the lock, with a time to live a little longer than the interval. The next
+The process that holds the name's lock times the runs on its own monotonic clock. It *claims* each run beforehand:
+it writes the marker `<name>/tick`, guarded by the lock, with a time to live a little longer than the interval. The next
 holder of the lock waits until the cluster has deleted this key. A run begins only while its claim is sure to last for
 another whole interval, so the first run of a successor is at least an interval after the last one of its predecessor.
 """
@@ -25,7 +25,7 @@ from raftkv.client.errors import Error, NotHeld, WrongType
 from raftkv.client.search import Backoff
 from raftkv.client.tasks import Signal, Task, sleep
 from raftkv.client.watches.change import next_change
-from raftkv.protocol.lock_keys import TICK
+from raftkv.protocol.lock_keys import SCHEDULE_MARK
 from raftkv.rpc.sockets.portable import has_green_threads
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
@@ -60,7 +60,7 @@ class Schedule:
         if renewer.for_threads and inspect.iscoroutinefunction(function):
             raise WrongType("function is a coroutine function: use an AsyncClient")
         self._store, self._lock, self._interval, self._stop = renewer.store, lock, interval, checked_stop(stop)
-        self._name, self._key = name, name + TICK
+        self._name, self._key = name, name + SCHEDULE_MARK
         self._function = function
         self._run_ended = Signal()
         self._due = -math.inf
@@ -73,13 +73,13 @@ class Schedule:
         """Another process may have held the lock since this one has last looked at the key."""
 
     async def claim(self) -> bool:
-        """Wait for the next tick of this process, and claim it. Returns False if the schedule is stopped first."""
+        """Wait for the next run of this process, and claim it. Returns False if the schedule is stopped first."""
         self._run_ended.set()
         backoff = Backoff()
-        while await self._await_tick():
+        while await self._await_run():
             ttl, sent = math.ceil(self._interval + self._claim_s), now()
             try:
-                await self._lock._mark(TICK[1:], self._claim_id, ttl)
+                await self._lock._mark(SCHEDULE_MARK[1:], self._claim_id, ttl)
             except NotHeld:
                 continue
             except Error as error:
@@ -122,13 +122,13 @@ class Schedule:
 
     async def _warn_unless(self, ended: Signal) -> None:
         if not await ended.wait(seconds := max(_LONG_RUN * self._interval, 1)):
-            text = "raftkv: a run of the schedule %r has taken %g s so far; no process runs its ticks until it ends"
+            text = "raftkv: a run of the schedule %r has taken %g s so far; no process begins another until it ends"
             _LOG.warning(text, self._name, seconds)
 
     def _is_stopped(self) -> bool:
         return self._stop is not None and self._stop.is_set()
 
-    async def _await_tick(self) -> bool:
+    async def _await_run(self) -> bool:
         while not self._is_stopped():
             if not self._lock.is_held():
                 self._is_successor = True

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from raftkv.protocol import errors
 from raftkv.protocol import signatures as ops
-from raftkv.protocol.lock_keys import HOLDERS, QUEUE, TICK, Claim, decode_claim, key_of
+from raftkv.protocol.lock_keys import HOLDERS, QUEUE, SCHEDULE_MARK, Claim, decode_claim, key_of
 from raftkv.protocol.operations import DONE, FOR_LOCKS, Result, Status
 from raftkv.protocol.revisions import to_etcd
 from raftkv.state.coordination.holders import check_lease, if_held, use_lease
@@ -19,7 +19,7 @@ from raftkv.state.record import LEASE_BYTES, create_revision_of, lease_of, ttl_o
 from raftkv.state.store import MALFORMED, NOT_DONE, Store
 
 _SMALL_KEYS, _SMALL_BYTES = 1024, 1024
-"""So many tickets and ticks of this size always fit: the limit may have been lowered, or the reserve be used up."""
+"""So many tickets and schedules' markers of this size always fit, even with a lowered limit or an exhausted reserve."""
 
 
 def lock(store: Store, op: ops.Lock) -> Result:
@@ -49,7 +49,7 @@ def mark(store: Store, op: ops.Mark) -> Result:
     if if_held(store, key_of(op.name, op.lease), op.lease, op.revision) is None:
         return NOT_DONE
     key = op.name + b"/" + op.suffix
-    _require_reserve(store, key, op.value, is_counted=op.ttl > 0 and key.endswith(TICK))
+    _require_reserve(store, key, op.value, is_counted=op.ttl > 0 and key.endswith(SCHEDULE_MARK))
     store.put(key, op.value, store.lease_for_key(op.ttl, store.revision + 1), store.revision + 1)
     store.revision += 1
     return DONE

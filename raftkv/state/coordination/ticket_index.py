@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 
-from raftkv.protocol.lock_keys import TICK, name_of
+from raftkv.protocol.lock_keys import SCHEDULE_MARK, name_of
 from raftkv.state.record import create_revision_of, lease_of
 
 Ticket = tuple[int, bytes]
@@ -21,7 +21,7 @@ class TicketIndex:
     def __init__(self) -> None:
         self._tickets: dict[bytes, list[Ticket]] = {}
         self.keys: set[bytes] = set()
-        """The keys of all tickets, and of the ticks of schedules."""
+        """The keys of all tickets, and of the markers of schedules."""
         self.changed: list[bytes] | None = None
         """The keys of the tickets that were written or deleted, if the server has put a list here."""
 
@@ -34,7 +34,7 @@ class TicketIndex:
         if self._note(key, record):
             insort(self._tickets.setdefault(name_of(key), []), (create_revision_of(record), key))
             self.keys.add(key)
-        elif key.endswith(TICK):
+        elif key.endswith(SCHEDULE_MARK):
             self.keys.add(key)
 
     def remove(self, key: bytes, record: bytes) -> None:

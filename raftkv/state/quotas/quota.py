@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from raftkv.protocol.json_fields import number
-from raftkv.protocol.lock_keys import DONE_MARK, TICK, key_of
-from raftkv.protocol.queue_keys import IN_QUEUES, split_key
+from raftkv.protocol.lock_keys import key_of
+from raftkv.protocol.spared_keys import SPARED_PARTS, is_spared, may_be_spared
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.quotas.eviction_order import EvictionOrder
 from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of, mod_revision_of, size_of, size_of_all, value_of
-
-_MARKS: Final = DONE_MARK, TICK
-_DJANGO_TASKS: Final = b"django/tasks/results/"
-_TASK_DATA: Final = _DJANGO_TASKS, b"celery/pieces/"
-"""The jobs of these frameworks only point to such keys, so an evicting quota on `django/` would lose waiting tasks."""
 
 
 class QuotaRecord(NamedTuple):
@@ -104,7 +99,7 @@ class PrefixQuota:
 def are_ordinary(keys: list[bytes]) -> bool:
     """If this holds, the keys are distinct, and none has a name that protects it from eviction."""
     names = b"".join(keys)
-    return len(set(keys)) == len(keys) and not any(part in names for part in (IN_QUEUES, *_MARKS, *_TASK_DATA))
+    return len(set(keys)) == len(keys) and not any(part in names for part in SPARED_PARTS)
 
 
 def _is_dispensable(key: bytes, record: bytes, leases: Leases) -> bool:
@@ -113,10 +108,4 @@ def _is_dispensable(key: bytes, record: bytes, leases: Leases) -> bool:
         lease = lease_of(record)
         if not leases[lease].ends_with_keys or key.endswith(key_of(b"", lease)):
             return False  # a holder renews this lease
-    if key.startswith(_TASK_DATA):
-        return key.startswith(_DJANGO_TASKS) and lease_of(record) != 0  # only a finished task has a time to live
-    if key.find(IN_QUEUES) >= 0 and split_key(key)[1]:
-        return False
-    if key.endswith(_MARKS):  # so may a cached URL, but the value of a mark is empty or a hexadecimal id
-        return bool(value_of(record).strip(b"0123456789abcdef"))
-    return True
+    return not (may_be_spared(key) and is_spared(key, value_of(record), lease_of(record) != 0))

@@ -31,14 +31,14 @@ def run_until(client, name, interval, count, runs, work=lambda: None):
     """Run the schedule until this call has added `count` times to `runs`."""
     stop, own = threading.Event(), []
 
-    def tick():
+    def record_run():
         runs.append(time.monotonic())
         own.append(None)
         if len(own) == count:
             stop.set()
         work()
 
-    client.every(name, interval, tick, stop=stop)
+    client.every(name, interval, record_run, stop=stop)
 
 
 @slow_test
@@ -71,7 +71,7 @@ def test_stall_during_a_claim_does_not_keep_a_successor_waiting(client, name, mo
     assert client.ttl(f"{name}/tick") < 120
 
 
-def test_missed_ticks_do_not_pile_up_and_exceptions_are_logged(client, name, caplog):
+def test_missed_runs_do_not_pile_up_and_exceptions_are_logged(client, name, caplog):
     runs = []
 
     def work():
@@ -140,7 +140,7 @@ def test_long_run_gets_a_warning_before_it_ends(client, name, caplog):
     assert [record.levelname for record in caplog.records if name in record.getMessage()] == ["WARNING"]
 
 
-def test_claim_with_an_unknown_outcome_costs_no_tick(client, name, monkeypatch):
+def test_claim_with_an_unknown_outcome_costs_no_run(client, name, monkeypatch):
     transact = AsyncLock._mark
 
     async def lose_response_and_lock(self, *arguments):

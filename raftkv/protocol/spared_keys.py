@@ -1,0 +1,43 @@
+"""The names by which an evicting quota recognizes keys that it must not evict. docs/operating/quotas.md lists them.
+
+These rules are part of the state machine: members would diverge if one changed. Don't add to them either. A name is
+only a guess at what a key is for, so DOCTOR and the adapters instead warn of task data under an evicting quota.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.protocol.lock_keys import DONE_MARK, SCHEDULE_MARK
+from raftkv.protocol.queue_keys import IN_QUEUES, split_key
+
+CELERY_PREFIX: Final = b"celery/"
+DJANGO_TASKS_PREFIX: Final = b"django/tasks/"
+"""The adapters' default prefixes. Under any other, eviction spares only the queues themselves."""
+
+_CELERY_PIECES: Final = CELERY_PREFIX + b"pieces/"
+_DJANGO_RECORDS: Final = DJANGO_TASKS_PREFIX + b"results/"
+_TASK_DATA: Final = _DJANGO_RECORDS, _CELERY_PIECES
+"""The jobs of these frameworks only point to such keys."""
+_MARKS: Final = DONE_MARK, SCHEDULE_MARK
+SPARED_PARTS: Final = IN_QUEUES, DONE_MARK, SCHEDULE_MARK, _DJANGO_RECORDS, _CELERY_PIECES
+"""Each key that is spared by its name contains one of these."""
+
+
+def may_be_spared(key: bytes) -> bool:
+    """A quick test that needs no copy of the value. It holds for each key that `is_spared`."""
+    return key.startswith(_TASK_DATA) or key.find(IN_QUEUES) >= 0 or key.endswith(_MARKS)
+
+
+def is_spared(key: bytes, value: bytes, has_ttl: bool) -> bool:
+    if key.startswith(_TASK_DATA):
+        return not (key.startswith(_DJANGO_RECORDS) and has_ttl)  # only a finished task has a time to live
+    if split_key(key)[1]:
+        return True
+    # A cached URL may end like a marker, but the value of a marker is empty or a hexadecimal id.
+    return key.endswith(_MARKS) and not value.strip(b"0123456789abcdef")
+
+
+def overlaps(quota_prefix: bytes, prefix: bytes) -> bool:
+    """Whether a quota covers some of the keys that begin with `prefix`."""
+    return prefix.startswith(quota_prefix) or quota_prefix.startswith(prefix)
