@@ -8,7 +8,6 @@ change at the timeout, nothing has been done.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -23,6 +22,7 @@ from raftkv.client.search import DISTANT_S, NOT_ASKED, OTHER_CLUSTER, Backoff, K
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_INCARNATION
 from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire import raft_pb2 as wire
 
@@ -203,7 +203,7 @@ class Administration:
 
     def _deadline(self, meaning: str) -> float:
         self._cluster.check(meaning)
-        return time.monotonic() + self._cluster.timeout
+        return monotonic() + self._cluster.timeout
 
     def _pause(self, backoff: Backoff, deadline: float, error: Exception) -> None:
         """Wait before another attempt. Raises `error` if there is no time for one."""
@@ -220,7 +220,7 @@ class Administration:
             member = self._cluster.leader(deadline, meaning)
             # If a distant member has just responded to this call's search, a second status would use up the timeout.
             is_of_this_call = member.responded_at - member.response_s >= deadline - self._cluster.timeout
-            is_fresh = is_of_this_call and member.response_s > DISTANT_S > time.monotonic() - member.responded_at
+            is_fresh = is_of_this_call and member.response_s > DISTANT_S > monotonic() - member.responded_at
             reply = member.status if is_fresh and not member.error else self._cluster.status_of(member, deadline)
             if reply is not None and reply.role == "leader":
                 return member, reply

@@ -71,6 +71,7 @@ from raftkv.client.watches.watch import AsyncWatch
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import READER, WRITER
 from raftkv.protocol.operations import Code, encode_arguments
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 if TYPE_CHECKING:
@@ -121,7 +122,7 @@ class AsyncClient(BaseClient):
         """Return the values that the keys had at one moment, in their order; None for a missing key. Linearizable."""
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise WrongType(f"get_many takes a list of keys, not {type(keys).__name__}")
-        call = ManyKeysCall([*map(checked_key, keys)], time.monotonic() + self._timeout)
+        call = ManyKeysCall([*map(checked_key, keys)], monotonic() + self._timeout)
         values: list[bytes | None] | None = None
         with suppress(WrongValue):  # there are too many keys for one request
             values = await self._send(call) if call.keys else []
@@ -603,10 +604,10 @@ class AsyncClient(BaseClient):
 
     async def _wait_for_calls(self) -> None:
         self._renew()
-        until, calls = time.monotonic() + self._timeout, self._driver.unfinished_calls()
-        while (calls or self._store.turns) and time.monotonic() < until:
+        until, calls = monotonic() + self._timeout, self._driver.unfinished_calls()
+        while (calls or self._store.turns) and monotonic() < until:
             for call in calls:
-                await call.ended(until - time.monotonic())
+                await call.ended(until - monotonic())
             await asyncio.sleep(0.001)  # lets a task with several steps, such as `update`, make its next call
             calls = [call for call in self._driver.unfinished_calls() if isinstance(call, StoreCall)]
 
@@ -614,7 +615,7 @@ class AsyncClient(BaseClient):
 
     async def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
         """Send an operation in the session, and return its result."""
-        return await self._send(PendingCall(code, key, value, expected, time.monotonic() + self._timeout))
+        return await self._send(PendingCall(code, key, value, expected, monotonic() + self._timeout))
 
     async def _send(self, call: PendingCall) -> Any:
         if self._loop is not (loop := asyncio.get_running_loop()) or TEST_ADDRESSES:

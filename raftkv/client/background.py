@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import heapq
 import itertools
-import time
 import types
 from asyncio import CancelledError
 from collections import deque
@@ -17,6 +16,7 @@ from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.tasks import RUNNER, Signal, Task
 from raftkv.client.waiting import NEVER, Mailbox
 from raftkv.client.worker import Worker
+from raftkv.rpc.clock import monotonic
 
 _END_S: Final = 1.0
 """How long the coroutines may take to end when the client is closed."""
@@ -88,7 +88,7 @@ class Background:
 
         signal.wakers[wake] = None
         if seconds != NEVER:
-            heapq.heappush(self._timers, (time.monotonic() + seconds, number))
+            heapq.heappush(self._timers, (monotonic() + seconds, number))
         try:
             while number in self._sleepers and not (woken or signal.is_set()):
                 await _suspend()
@@ -98,7 +98,7 @@ class Background:
 
     def _step(self) -> float:
         RUNNER.set(self)
-        now, timers = time.monotonic(), self._timers
+        now, timers = monotonic(), self._timers
         while timers and timers[0][0] <= now:
             if task := self._sleepers.pop(heapq.heappop(timers)[1], None):
                 self._ready.append((task, False))
@@ -134,11 +134,11 @@ class Background:
     def join(self) -> None:
         """Wait until the coroutines of a closed client have ended."""
         if self.thread.loss() is None:
-            self.thread.wait(Mailbox[None](), time.monotonic() + 2 * _END_S)
+            self.thread.wait(Mailbox[None](), monotonic() + 2 * _END_S)
 
     def _end(self) -> None:
         def begin_ending() -> None:
-            self._ends_at = time.monotonic() + _END_S
+            self._ends_at = monotonic() + _END_S
 
         if self.thread.is_used:
             self.call_soon(begin_ending)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, nullcontext
 from dataclasses import dataclass, field
@@ -25,6 +24,7 @@ from raftkv.client.search import Backoff
 from raftkv.client.windows_disk import WindowsDisk
 from raftkv.protocol.checksum import crc32c
 from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.state.snapshot_format import Contents, check
 from raftkv.storage.disk import OS_DISK, Disk, disk_errors
@@ -152,7 +152,7 @@ def _locked(path: str) -> BinaryIO:
 
 def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress, saving: Progress) -> Contents:
     """Receive and check a backup from the leader. After a failure, this tries again only if no data has arrived yet."""
-    deadline, backoff = time.monotonic() + cluster.timeout, Backoff()
+    deadline, backoff = monotonic() + cluster.timeout, Backoff()
     silence_s = max(cluster.timeout, _MIN_SILENCE_S)
     while True:
         leader = cluster.leader(deadline, _NO_BACKUP)

@@ -67,6 +67,7 @@ from raftkv.client.watches.watch import AsyncWatch, Watch
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.lock_keys import READER, WRITER
 from raftkv.protocol.operations import Code, encode_arguments
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, RangeResponse
 
 if TYPE_CHECKING:
@@ -135,7 +136,7 @@ class Client(BaseClient):
         """Return the values that the keys had at one moment, in their order; None for a missing key. Linearizable."""
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
             raise WrongType(f"get_many takes a list of keys, not {type(keys).__name__}")
-        call = ManyKeysCall([*map(checked_key, keys)], time.monotonic() + self._timeout)
+        call = ManyKeysCall([*map(checked_key, keys)], monotonic() + self._timeout)
         values: list[bytes | None] | None = None
         with suppress(WrongValue):  # there are too many keys for one request
             values = self._send(call) if call.keys else []
@@ -639,7 +640,7 @@ class Client(BaseClient):
     def _begin(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Future[Any]:
         if TEST_ADDRESSES:
             self._renew()  # which refuses a client of another cluster
-        call, driver = UnattendedCall(code, key, value, expected, time.monotonic() + self._timeout), self._driver
+        call, driver = UnattendedCall(code, key, value, expected, monotonic() + self._timeout), self._driver
         try:
             return driver.begin(call)
         except NotApplied as error:
@@ -693,7 +694,7 @@ class Client(BaseClient):
         return self._used_portal or vars(self).setdefault("_used_portal", Portal(self._store))
 
     def _call(self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"") -> Any:
-        return self._send(PendingCall(code, key, value, expected, time.monotonic() + self._timeout))
+        return self._send(PendingCall(code, key, value, expected, monotonic() + self._timeout))
 
     def _send(self, call: PendingCall) -> Any:
         if TEST_ADDRESSES:

@@ -7,6 +7,7 @@ import time
 from typing import Final
 
 from raftkv.client.inheritance import forks
+from raftkv.rpc.clock import monotonic
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 """A clock that runs during suspend. On macOS, that is CLOCK_MONOTONIC, while time.monotonic stops. None on Windows,
@@ -18,4 +19,4 @@ _LONG_S: Final = 1e10
 def now() -> float:
     """Seconds on a clock that also runs while the machine is suspended, if the system has one. It jumps far ahead in a
     forked process."""
-    return forks() * _LONG_S + (time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK))
+    return forks() * _LONG_S + (monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK))

@@ -20,6 +20,7 @@ from raftkv.client.waiting import NEVER, Mailbox, Wakeup
 from raftkv.client.worker import Worker
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply
 
@@ -108,12 +109,12 @@ class Cluster:
 
         with self._begin(member, method, request, lambda _, status: events.put(status), received):
             try:
-                began, waited = time.monotonic(), 0.0
+                began, waited = monotonic(), 0.0
                 while isinstance(event := self.worker.wait(events, began + silence_s + 3 * waited), bytes):
-                    waited = time.monotonic() - began
+                    waited = monotonic() - began
                     taken.set()
                     yield event
-                    began = time.monotonic()
+                    began = monotonic()
             finally:
                 is_over = True
                 taken.set()
@@ -147,7 +148,7 @@ class Cluster:
         than the last time."""
         responses = Mailbox[StatusReply | None]()
         self._post(lambda: self.search.ask(member, lambda _, reply, __: responses.put(reply)), NOT_READ)
-        return self.worker.wait(responses, min(until, time.monotonic() + member.status_timeout_s))
+        return self.worker.wait(responses, min(until, monotonic() + member.status_timeout_s))
 
     def statuses(self, deadline: float) -> list[tuple[KnownMember, StatusReply | None]]:
         """Return the status of each member, or None for one that fails or falls silent. That takes a second or two, so
@@ -164,22 +165,22 @@ class Cluster:
                 for member in unasked:
                     ask = partial(self.search.ask, member, lambda *response: responses.put(response[:2]))
                     self._post(ask, NOT_READ)
-                    first_asked_at.setdefault(member, time.monotonic())
+                    first_asked_at.setdefault(member, monotonic())
                 replies.update(dict.fromkeys(unasked))
                 missing += len(unasked)
                 again.clear()
-            if missing and (received := self.worker.wait(responses, min(deadline, time.monotonic() + _LOOK_S))):
+            if missing and (received := self.worker.wait(responses, min(deadline, monotonic() + _LOOK_S))):
                 member, reply = received
                 replies[member] = reply
                 missing -= 1
-                if member.awaits_name_server and time.monotonic() < first_asked_at[member] + CONNECT_S:
+                if member.awaits_name_server and monotonic() < first_asked_at[member] + CONNECT_S:
                     again.append(member)
-            elif not missing or time.monotonic() >= deadline or self.worker.is_closed:
+            elif not missing or monotonic() >= deadline or self.worker.is_closed:
                 return [*replies.items()]
 
     def pause(self, backoff: Backoff, deadline: float) -> bool:
         """Wait before another attempt. Returns False if there is no time for one, or if the client is closed."""
-        remaining = deadline - time.monotonic()
+        remaining = deadline - monotonic()
         # At least half of the remaining time is kept for the attempt itself.
         if remaining / 2 < SHORTEST_ATTEMPT_S or self.worker.is_closed:
             return False
@@ -202,7 +203,7 @@ class Cluster:
         if not self._searchers:
             return NEVER
         with self.worker.lock:
-            leader, now = self.search.trusted(), time.monotonic()
+            leader, now = self.search.trusted(), monotonic()
             is_over = leader is not None or self.search.is_refused()
             waiting = [] if is_over else [each for each in self._searchers if each[0] > now]
             for searcher in self._searchers:

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import random
 import socket
-import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
@@ -37,6 +36,7 @@ from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.sockets.connecting import avoid, resolves_slowly
 from raftkv.wire import raft_pb2 as wire
@@ -178,7 +178,7 @@ class Search:
 
     def trusted(self) -> KnownMember | None:
         """Return the leader if it has responded recently, and otherwise None."""
-        return self.leader if time.monotonic() - self._heard_at < _TRUST_S else None
+        return self.leader if monotonic() - self._heard_at < _TRUST_S else None
 
     def presumed_leader(self) -> KnownMember | None:
         """The member that a distant member has named as its leader, while it is being asked for its own status."""
@@ -188,7 +188,7 @@ class Search:
     def heard_from(self, member: KnownMember) -> None:
         """If the member is the leader, trust it for another second, since it has just responded."""
         if member is self.leader:
-            self._heard_at = time.monotonic()
+            self._heard_at = monotonic()
 
     def is_own_cluster(self, etcd_id: int) -> bool:
         """Whether a response with this cluster id in its header is from the client's cluster. Safe from any thread."""
@@ -278,7 +278,7 @@ class Search:
     def poll(self) -> float:
         """Begin a round, unless one is in progress or has just ended. Returns the time (time.monotonic) at which to
         call this again at the latest."""
-        now = time.monotonic()
+        now = monotonic()
         if self._round is not None and now >= self._round.ends_at:
             self._end_round(self._round)
         if self._round is None and now >= self._next_round:
@@ -318,7 +318,7 @@ class Search:
         else:
             self._has_found_none = True
             pause = _PROBE_INTERVAL_S if self.leader else self._backoff.next_seconds()
-            self._next_round = time.monotonic() + pause
+            self._next_round = monotonic() + pause
 
     def _follow(self, reply: StatusReply, member: KnownMember) -> None:
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
@@ -326,7 +326,7 @@ class Search:
         if self.leader is None or self.leader.id != member.id or self.leader.error:
             self.leader = member
         self._leader_term = reply.term
-        self._heard_at = time.monotonic()
+        self._heard_at = monotonic()
         self._identity = self._identity or reply
         self.origin = origin_of(self._identity.cluster_id)
         # The handshakes of further rounds must not fill a thin link.
@@ -340,7 +340,7 @@ class Search:
         """Ask a member for its status. The client's thread then calls `on_status` while it holds the lock. The
         arguments are the member, its response, and whether this response may identify the client's cluster. The
         response is None after a failure, or if the member belongs to another cluster."""
-        asked_at, is_search = time.monotonic(), bool(silence_s)
+        asked_at, is_search = monotonic(), bool(silence_s)
         # A new member may be as far away.
         expected_s = member.response_s or max(other.response_s for other in self.members)
         silence_s = max(silence_s, _SILENCE_S, min(expected_s, CONNECT_S))
@@ -366,7 +366,7 @@ class Search:
                     avoid(member.address)
                 member.error = "" if reply is not None else str(failure)
                 member.failure, member.refusals = failure, refusals
-                now = time.monotonic()
+                now = monotonic()
                 if reply is not None:
                     member.response_s, member.responded_at, member.silence_s = now - asked_at, now, _SILENCE_S
                     self._learn_from(member, reply)

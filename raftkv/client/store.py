@@ -12,7 +12,6 @@ import itertools
 import os
 import random
 import socket
-import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -37,6 +36,7 @@ from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_TTL_S, Operation
 from raftkv.protocol.requests import ENDS_WITH_KEYS, MAX_RENEWALS, RequestKind, put_operation, request_operation
 from raftkv.protocol.versions import QUEUES_VERSION
+from raftkv.rpc.clock import monotonic
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
@@ -58,7 +58,7 @@ class StoreCall(PendingCall):
             error = received_error(NotHeld, code, text, self.meaning)
         else:
             error = received_error(WrongValue if code == "INVALID_ARGUMENT" else NotApplied, code, text, self.meaning)
-        error._has_timed_out = time.monotonic() >= self.deadline
+        error._has_timed_out = monotonic() >= self.deadline
         return error
 
 
@@ -132,7 +132,7 @@ class RemoteStore:
         is_void: Callable[[], bool] | None = None,
     ) -> rpc.TxnResponse:
         """Like `transact`. The `puts` of the request first get leases of so many seconds."""
-        deadline = deadline or time.monotonic() + self.timeout
+        deadline = deadline or monotonic() + self.timeout
         leases = await self._attach_leases(puts, deadline)
         try:
             response = await self.transact(request, deadline, is_void)
@@ -224,15 +224,15 @@ class RemoteStore:
 
     async def renew_leases(self, ids: list[int]) -> Sequence[int]:
         """Returns the `ttls` of a `RenewLeasesResponse`."""
-        deadline, is_single = time.monotonic() + self.timeout, len(ids) == 1
+        deadline, is_single = monotonic() + self.timeout, len(ids) == 1
         method = "LeaseKeepAlive" if is_single else "RenewLeases"
         request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else wire.RenewLeasesRequest(ids=ids)
         while True:
             seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
             try:
-                return _renewal_of(await self._call(method, request, NOT_DONE, time.monotonic() + seconds), ids).ttls
+                return _renewal_of(await self._call(method, request, NOT_DONE, monotonic() + seconds), ids).ttls
             except Error as error:
-                if error.code != "DEADLINE_EXCEEDED" or time.monotonic() >= deadline:
+                if error.code != "DEADLINE_EXCEEDED" or monotonic() >= deadline:
                     raise
             # Large messages may block the shared connection for longer than the lease lasts. A restored copy of the
             # cluster may respond on a new one: it may have the lease, but not its keys.
@@ -254,7 +254,7 @@ class RemoteStore:
         data = wire.ClientRequest(id=1, call=method, message=request.SerializeToString()).SerializeToString()
         call = self.cluster.access.call(leader.address, "ServeClientStream", data, lambda *_: response.set(), receive)
         try:
-            await response.wait(min(deadline - time.monotonic(), 2 * leader.status_timeout_s))
+            await response.wait(min(deadline - monotonic(), 2 * leader.status_timeout_s))
         finally:
             call.cancel()
         return response.value or None
@@ -303,7 +303,7 @@ class RemoteStore:
         self, code: int, key: bytes, value: bytes = b"", expected: bytes = b"", deadline: float | None = None
     ) -> StoreCall:
         """A write for `finish`."""
-        return StoreCall(code, key, value, expected, deadline or time.monotonic() + self.cluster.timeout)
+        return StoreCall(code, key, value, expected, deadline or monotonic() + self.cluster.timeout)
 
     def apply(
         self, code: int, key: bytes, value: bytes, expected: bytes, deadline: float | None = None

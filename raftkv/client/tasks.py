@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
@@ -19,6 +18,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 from raftkv.client.errors import NotApplied
 from raftkv.client.waiting import NEVER, Mailbox, call_soon
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import has_green_threads
 
 T = TypeVar("T")
@@ -180,7 +180,7 @@ class _CallersThread:
         signal.wakers[wake := partial(woken.put, None)] = None
         try:
             if not signal.is_set():
-                woken.take(time.monotonic() + seconds)
+                woken.take(monotonic() + seconds)
         finally:
             del signal.wakers[wake]
 

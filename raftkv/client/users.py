@@ -5,7 +5,6 @@ A change that may have been made is not sent again: if its response is lost, its
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, TypeVar, get_args
@@ -18,6 +17,7 @@ from raftkv.client.errors import NOT_READ, NotApplied, WrongValue
 from raftkv.client.failures import FailureKind
 from raftkv.client.keys.transactions import Text
 from raftkv.client.threads import in_thread
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.auth_pb2 import Permission as PermissionMessage
 
@@ -153,7 +153,7 @@ class Users:
         self._client._administration.call_leader(_SERVICE + method, request, deadline or self._deadline())
 
     def _deadline(self) -> float:
-        return time.monotonic() + self._client._timeout
+        return monotonic() + self._client._timeout
 
 
 class AsyncUsers:

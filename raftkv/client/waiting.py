@@ -7,14 +7,14 @@ lets the other greenlets run.
 
 from __future__ import annotations
 
-import math
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from raftkv.rpc.clock import monotonic
 
 if TYPE_CHECKING:
     import asyncio  # which a node that only looks for its cluster does not need
@@ -61,11 +61,8 @@ class Mailbox(Generic[T]):
 
     def take(self, until: float = NEVER) -> T | None:
         """Return the next item, or None if there is none at the time `until` (time.monotonic)."""
-        left = math.inf
-        while not self.items and (left := min(left, until - time.monotonic())) > 0:
-            seconds = min(left, _SIGNALS_S)
-            if not self._wakeup.wait(seconds):
-                left -= seconds  # a user's test may have frozen the clock
+        while not self.items and (left := until - monotonic()) > 0:
+            self._wakeup.wait(min(left, _SIGNALS_S))
         return self.items.popleft() if self.items else None
 
 

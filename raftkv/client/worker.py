@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 
 from raftkv.client.inheritance import forks
 from raftkv.client.waiting import NEVER, Mailbox, Wakeup
+from raftkv.rpc.clock import monotonic
 
 T = TypeVar("T")
 
@@ -162,4 +163,4 @@ class Worker:
         """Returns after how many seconds to call this again."""
         while self._jobs:
             self._jobs.popleft()()
-        return max(min([step() for step in self.steps]) - time.monotonic(), 0.0)
+        return max(min([step() for step in self.steps]) - monotonic(), 0.0)

@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
+from raftkv.rpc.clock import monotonic
+
 START_SECONDS: Final = 30.0
 """The limit for a node to start, and for a cluster to have a leader, on a busy machine."""
 STOP_SECONDS: Final = 10.0
@@ -25,9 +27,9 @@ def pause(waited: float) -> None:
 
 def wait_until(condition: Callable[[], Found | None], what: str, seconds: float) -> Found:
     """Call `condition` until its result is true, and return the result. Raises TimeoutError after `seconds`."""
-    began = time.monotonic()
+    began = monotonic()
     while not (found := condition()):
-        if (waited := time.monotonic() - began) > seconds:
+        if (waited := monotonic() - began) > seconds:
             raise TimeoutError(f"{what}: not within {seconds:g} s")
         pause(waited)
     return found

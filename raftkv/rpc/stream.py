@@ -13,13 +13,13 @@ import socket
 import ssl
 import struct
 import threading
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.rpc import StatusCode, frames, headers, http2, messages
 from raftkv.rpc.channel import Channel, ConnectionLost
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError, no_effect
 from raftkv.rpc.frames import frame
 from raftkv.rpc.hpack import Decoder
@@ -165,7 +165,7 @@ class Stream(Channel):
             with self.lock:
                 self._http2.send(self._call, data)
                 if self._response_count >= self._sent:
-                    self._asked_at = time.monotonic()
+                    self._asked_at = monotonic()
                 self._sent += 1
             self.push()
         except BaseException:  # Ctrl-C: the message may be incomplete, and the next one would be read as its rest
@@ -211,9 +211,9 @@ class Stream(Channel):
             if size:
                 self._silent_since = 0.0
             elif not self._silent_since:
-                self._silent_since = time.monotonic()
-            elif time.monotonic() - self._silent_since >= self._listen_s:
-                self._silent_since = time.monotonic()
+                self._silent_since = monotonic()
+            elif monotonic() - self._silent_since >= self._listen_s:
+                self._silent_since = monotonic()
                 self._silences = self._count_silence(self._silences)
             # The end of the connection may follow a ping or other data that was not asked for.
             for _ in range(_MAX_READS):
@@ -243,7 +243,7 @@ class Stream(Channel):
                     self._writer = None
                     return
             if wait_for([self.socket.fileno()], self._listen_s, to_write=True):
-                self._asked_at = time.monotonic()  # the server reads, so it is alive
+                self._asked_at = monotonic()  # the server reads, so it is alive
                 self.resume()
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
@@ -295,7 +295,7 @@ class Stream(Channel):
                 self._open()
         if self._is_cancelled:
             raise ConnectionLost("cancelled")
-        self._asked_at = time.monotonic()
+        self._asked_at = monotonic()
         self.resume()
 
     def _secure(self, tls: Connector, connected: socket.socket) -> None:
@@ -303,7 +303,7 @@ class Stream(Channel):
         self.socket = secure = tls.secure(connected, self._address.rpartition(":")[0].strip("[]"))
         for _ in range(self._silent_periods):
             with suppress(BlockingIOError):
-                return secure.shake_hands(time.monotonic() + self._listen_s)
+                return secure.shake_hands(monotonic() + self._listen_s)
         raise TimeoutError(errno.ETIMEDOUT, "no response to the TLS handshake in time")
 
     @property
@@ -323,7 +323,7 @@ class Stream(Channel):
 
     def _open(self) -> socket.socket:
         host, _, port = self._address.rpartition(":")
-        began = time.monotonic()
+        began = monotonic()
         try:
             connected = connect((host.strip("[]"), int(port)), self._connect_s)
         except socket.gaierror as failure:
@@ -346,7 +346,7 @@ class Stream(Channel):
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if hasattr(socket, "TCP_USER_TIMEOUT") and (self.silence_s is None or self._responds_late):
-                seconds = max(_CUT_S + _CUT_ROUND_TRIPS * (time.monotonic() - began), self.silence_s or 0.0)
+                seconds = max(_CUT_S + _CUT_ROUND_TRIPS * (monotonic() - began), self.silence_s or 0.0)
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * seconds))
             for option, value in _PROBES.items():
                 if hasattr(socket, option):
@@ -400,7 +400,7 @@ class Stream(Channel):
         """Nothing has arrived for `_listen_s` seconds. If a response is late, return the number of such periods in a
         row, and send a ping after the first. Return 0 if no response is late, or while it is too early for another ping
         and only TCP keep-alive checks the server."""
-        now = time.monotonic()
+        now = monotonic()
         is_late = self._response_count < self._sent and now - self._asked_at >= 0.9 * self._listen_s
         self._set_probes(is_late or self._responds_late)
         if not is_late:

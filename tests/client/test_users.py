@@ -98,7 +98,7 @@ def test_long_lists_may_take_longer_than_the_timeout_of_a_request(monkeypatch, r
         assert now < deadline, "no response in time"
         return responses[path.rpartition("/")[2]].SerializeToString()
 
-    monkeypatch.setattr(users, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(users, "monotonic", lambda: now)
     client = SimpleNamespace(_timeout=1.0, _administration=SimpleNamespace(call_leader=call_leader))
     assert asyncio.run(getattr(AsyncUsers(client), read)()) == {name: [] for name in names}
 

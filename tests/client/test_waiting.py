@@ -3,7 +3,6 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from types import SimpleNamespace
 
 from raftkv.client.waiting import Mailbox
 from raftkv.client.worker import Worker
@@ -28,8 +27,9 @@ def test_wakeup_for_an_earlier_item_does_not_end_a_wait():
 
 
 def test_wait_ends_while_the_clock_is_frozen(monkeypatch):
-    monkeypatch.setattr("raftkv.client.waiting.time", SimpleNamespace(monotonic=lambda: 5.0))
-    assert Mailbox().take(5.02) is None
+    frozen = time.monotonic()
+    monkeypatch.setattr(time, "monotonic", lambda: frozen)
+    assert Mailbox().take(time.monotonic() + 0.02) is None
 
 
 def test_no_wakeup_is_missed(monkeypatch):

@@ -11,7 +11,6 @@ token, and the others only if that one does not respond soon.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -20,6 +19,7 @@ from raftkv.client.failures import FailureKind, is_token_refused, kind_of
 from raftkv.protocol import status_login
 from raftkv.protocol.member_call import MemberCall, OpenedStream
 from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.stream import Ended
 from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
@@ -61,7 +61,7 @@ class Login:
     def has_just_changed(self) -> bool:
         """Whether the password has worked, and has not for a short time."""
         since = self._fails_since
-        return self._has_logged_in and since is not None and time.monotonic() < since + _NEW_PASSWORD_S
+        return self._has_logged_in and since is not None and monotonic() < since + _NEW_PASSWORD_S
 
     def open(
         self,
@@ -106,10 +106,10 @@ class Login:
             if self._token is not None:
                 return  # another stream has got a new one
             self._refused.add(address)
-            is_first = time.monotonic() >= self._asks_until
+            is_first = monotonic() >= self._asks_until
             if is_first:  # the client will open this stream again, and ask for a token first
                 self._responded.clear()
-                self._asks_until = time.monotonic() + _TOKEN_WAIT_S
+                self._asks_until = monotonic() + _TOKEN_WAIT_S
         if not is_first:
             self._responded.wait(_TOKEN_WAIT_S)
 
@@ -132,7 +132,7 @@ class Login:
                 token = self._token = ""
             elif kind_of(status.details) is FailureKind.WRONG_PASSWORD:
                 status = RpcError(StatusCode.UNAUTHENTICATED, f"wrong name or password of user {self._user!r}")
-                self._fails_since = self._fails_since or time.monotonic()
+                self._fails_since = self._fails_since or monotonic()
             if token is not None:
                 self._has_logged_in, self._fails_since = True, None
             self.asked.discard(address)
@@ -144,7 +144,7 @@ class Login:
         try:
             password = self.password()
         except ValueError as error:
-            self._fails_since = self._fails_since or time.monotonic()
+            self._fails_since = self._fails_since or monotonic()
             done(None, RpcError(StatusCode.UNAUTHENTICATED, str(error)))
             return None
         self.asked.add(address)

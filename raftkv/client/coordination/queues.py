@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 import logging
 import os
-import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -55,6 +54,7 @@ from raftkv.protocol.queue_keys import (
     join_names,
 )
 from raftkv.protocol.versions import DEADLINES_VERSION
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import QueuesResponse, WaitRequest
 
@@ -442,7 +442,7 @@ class AsyncQueue(Generic[V]):
 
     async def cancel(self, id: str) -> bool:
         """Remove a job that waits or is delayed. Returns False if there is none with this id, or a worker holds it."""
-        name, deadline = _id_bytes(id), time.monotonic() + self._store.timeout
+        name, deadline = _id_bytes(id), monotonic() + self._store.timeout
         keys = self._jobs.name + JOBS + name, self._jobs.name + TAKEN + name
         while True:
             reads = [rpc.RangeRequest(key=key, keys_only=True) for key in keys]
@@ -478,7 +478,7 @@ class AsyncQueue(Generic[V]):
     async def retry(self, id: str) -> bool:
         """Put a job of `failed` back at the end of the queue, with all its attempts. Returns False if there is none
         with this id, or if the id has been put again and that job is still in the queue."""
-        name, deadline = _id_bytes(id), time.monotonic() + self._store.timeout
+        name, deadline = _id_bytes(id), monotonic() + self._store.timeout
         if not is_failed_job(self._jobs.name, failed := self._jobs.name + FAILED + name):
             return False
         key, self._jobs.seems_empty = self._jobs.name + JOBS + name, False

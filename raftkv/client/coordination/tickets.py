@@ -11,7 +11,6 @@ repeated. So the answer to an interrupt at any line is to call `close`.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
@@ -25,6 +24,7 @@ from raftkv.client.store import StoreCall, new_lease_id, this_process
 from raftkv.client.tasks import Signal
 from raftkv.client.watches.change import next_change
 from raftkv.protocol.operations import encode_arguments
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2 import WaitRequest, WaitResponse
 
@@ -133,7 +133,7 @@ class Ticket:
 
     async def acquire(self, line: Line, timeout: float, stop: Stop | None) -> bool:
         """Wait until this ticket is the first of the `line`, and has the key. The timeout 0 means to ask once."""
-        self._began, self._timeout, self._stop, self._own_line = time.monotonic(), timeout or math.inf, stop, line
+        self._began, self._timeout, self._stop, self._own_line = monotonic(), timeout or math.inf, stop, line
         try:
             if await (self._wait_and_take(line) if timeout else self._take_if_free(line)):
                 self._store.outage.end()
@@ -276,7 +276,7 @@ class Ticket:
             return None
         if self._stop is not None and self._stop.is_set() and not self.is_sent():
             raise _GivenUp
-        waited = time.monotonic() - self._began
+        waited = monotonic() - self._began
         if waited < self._timeout:
             return min(self._timeout - waited, math.inf if self._stop is None else POLL_S)
         waited -= self._store.cluster.search.distance_s
@@ -374,7 +374,7 @@ class Ticket:
                 self._lose()
             leave = partial(self._store.apply, *encode_arguments(operation))
             self.report_loss, self._undo = None, leave
-            if not await leave(time.monotonic() + min(seconds, timeout)):
+            if not await leave(monotonic() + min(seconds, timeout)):
                 self._lose()
         except NotHeld:
             raise NotHeld("lost: the lease had ended before the release, or the key was deleted") from None

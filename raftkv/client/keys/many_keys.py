@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 
 from raftkv.client.errors import Error
 from raftkv.client.store import RemoteStore
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
@@ -23,7 +23,7 @@ async def read_at_one_revision(store: RemoteStore, keys: Sequence[bytes], deadli
         try:
             found |= await read([key for key, response in found.items() if response.header.revision < newest], newest)
         except Error as error:
-            if error.code != "OUT_OF_RANGE" or time.monotonic() > deadline:  # else it was compacted meanwhile
+            if error.code != "OUT_OF_RANGE" or monotonic() > deadline:  # else it was compacted meanwhile
                 raise
         else:
             return [found[key].kvs[0].value if found[key].kvs else None for key in keys]

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import inspect
 import random
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -23,6 +22,7 @@ from raftkv.client.keys.entries import Entry, entries_of
 from raftkv.client.keys.transactions import Absent, Delete, Put, Text, Unchanged
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, sleep
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest, TxnRequest
 
 Change = Callable[[bytes | None], Text | None]
@@ -51,7 +51,7 @@ class Update:
         """The key when it was last read."""
         self._key = checked_key(key)
         self._store = store
-        self._deadline = time.monotonic() + store.timeout
+        self._deadline = monotonic() + store.timeout
         self._last_start = self._deadline - store.timeout * _RESERVE
         self._conflicts = 0
         self._may_skip_turn = may_skip_turn
@@ -80,13 +80,13 @@ class Update:
         self._conflicts += 1
         longest_s = min(_FIRST_PAUSE_S * 2**self._conflicts, _LONGEST_PAUSE_S)
         await sleep(random.SystemRandom().uniform(0, longest_s))
-        if time.monotonic() > self._last_start:
+        if monotonic() > self._last_start:
             raise _late("another write changed the key before each attempt to update it")
         self._limit_turn()  # the caller's thread may be interrupted before its next `read`
         return False
 
     def _limit_turn(self) -> None:
-        self._turn_ends_at = time.monotonic() + _LONGEST_TURN_S
+        self._turn_ends_at = monotonic() + _LONGEST_TURN_S
 
     def end(self) -> None:
         """End the turn, so that the next caller has its own. May be called more than once, and by any caller."""
@@ -103,7 +103,7 @@ class Update:
         line = self._line = self._store.turns.setdefault(self._key, [])
         line.append(self)
         while not self._has_turn.is_set() and (first := next(iter(line), self)) is not self:
-            if (now := time.monotonic()) >= self._last_start:
+            if (now := monotonic()) >= self._last_start:
                 raise _late("earlier updates of the key took all the time")
             if now >= first._turn_ends_at:
                 first.end()

@@ -27,6 +27,7 @@ from raftkv.client.tasks import CALLERS_THREAD, RUNNER
 from raftkv.client.threads import why_own_thread
 from raftkv.client.waiting import NEVER, Mailbox, Wakeup
 from raftkv.client.worker import Worker
+from raftkv.rpc.clock import monotonic
 
 _GRACE_S: Final = (0.1,) * 4
 """How long after its deadline a caller still waits for a turn that ends the call. A pause of the whole process uses up
@@ -63,7 +64,7 @@ class BlockingDriver(Driver):
         try:
             if self.borrowers or self._diverted:
                 driver = self.for_caller()
-            has_ended = driver._wait(call, call.deadline - time.monotonic())
+            has_ended = driver._wait(call, call.deadline - monotonic())
             has_ended = has_ended or any(map(partial(driver._wait, call), _GRACE_S))
         except BaseException:  # Ctrl-C
             driver.abandon(call)
@@ -76,7 +77,7 @@ class BlockingDriver(Driver):
         if self._is_held_up and self.borrowers and not (call.is_submitted or self.worker.refusal()):
             return await self._get_spare().finish(call)
         try:
-            for seconds in call.deadline - time.monotonic(), *_GRACE_S:
+            for seconds in call.deadline - monotonic(), *_GRACE_S:
                 if await self.wait_for(call, seconds):
                     return call.result()
         except BaseException:  # the task was cancelled
@@ -112,20 +113,20 @@ class BlockingDriver(Driver):
                     self._responses_due = (call.kind,)
                     time.sleep(0)
                 self.take_turn(False)
-            until, tick_s = time.monotonic() + seconds, TICK_S
+            until, tick_s = monotonic() + seconds, TICK_S
             while call.outcome is PENDING and seconds > 0:
                 stream = self._readable
                 if stream is not None and self._reader.setdefault(None, thread) == thread:
-                    is_woken = stream.wait(step_s := min(seconds, self._spaced(tick_s)))
+                    is_woken = stream.wait(min(seconds, self._spaced(tick_s)))
                     self.take_turn(True)
-                elif not (is_woken := self._sleep(call, step_s := min(seconds, tick_s + LONG_TICK_S))):
+                elif not (is_woken := self._sleep(call, min(seconds, tick_s + LONG_TICK_S))):
                     self.take_turn(False)
                 if call.outcome is not PENDING:
                     break
-                if not is_woken:  # the time is also counted, since a user's test may have frozen the clock
-                    seconds, tick_s = seconds - step_s, min(2 * tick_s, LONG_TICK_S)
+                if not is_woken:
+                    tick_s = min(2 * tick_s, LONG_TICK_S)
                     _WAITING.add(id(self))
-                seconds = min(seconds, until - time.monotonic())
+                seconds = until - monotonic()
             self._leave(call, thread)
         except BaseException:  # not `finally`, which may itself be interrupted
             self._leave(call, thread)
@@ -228,7 +229,7 @@ class BlockingDriver(Driver):
     def _check_reader_thread(self) -> float:
         if not self._futures.pending:
             return NEVER
-        if self._futures.is_stuck(now := time.monotonic()):
+        if self._futures.is_stuck(now := monotonic()):
             self._reader_thread.end()
             self._reader_thread = self._new_reader_thread()
         if self._futures.ended:
@@ -241,9 +242,9 @@ class BlockingDriver(Driver):
     def wait_for_calls(self) -> None:
         """Wait for the unfinished futures, and the calls of other threads, but at most for the timeout."""
         if self.worker.refusal() is None and not self.is_nested():
-            until = time.monotonic() + self.cluster.timeout + sum(_GRACE_S)
+            until = monotonic() + self.cluster.timeout + sum(_GRACE_S)
             for call in [*self._futures.pending.copy(), *self._callers.copy()]:
-                call.wait(until - time.monotonic())
+                call.wait(until - monotonic())
         if self._spare is not None:
             self._spare.wait_for_calls()
 
@@ -253,7 +254,7 @@ class BlockingDriver(Driver):
         thread = self._reader_thread
         if thread.is_running or self._futures.pending:
             self._wake_reader_thread()
-            thread.wait(Mailbox[None](), time.monotonic() + CLOSE_S)
+            thread.wait(Mailbox[None](), monotonic() + CLOSE_S)
             if not thread.is_over:  # it is stuck, or could not be started
                 thread.end()
                 self._futures.complete_ended(Worker())

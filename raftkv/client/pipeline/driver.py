@@ -16,7 +16,6 @@ from __future__ import annotations
 import _thread
 import math
 import threading
-import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Container
@@ -41,6 +40,7 @@ from raftkv.protocol.member_call import CONNECT_S, OpenedStream
 from raftkv.protocol.operations import Code
 from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION, TOO_OLD
 from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.stream import Stream
 from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
@@ -213,7 +213,7 @@ class Driver(ABC):
     def end_wait(self, token: int) -> None:
         """Tell the leader that a wait is given up, so that it is offered no job."""
         with suppress(NotApplied):  # the client is closed
-            self.submit(_Notice(WaitRequest(ended=[token]), time.monotonic() + self._timeout))
+            self.submit(_Notice(WaitRequest(ended=[token]), monotonic() + self._timeout))
 
     def unfinished_calls(self) -> list[PendingCall]:
         calls: list[PendingCall] = []
@@ -262,7 +262,7 @@ class Driver(ABC):
     def _close(self) -> None:
         if not self.unfinished_calls() and self._session.id and self._connection:  # else the session expires later
             seconds = min(CLOSE_S + self._search.distance_s, self._timeout)
-            self._inbox.append(last := PendingCall(Code.CLOSE_SESSION, b"", b"", b"", time.monotonic() + seconds))
+            self._inbox.append(last := PendingCall(Code.CLOSE_SESSION, b"", b"", b"", monotonic() + seconds))
             for _ in range(math.ceil(seconds / _CLOSE_TICK_S)):
                 self.take_turn(True)
                 if last.wait(_CLOSE_TICK_S) or self.worker.is_over:
@@ -304,7 +304,7 @@ class Driver(ABC):
         if self._is_in_turn or self._bug is not None:
             self._repair()
         self._is_in_turn, self._is_held_up = True, False
-        now = time.monotonic()
+        now = monotonic()
         if self._readable is not None and (reads or not (self._is_busy or 0 < now - self._responded_at < _FRESH_S)):
             self._readable.read()
         if not self._is_busy:
@@ -403,7 +403,7 @@ class Driver(ABC):
 
     def _step(self) -> float:
         """Returns when to call this again."""
-        now, wake_at = time.monotonic(), list[float]()
+        now, wake_at = monotonic(), list[float]()
         with self.worker.lock:
             self._is_supervised = True
             self._own_turn(lambda: wake_at.append(self._supervise(now)), self._session.waited(now) >= TICK_S)
@@ -508,7 +508,7 @@ class Driver(ABC):
 
     def _serves(self, leader: KnownMember) -> bool:
         served_at = (self._served_at or {}).get(leader.address, NEVER)
-        return 0 <= time.monotonic() - served_at < _SERVING_S
+        return 0 <= monotonic() - served_at < _SERVING_S
 
     def _recover(self, bug: BaseException) -> None:
         if bug is not self._last_bug:  # else `take_turn` has seen it
@@ -554,7 +554,7 @@ class Driver(ABC):
             if self.waits:
                 for wakeup in reply.wakeups:
                     self._wake(wakeup.token, wakeup.revision)
-            now = time.monotonic()
+            now = monotonic()
             self._stall_s, self._responded_at = self._timeout, now
             if not reply.code:
                 self._waiting_since, self._why_down = now, ""
@@ -577,7 +577,7 @@ class Driver(ABC):
         words = "the connection was ended" if code is StatusCode.CANCELLED else " ".join(details.split())
         text = f"{connection.leader.address}: {words}"
         if self._is_busy:  # else no attempt has failed: a node ends the stream of an idle client, which ignores pings
-            self._session.back_off("UNAVAILABLE" if code is StatusCode.OK else code.name, text, time.monotonic())
+            self._session.back_off("UNAVAILABLE" if code is StatusCode.OK else code.name, text, monotonic())
         self._search.suspect(connection.leader)
         is_exhausted = code is StatusCode.RESOURCE_EXHAUSTED
         if is_exhausted and kind_of(details) is FailureKind.MESSAGE_TOO_LARGE:

@@ -6,7 +6,6 @@ events, the client begins it again where it ended, and the member sends the miss
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Literal, NamedTuple
@@ -19,6 +18,7 @@ from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, spawn
 from raftkv.client.waiting import NEVER
 from raftkv.client.watches.hub import RemoteWatcher, RemoteWatchHub, Replaced, hub_of
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.etcd import kv_pb2 as kv
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
@@ -87,15 +87,15 @@ class Feed(RemoteWatcher):
     async def wait(self, timeout: float | None = None) -> bool:
         """Wait until there are events. Returns False if there are none after `timeout` seconds. Raises the error with
         which the watch has ended, if it has."""
-        until, has_time = NEVER if timeout is None else time.monotonic() + timeout, True
+        until, has_time = NEVER if timeout is None else monotonic() + timeout, True
         while not self.events:
             if self._error is not None:
                 raise self._error
             if not has_time:
                 return False
             self._news.clear()
-            await self._news.wait(until - time.monotonic())
-            has_time = time.monotonic() < until
+            await self._news.wait(until - monotonic())
+            has_time = monotonic() < until
         return True
 
     def pop(self) -> Event:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
@@ -13,6 +12,7 @@ from raftkv.client.errors import NotApplied
 from raftkv.client.portal import Blocking, Portal
 from raftkv.client.tasks import Home, home
 from raftkv.client.watches.feed import Event, Feed
+from raftkv.rpc.clock import monotonic
 
 
 class AsyncWatch:
@@ -141,12 +141,12 @@ class Watch(Blocking[AsyncWatch]):
     def next(self, timeout: Seconds | None = None) -> Event | None:
         """The next event; None if there is none within `timeout` seconds."""
         self._twin._check_process()
-        until = time.monotonic() + as_seconds("timeout", timeout or 0)
+        until = monotonic() + as_seconds("timeout", timeout or 0)
         while True:
             try:
                 return self._events.popleft()
             except IndexError:
-                left = None if timeout is None else max(until - time.monotonic(), 0.0)
+                left = None if timeout is None else max(until - monotonic(), 0.0)
                 if not self._portal.run(self._twin.read_into(self._events, left)):
                     return None
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import ssl
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Any, Final
 import grpc
 
 from raftkv.rpc import StatusCode, stream
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.stream import Ended
@@ -135,7 +135,7 @@ class GrpcioStream:
             self._call.cancel()
         for message in self._call:
             self._response_count += 1
-            self._heard_at = time.monotonic()
+            self._heard_at = monotonic()
             self._received(message)
 
     def _requests(self) -> Iterator[bytes]:
@@ -147,7 +147,7 @@ class GrpcioStream:
                 sizes.popleft()
             if self.silence_s is not None and sizes:
                 allowed = self.silence_s + sizes[0] / _SLOWEST_BYTES_PER_S
-                seconds = max(asked_at, self._heard_at) + allowed - time.monotonic()
+                seconds = max(asked_at, self._heard_at) + allowed - monotonic()
                 if seconds <= 0:
                     self.break_off()
                     return
@@ -157,7 +157,7 @@ class GrpcioStream:
                 continue
             if data is not None:
                 if self._response_count >= sent:
-                    sent, asked_at = self._response_count, time.monotonic()
+                    sent, asked_at = self._response_count, monotonic()
                 sent += 1
                 sizes.append(len(data))
                 yield data

@@ -16,13 +16,13 @@ import os
 import re
 import socket
 import threading
-import time
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as NotDone
 from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakSet
 
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import start_thread, wait_for
 
 _HEAD_START_S: Final = 0.25
@@ -41,7 +41,7 @@ SocketAddress = tuple[int, int, int, str, tuple[Any, ...]]
 def connect(place: tuple[str, int], seconds: float) -> socket.socket:
     """Return a non-blocking connection to the host and port. `seconds` is the limit for all attempts together. Raises
     OSError or UnicodeError."""
-    deadline = time.monotonic() + seconds
+    deadline = monotonic() + seconds
     connected = _race(_names.resolve(*place, seconds), deadline)
     try:
         _names.latest[place] = connected.getpeername()[0], True
@@ -74,11 +74,11 @@ def system_host(host: str) -> str:
 
 def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
     failure: OSError = TimeoutError()
-    head_start = min(_HEAD_START_S, (deadline - time.monotonic()) / len(places))
+    head_start = min(_HEAD_START_S, (deadline - monotonic()) / len(places))
     attempts: dict[int, socket.socket] = {}
     next_at = 0.0
     try:
-        while (now := time.monotonic()) < deadline and (places or attempts):
+        while (now := monotonic()) < deadline and (places or attempts):
             if places and (now >= next_at or not attempts):
                 next_at = now + head_start
                 try:
@@ -88,7 +88,7 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
                     continue
                 attempts[attempt.fileno()] = attempt
             until = min(next_at, deadline) if places else deadline
-            for descriptor in wait_for(attempts, max(until - time.monotonic(), 0.0), to_write=True):
+            for descriptor in wait_for(attempts, max(until - monotonic(), 0.0), to_write=True):
                 attempt = attempts.pop(descriptor)
                 code = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if not code:
@@ -175,7 +175,7 @@ class _Name:
             return response
 
     def _run(self, response: Future[list[SocketAddress]]) -> None:
-        began = time.monotonic()
+        began = monotonic()
         places: list[SocketAddress] = []
         failure: Exception | None = None
         try:
@@ -187,7 +187,7 @@ class _Name:
             if response is not self._next:  # it was overtaken, perhaps by a failure
                 self._known = self._known or places
                 return
-            self._next, self.is_slow = None, time.monotonic() - began > _SLOW_LOOKUP_S
+            self._next, self.is_slow = None, monotonic() - began > _SLOW_LOOKUP_S
             if getattr(failure, "errno", 0) != socket.EAI_AGAIN:
                 self._known = places
         if failure is None:

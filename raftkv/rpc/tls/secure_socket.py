@@ -9,12 +9,12 @@ from __future__ import annotations
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
+from raftkv.rpc.clock import monotonic
 from raftkv.rpc.sockets.portable import DONT_WAIT
 from raftkv.rpc.tls.names import Certificate, common_name
 
@@ -165,7 +165,7 @@ class SecureSocket:
         (time.monotonic), or if nothing arrives within the socket's SO_RCVTIMEO. Raises another OSError if the handshake
         fails."""
         while not self._is_established:
-            if time.monotonic() > deadline:
+            if monotonic() > deadline:
                 raise BlockingIOError
             with self._lock:
                 try:

@@ -58,6 +58,7 @@ def client_surroundings(world: World) -> Iterator[None]:
     randomness = SimpleNamespace(uniform=rng.uniform, choice=rng.choice, SystemRandom=lambda: rng)
     modules = [module for name, module in sorted(sys.modules.items()) if name.startswith("raftkv.client.")]
     changes: list[tuple[Any, str, Any]] = [(module, "time", time) for module in modules if hasattr(module, "time")]
+    changes += [(module, "monotonic", time.monotonic) for module in modules if hasattr(module, "monotonic")]
     changes += [(module, "random", randomness) for module in modules if hasattr(module, "random")]
     changes += [
         (raftkv.client.clock, "_CLOCK", "boot time"),
