@@ -48,7 +48,7 @@ class Background:
         try:
             if not self.thread.is_running:
                 self.thread.wake()
-                self._worker.lingers = True
+                self._worker.is_persistent = True
                 self._worker.wake()
         except RuntimeError as error:  # the system cannot start a thread
             coroutine.close()

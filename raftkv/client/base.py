@@ -13,6 +13,7 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.errors import NOT_DONE, NotApplied
 from raftkv.client.inheritance import TEST_ADDRESSES, keep, renewal_lock
+from raftkv.client.interrupts import call_locked
 from raftkv.client.old_nodes import StoreOfAnyRelease
 from raftkv.client.pipeline.driver import Driver
 from raftkv.client.store import RemoteStore
@@ -86,14 +87,15 @@ class BaseClient:
                 f"of the test's cluster: create it in the test or in a fixture, not at import; {NOT_DONE}",
                 "FAILED_PRECONDITION",
             )
-        if not self._cluster.worker.is_inherited():
-            return
-        with renewal_lock():
-            old = self._cluster
-            if old.worker.is_inherited() and not old.worker.is_closed:
-                access = make_access(**old.access.arguments)  # the old one has locks
-                keep(self)
-                self._open(access, old)
+        if self._cluster.worker.is_inherited():
+            call_locked(renewal_lock(), self._replace_inherited)
+
+    def _replace_inherited(self) -> None:
+        old = self._cluster
+        if old.worker.is_inherited() and not old.worker.is_closed:
+            access = make_access(**old.access.arguments)  # the old one has locks
+            keep(self)
+            self._open(access, old)
 
     def _send(self, call: Any) -> Any:
         """Send a call in the session, and return its result; an `AsyncClient` returns a coroutine."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from typing import Any, ClassVar, Final, Protocol
 from weakref import WeakSet
 
@@ -22,7 +22,7 @@ _UNUSED_S: Final = 1.0
 
 _process = os.getpid(), 0
 _kept: Final[list[object]] = []
-_locks: Final[dict[object, AbstractContextManager[object]]] = {}
+_locks: Final[dict[object, threading.RLock]] = {}
 WITH_CALLBACKS: Final = WeakSet["Inheritable"]()
 """The clients that have had mirrors with `on_change`. A program may rely on these without calling the client."""
 TEST_ADDRESSES: Final = set[str]()
@@ -55,7 +55,7 @@ def keep(inherited: object) -> None:
     _kept.append(vars(inherited).copy())
 
 
-def renewal_lock() -> AbstractContextManager[object]:
+def renewal_lock() -> threading.RLock:
     """Return the lock of this process, and of its present kind of threads."""
     return _locks.setdefault((os.getpid(), threading.Lock), threading.RLock())
 

@@ -55,8 +55,8 @@ class Portal:
 
     def _check(self) -> None:
         worker, driver = self.store.cluster.worker, self.store._driver
-        if driver.borrowers:
-            driver.for_caller()  # notices a signal handler that has interrupted a turn, and may wait for the background
+        if driver.io.owners:
+            driver.for_caller()  # notices a signal handler that has suspended an I/O step, and may wait here
         if worker.refusal() or worker.is_own_thread():
             self.store.renew()
             self.store.cluster.check(NOT_DONE)

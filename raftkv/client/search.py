@@ -9,7 +9,7 @@ round.
 
 The client trusts a leader for a second after its last response, and opens a stream only to a trusted leader. While no
 stream is open, new writes are not sent, so one that times out has definitely not been applied. On an open stream, calls
-are sent without a check, however long it has been idle. If the leader's process ends, the client notices that before
+are sent without a search (but see pipeline/connection.py). If the leader's process ends, the client notices that before
 it sends more. Other failures are noticed only after a call was sent: the stream ends after about three seconds if the
 leader's machine does not acknowledge the data, and after about twelve if it does, but sends nothing. If there is a new
 leader, the client need not wait that long: a former leader that still runs refuses the call, and if a response is late,

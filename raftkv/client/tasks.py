@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 from raftkv.client.errors import NotApplied
 from raftkv.client.waiting import NEVER, Mailbox, call_soon
 from raftkv.rpc.clock import monotonic
-from raftkv.rpc.sockets.portable import has_green_threads
+from raftkv.rpc.sockets.portable import has_greenlets
 
 T = TypeVar("T")
 
@@ -150,7 +150,7 @@ class _EventLoop:
 def wake_tasks(futures: list[asyncio.Future[None]]) -> None:
     """Complete the futures, from any thread. An event loop is woken only once."""
     running = None
-    if not has_green_threads():  # under gevent, a loop that sleeps counts as running in all greenlets
+    if not has_greenlets():  # under gevent, a loop that sleeps counts as running in all greenlets
         with suppress(RuntimeError):
             running = asyncio.get_running_loop()
     others: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
@@ -160,7 +160,7 @@ def wake_tasks(futures: list[asyncio.Future[None]]) -> None:
         elif not future.done():
             future.set_result(None)
     for loop, its_futures in others.items():
-        for _ in range(2):  # Ctrl-C may strike one of them before its `try`
+        for _ in range(2):  # interrupts.py, rule 6
             call_soon(loop, _resolve, its_futures)
 
 
@@ -169,7 +169,7 @@ def _resolve(futures: list[asyncio.Future[None]]) -> None:
         for future in futures:
             if not future.done():  # else its task was cancelled
                 future.set_result(None)
-    except BaseException:  # Ctrl-C: if the loop runs again, it has to wake the other tasks
+    except BaseException:  # if the loop runs again, it has to wake the other tasks
         futures[0].get_loop().call_soon(_resolve, futures)
         raise
 
@@ -192,7 +192,7 @@ RUNNER: Final[ContextVar[Runner]] = ContextVar("raftkv_runner", default=EVENT_LO
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run the coroutine on the calling thread. It never yields, so Ctrl-C is raised inside it as in any function."""
+    """Run the coroutine on the calling thread. It never yields, since each of its waits blocks."""
     context = copy_context()  # unlike a `finally` block, the return from `run` can't be interrupted
     context.run(RUNNER.set, CALLERS_THREAD)
     try:

@@ -1,20 +1,24 @@
 """How a thread waits for another one: for a `Wakeup` or a `Mailbox` of its own.
 
-Ctrl-C, a signal handler or a finalizer may interrupt a thread at any line, and a lock that it holds then might never be
-released. So nothing here guards state with a lock, and only the waiter ever blocks. Under gevent and eventlet, a wait
-lets the other greenlets run.
+Nothing here guards state with a lock (interrupts.py), and only the waiter ever blocks. Under gevent and eventlet, a
+wait lets the other greenlets run.
 """
 
 from __future__ import annotations
 
+import socket
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from raftkv.rpc.clock import monotonic
+from raftkv.rpc.sockets.portable import has_green_threads, has_greenlets
 
 if TYPE_CHECKING:
     import asyncio  # which a node that only looks for its cluster does not need
@@ -25,6 +29,7 @@ NEVER: Final = float("inf")
 _SIGNALS_S: Final = 1.0
 """A signal that arrives just before a thread begins to wait does not wake it, so Ctrl-C would have no effect. So the
 thread wakes up this often."""
+_POLL_S: Final = 0.005
 
 
 class Wakeup:
@@ -48,12 +53,46 @@ class Wakeup:
         return self._lock.acquire(timeout=seconds)
 
 
+class _GeventWakeup(Wakeup):
+    _notify: Callable[[], object] | None = None
+
+    def set(self) -> None:
+        super().set()
+        if (notify := self._notify) is not None:
+            notify()
+
+    def wait(self, seconds: float) -> bool:
+        event = import_module("gevent.event").Event()
+        self._notify = partial(sys.modules["gevent"].get_hub().loop.run_callback_threadsafe, event.set)
+        if not self.is_set():
+            event.wait(seconds)
+        self._notify = None
+        return super().wait(0)
+
+
+class _EventletWakeup(Wakeup):
+    """Another thread can't wake eventlet's hub, so the waiter polls."""
+
+    def wait(self, seconds: float) -> bool:
+        until = monotonic() + seconds
+        while not self.is_set() and monotonic() < until:
+            sys.modules["eventlet"].sleep(_POLL_S)
+        return super().wait(0)
+
+
+def callers_wakeup() -> Wakeup:
+    """If a program patches sockets but not threads, a wait for a lock would block all greenlets of the thread."""
+    if not has_greenlets() or has_green_threads():
+        return Wakeup()
+    return _GeventWakeup() if socket.socket.__module__.startswith("gevent") else _EventletWakeup()
+
+
 class Mailbox(Generic[T]):
     """A queue from any threads to a single one."""
 
     def __init__(self) -> None:
         self.items: deque[T] = deque()
-        self._wakeup = Wakeup()
+        self._wakeup = callers_wakeup()
 
     def put(self, item: T) -> None:
         self.items.append(item)

@@ -1,7 +1,6 @@
 """A thread of the client, which runs only while it has work.
 
-A caller may be interrupted at any line: by Ctrl-C, or by a signal handler or a finalizer that itself calls the client.
-So callers hand work over without a lock: they append to a queue, and `wake` the thread.
+Callers hand work over without a lock (interrupts.py): they append to a queue, and `wake` the thread.
 """
 
 from __future__ import annotations
@@ -24,9 +23,9 @@ from raftkv.rpc.clock import monotonic
 T = TypeVar("T")
 
 CLOSED: Final = "CANCELLED", "the client is closed"
-LINGER_S: Final = 5.0
-"""How long a thread that is needed again and again waits for more work."""
-_SHORT_LINGER_S: Final = 0.005
+IDLE_TIMEOUT_S: Final = 5.0
+"""How long a persistent thread waits for more work."""
+_SHORT_IDLE_TIMEOUT_S: Final = 0.005
 _LONGEST_S: Final = 3600.0
 """The longest time that the thread waits for `wake`."""
 _PAUSE_S: Final = 0.1
@@ -42,8 +41,7 @@ class Worker:
     def __init__(self, sibling: Worker | None = None) -> None:
         """`sibling` is the first worker of the same client."""
         self.lock = threading.RLock()
-        """Guards the session and the search. It is an RLock because that knows its owner, which lets an interrupted
-        caller find out whether it has to release it."""
+        """Guards the session and the search."""
         self.steps: list[Callable[[], float]] = []
         self.failed: Callable[[BaseException], object] = lambda bug: None
         """Called with an exception that a step or a job has raised. The cause is a bug or a lack of memory."""
@@ -51,7 +49,8 @@ class Worker:
         """Functions for `end` to call. They must not block."""
         self.threads: set[int] = sibling.threads if sibling else set()
         """The client's own threads. They must not wait for it."""
-        self.lingers = sibling is not None
+        self.is_persistent = sibling is not None
+        """It has had work for which no caller waits, so more is likely to come."""
         self.dependent: Worker | None = None
         """While that thread runs, this one does not end: the system may be unable to start it again."""
         self.is_closed = False
@@ -95,7 +94,7 @@ class Worker:
         self.is_used = True
         self._wakeup.set()
         if not (self.is_running or self._starting or self.is_over or self.is_inherited()):
-            # Not a `threading.Thread`: if Ctrl-C interrupts its `start`, threading.enumerate() may list it for ever.
+            # Not a `threading.Thread`: after an exception in its `start`, threading.enumerate() may list it for ever.
             _thread.start_new_thread(self._run, (starting := [None],))
             self._starting = starting
 
@@ -154,7 +153,7 @@ class Worker:
     def _sleep(self, seconds: float) -> bool:
         """Returns whether there is more to do."""
         if seconds == NEVER:
-            is_woken = self._wakeup.wait(LINGER_S if self.lingers else _SHORT_LINGER_S)
+            is_woken = self._wakeup.wait(IDLE_TIMEOUT_S if self.is_persistent else _SHORT_IDLE_TIMEOUT_S)
             return is_woken or (self.dependent is not None and self.dependent.is_running)
         self._wakeup.wait(min(seconds, _LONGEST_S))
         return True

@@ -26,9 +26,9 @@ class Channel(ABC):
     """A thread writes data to `out` with the lock held, and then calls `push`. `push` sends everything in `out`, unless
     another thread is already doing so. If the socket's buffer is full, the rest is sent when it has space again."""
 
-    def __init__(self, connected: socket.socket) -> None:
+    def __init__(self, connected: socket.socket, lock: threading.RLock | None = None) -> None:
         self.socket: socket.socket | SecureSocket = connected
-        self.lock = threading.Lock()
+        self.lock: Any = lock or threading.Lock()
         """Guards `out` and the state of the protocol that writes there."""
         self.out = Outgoing()
         self.is_broken = False
@@ -77,7 +77,7 @@ class Channel(ABC):
                         self._await_writable()
                     break
                 try:
-                    size = self.socket.send(data, _DONT_WAIT)
+                    size = 0 if self._is_closed else self.socket.send(data, _DONT_WAIT)
                 except BlockingIOError:
                     size = 0
                 except OSError as error:
@@ -109,11 +109,10 @@ class Channel(ABC):
             self.socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close the socket. Only the reading thread may call this, when the connection has ended."""
-        with self.lock:
-            self.is_broken = self._is_closed = True
-            is_free = not self._sender
-        if is_free:
+        """Close the socket when the connection has ended. It needs no lock, since `push` first sets `_sender`, and
+        then reads `_is_closed`."""
+        self.is_broken = self._is_closed = True
+        if not self._sender:
             self.socket.close()
 
     @abstractmethod

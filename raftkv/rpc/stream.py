@@ -25,8 +25,16 @@ from raftkv.rpc.frames import frame
 from raftkv.rpc.hpack import Decoder
 from raftkv.rpc.http2 import ERROR, Http2
 from raftkv.rpc.sockets import connecting
-from raftkv.rpc.sockets.portable import PolledSocket, is_from_handler, is_green, needs_polling, start_thread, wait_for
-from raftkv.rpc.tls.secure_socket import Incomplete
+from raftkv.rpc.sockets.portable import (
+    PolledSocket,
+    is_from_handler,
+    is_green,
+    needs_polling,
+    release_if_held,
+    start_thread,
+    wait_for,
+)
+from raftkv.rpc.tls.secure_socket import Incomplete, SecureSocket
 from raftkv.version import __version__
 
 if TYPE_CHECKING:
@@ -115,7 +123,7 @@ class Stream(Channel):
         `responds_late`: the server may send the result of the call minutes after it has responded to the last message.
         During this time, TCP keep-alive detects a failure of the server's machine. The server gets no pings then,
         because it may be too busy to respond to them in time."""
-        super().__init__(_NOT_CONNECTED)
+        super().__init__(_NOT_CONNECTED, threading.RLock())
         self.silence_s = silence_s
         if silence_s is not None:
             self._listen_s = silence_s / math.ceil(silence_s)
@@ -132,8 +140,10 @@ class Stream(Channel):
         self._status: RpcError | None = None
         """The status with which the call ended."""
         self._is_cancelled = False
-        self._writer: threading.Thread | None = None
-        """While the socket's buffer is full, this thread waits until it has space."""
+        self._has_writer = False
+        """While the socket's buffer is full, a thread waits until it has space."""
+        self._is_polled = False
+        """That thread polls the descriptor, which a new connection could get after `close`. So it closes the socket."""
         self._sent = self._response_count = 0
         """The number of messages sent, and how many of them have their responses."""
         self._asked_at = 0.0
@@ -143,7 +153,7 @@ class Stream(Channel):
         self._plain = _NOT_CONNECTED
         """The socket beneath TLS."""
         self._successor: Callable[[], object] | None = None
-        self._has_heard = self._has_response = self._is_finished = self._probes = False
+        self._has_heard = self._has_response = self._is_finished = self._probes = self._is_pinged = False
         self._silences = 0
         self._silent_since = 0.0
         self.out.is_blocked = True  # all data waits until there is a connection
@@ -161,6 +171,8 @@ class Stream(Channel):
 
     def send(self, data: bytes) -> None:
         """Send a message, after those that wait. If the call has ended, the message is dropped."""
+        if self.is_broken:
+            return
         try:
             with self.lock:
                 self._http2.send(self._call, data)
@@ -168,14 +180,37 @@ class Stream(Channel):
                     self._asked_at = monotonic()
                 self._sent += 1
             self.push()
-        except BaseException:  # Ctrl-C: the message may be incomplete, and the next one would be read as its rest
-            self.break_off()
+        except BaseException:
+            self._discard()
             raise
+
+    def ping(self) -> bool:
+        """Send a ping, unless it is too early for another. Returns whether nothing has arrived since the last one."""
+        if not (self._is_pinged or self.is_broken) and (now := monotonic()) >= self._pings_from:
+            self._pings_from, self._is_pinged = now + _PING_INTERVAL_S, True
+            with self.lock:
+                self.out.write(frame(frames.PING, 0, 0, b"alive ? "))
+            self.push()
+        return self._is_pinged
 
     def cancel(self) -> None:
         """End the call. `ended` will be called."""
-        self._is_cancelled = True
-        self.break_off()
+        try:
+            self._is_cancelled = True
+            self.break_off()
+        except BaseException:
+            self._discard()
+            raise
+
+    def _discard(self) -> None:
+        """End the connection after a signal handler's exception. A message may be incomplete, and the stream's threads
+        may wait for a lock that the calling thread still holds."""
+        self.is_broken = True
+        with suppress(OSError):
+            self._plain.shutdown(socket.SHUT_RDWR)
+        release_if_held(self.lock)
+        if isinstance(secure := self.socket, SecureSocket):
+            secure.release_lock()
 
     # ---- without the stream's thread ---------------------------------------------------------------------------------
 
@@ -223,16 +258,18 @@ class Stream(Channel):
         except ConnectionLost as error:
             self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
             self.finish()
+        except BaseException:
+            self._discard()
+            raise
 
     # ---- waiting for space in the socket's buffer --------------------------------------------------------------------
 
     def _await_writable(self) -> None:
-        writer = threading.Thread(target=self._write_rest, name="write", daemon=True)
         with self.lock:
-            if self._writer is None and not self.is_broken:  # once it is broken, `finish` may close the socket
+            if not (self._has_writer or self.is_broken):
                 try:
-                    writer.start()
-                    self._writer = writer
+                    start_thread("write", self._write_rest)
+                    self._has_writer = True
                 except RuntimeError:  # the system cannot start another thread
                     self.break_off()
 
@@ -240,11 +277,20 @@ class Stream(Channel):
         while True:
             with self.lock:
                 if self.is_broken or not self.out.is_blocked:
-                    self._writer = None
+                    self._has_writer = False
                     return
-            if wait_for([self.socket.fileno()], self._listen_s, to_write=True):
+            if self._poll_writable():
                 self._asked_at = monotonic()  # the server reads, so it is alive
                 self.resume()
+
+    def _poll_writable(self) -> bool:
+        self._is_polled = True
+        try:
+            return not self.is_broken and bool(wait_for([self.socket.fileno()], self._listen_s, to_write=True))
+        finally:
+            self._is_polled = False
+            if self._is_finished:
+                self.close()
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
@@ -262,21 +308,19 @@ class Stream(Channel):
             self._end(RpcError(StatusCode.UNAVAILABLE, str(error)))
         finally:
             successor()
+        if self._successor is None:
+            with self.lock:
+                self._http2.close(self._call)  # frees the unsent messages
 
     def finish(self) -> None:
-        """Close the connection, and call `ended`."""
-        if self._is_finished:
-            return
+        """Close the connection, and call `ended` once. It waits for no lock and no thread, and may be repeated."""
         self.break_off()
-        with self.lock:  # `_await_writable` may be starting the thread
-            writer = self._writer
-        if writer is not None:  # it polls the descriptor, which a new connection may get after `close`
-            writer.join()
-        self.close()
+        was_finished, self._is_finished = self._is_finished, True
+        if not self._is_polled:
+            self.close()
         _HANDED_OVER.discard(self._plain)
-        with self.lock:
-            self._http2.close(self._call)  # later messages are dropped
-        self._is_finished = True
+        if was_finished:
+            return
         status = self._status or RpcError(StatusCode.UNKNOWN, "")
         self.ended(RpcError(StatusCode.CANCELLED, "cancelled") if self._is_cancelled else status)
 
@@ -293,7 +337,7 @@ class Stream(Channel):
                     raise self._lost(error) from None
                 connected.close()
                 self._open()
-        if self._is_cancelled:
+        if self.is_broken:
             raise ConnectionLost("cancelled")
         self._asked_at = monotonic()
         self.resume()
@@ -362,6 +406,7 @@ class Stream(Channel):
         try:
             data = self.socket.recv(_READ_BYTES)
         except Incomplete:
+            self._is_pinged = False
             return 1
         except BlockingIOError:
             return 0
@@ -374,7 +419,7 @@ class Stream(Channel):
         if not self._has_heard and data.startswith(b"HTTP/"):
             line = data.partition(b"\r\n")[0].decode("latin-1")
             raise ConnectionLost(f"not a gRPC server: it responds with {line!r}")
-        self._has_heard, self._silences = True, 0
+        self._has_heard, self._silences, self._is_pinged = True, 0, False
         if self._probes and self._successor is not None:  # nobody would switch them off while the stream is idle
             self._set_probes(False)
         with self.lock:
@@ -405,13 +450,8 @@ class Stream(Channel):
         self._set_probes(is_late or self._responds_late)
         if not is_late:
             return 0
-        if not silences and self.silence_s is None:
-            if now < self._pings_from:
-                return 0
-            self._pings_from = now + _PING_INTERVAL_S
-            with self.lock:
-                self.out.write(frame(frames.PING, 0, 0, b"alive ? "))
-            self.push()
+        if not silences and self.silence_s is None and not self.ping():
+            return 0
         if silences + 1 >= self._silent_periods:
             raise ConnectionLost("the connection carries nothing any more")
         return silences + 1

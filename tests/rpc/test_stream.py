@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Any
-from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -221,44 +220,34 @@ def test_thread_that_learns_late_that_the_socket_is_full_does_not_wait_for_space
         opened = Opened(address)
         assert opened.end()[0] is StatusCode.OK
     opened.stream._await_writable()
-    assert opened.stream._writer is None
+    assert not opened.stream._has_writer
 
 
-class Noticed:
-    """A lock that tells when a thread has to wait for it."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self.is_awaited = threading.Event()
-
-    def __enter__(self) -> None:
-        if not self._lock.acquire(blocking=False):
-            self.is_awaited.set()
-            self._lock.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        self._lock.release()
-
-
-def test_socket_stays_open_while_a_thread_starts_to_wait_for_space(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_socket_stays_open_while_a_thread_waits_for_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    polls, may_return = threading.Event(), threading.Event()
     with own_server() as address:
         opened = Opened(address)
         opened.stream.send(b"1")
         opened.take(1)
-        lock: Any = Noticed()
-        opened.stream.lock = lock
-        joined = threading.Event()
-
-        def start() -> None:
-            opened.stream.cancel()
-            assert lock.is_awaited.wait(10), "the stream's thread cleans up"
-
-        with monkeypatch.context() as patches:
-            writer = Mock(start=start, join=joined.set)
-            patches.setattr("raftkv.rpc.stream.threading", Mock(Thread=lambda **_: writer))
-            opened.stream._await_writable()
+        monkeypatch.setattr("raftkv.rpc.stream.wait_for", lambda *_, **__: polls.set() or may_return.wait(60))
+        opened.stream.out.is_blocked = True
+        opened.stream._await_writable()
+        assert polls.wait(10)
+        opened.stream.cancel()
         assert opened.end()[0] is StatusCode.CANCELLED
-        assert joined.is_set()
+        assert opened.stream.socket.fileno() >= 0
+        may_return.set()
+        wait_until(lambda: opened.stream.socket.fileno() < 0, "that thread has closed the socket")
+
+
+def test_call_ends_although_another_thread_keeps_the_lock() -> None:
+    with own_server() as address:
+        opened = Opened(address)
+        opened.stream.send(b"1")
+        opened.take(1)
+        with opened.stream.lock:
+            opened.stream.cancel()
+            assert opened.end()[0] is StatusCode.CANCELLED
 
 
 # ---- no server -------------------------------------------------------------------------------------------------------

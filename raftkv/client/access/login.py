@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final
 
 from raftkv.client.failures import FailureKind, is_token_refused, kind_of
+from raftkv.client.interrupts import call_locked
 from raftkv.protocol import status_login
 from raftkv.protocol.member_call import MemberCall, OpenedStream
 from raftkv.rpc import StatusCode
@@ -161,22 +162,17 @@ class _StreamAfterLogin:
     ) -> None:
         self._open = open_with
         self._ended = ended
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._waiting: list[bytes] = []
         self._is_cancelled = False
         self.opened: OpenedStream | None = None
         self._call = login.authenticate(address, method, self._authenticated)
 
     def send(self, data: bytes) -> None:
-        with self._lock:
-            if self.opened is None:
-                self._waiting.append(data)
-                return
-        self.opened.send(data)
+        call_locked(self._lock, lambda: self.opened.send(data) if self.opened else self._waiting.append(data))
 
     def cancel(self) -> None:
-        with self._lock:
-            self._is_cancelled = True
+        self._is_cancelled = True
         if (opened := self.opened or self._call) is not None:
             opened.cancel()
 
@@ -187,6 +183,11 @@ class _StreamAfterLogin:
                     self.opened = self._open(token)
                     for data in self._waiting:
                         self.opened.send(data)
+                    self._cancel_if_asked(self.opened)
                     return
             status = RpcError(StatusCode.CANCELLED, "cancelled")
         self._ended(status)
+
+    def _cancel_if_asked(self, opened: OpenedStream) -> None:
+        if self._is_cancelled:  # while the stream was being opened
+            opened.cancel()

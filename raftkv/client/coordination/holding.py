@@ -17,7 +17,9 @@ from raftkv.client.coordination.leases import INHERITED, LeaseRenewer, OnLost
 from raftkv.client.coordination.tickets import Line, Stop, Ticket
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.inheritance import keep, renewal_lock
+from raftkv.client.interrupts import call_locked
 from raftkv.client.portal import Blocking, Portal
+from raftkv.rpc.sockets.portable import current_caller
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
 
@@ -42,7 +44,7 @@ class AsyncReleasing:
         raise NotImplementedError
 
     def _caller(self) -> object:
-        return threading.get_ident() if self._renewer.for_threads else asyncio.current_task()
+        return current_caller() if self._renewer.for_threads else asyncio.current_task()
 
     def _holds(self) -> int:
         """How often the caller has acquired this object, and not released it."""
@@ -134,7 +136,7 @@ class AsyncHolding(AsyncReleasing):
         """Acquire the lock for `owner`, a task or thread, as `AsyncLock.acquire` describes."""
         timeout = checked_wait(timeout)
         if self._renewer.is_inherited(self._epoch):
-            self._forget_parent()
+            call_locked(renewal_lock(), self._forget_parent)
         if (held := self._line.held()) and held.owner == owner:
             if self._is_reentrant:
                 if held.is_void():  # acquiring it anew would hide the loss from the outer `with` block
@@ -156,10 +158,9 @@ class AsyncHolding(AsyncReleasing):
             raise
 
     def _forget_parent(self) -> None:
-        with renewal_lock():
-            if self._epoch != self._renewer.epoch:
-                keep(self._line)
-                self._line.tickets, self._epoch = [], self._renewer.epoch
+        if self._epoch != self._renewer.epoch:
+            keep(self._line)
+            self._line.tickets, self._epoch = [], self._renewer.epoch
 
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
@@ -207,7 +208,7 @@ class AsyncHolding(AsyncReleasing):
 
 
 async def closing(ticket: Ticket, last_step: Coroutine[Any, Any, None]) -> None:
-    """Close the ticket after this step. Not in a `finally` block, where an interrupt would leave it half done."""
+    """Close the ticket after this step (interrupts.py, rule 3)."""
     try:
         await last_step
         ticket.close()

@@ -11,23 +11,26 @@ from typing import Any
 from raftkv.client.cluster import Cluster
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
 from raftkv.client.pipeline.driver import IDLE_TICK_S, TICK_S, Driver
-from raftkv.client.tasks import wake_tasks
+from raftkv.client.tasks import EVENT_LOOP, RUNNER, wake_tasks
 from raftkv.client.waiting import NEVER, call_soon
 from raftkv.rpc.stream import Stream
 
 
 class LoopDriver(Driver):
+    _callers_read = sys.platform != "win32"  # its default event loop can't watch a socket
+
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         super().__init__(cluster, fails_fast)
-        self._reads_itself = sys.platform != "win32"  # its default event loop can't watch a socket
         self._readers: dict[asyncio.AbstractEventLoop, _LoopReader] = {}
         self._ended_together = 0
         """How many calls the last response has ended. Their tasks are likely to make the next calls together."""
         self._has_new_holder = False
-        """The latest turn has passed a lock to a task, and leaves sending to the next turn. If the task releases the
+        """The latest step has passed a lock to a task, and leaves sending to the next step. If the task releases the
         lock at once, that would otherwise wait for a whole commit of other calls, and so would all later holders."""
 
     async def finish(self, call: PendingCall) -> Any:
+        if RUNNER.get() is not EVENT_LOOP:
+            return await self._finish_in_background(call)
         try:
             if call.outcome is PENDING:
                 loop = asyncio.get_running_loop()
@@ -49,20 +52,20 @@ class LoopDriver(Driver):
         return await call.ended(seconds)
 
     def _begin(self, call: PendingCall, loop: asyncio.AbstractEventLoop) -> None:
-        needs_turn = self._enqueue(call)
+        needs_step = self._enqueue(call)
         if (reader := self._readers.get(loop)) is None:
             reader = self._readers[loop] = _LoopReader(self, loop)
             self._find_reader()
-        if reader.next_turn:
+        if reader.next_step:
             return
-        if needs_turn and self._ended_together <= 1:
-            reader.take_turn(False)
-        elif needs_turn or (self._readable is not None and not reader.is_ticking()):
+        if needs_step and self._ended_together <= 1:
+            reader.run_step(False)
+        elif needs_step or (self._readable is not None and not reader.is_ticking()):
             reader.send_soon()
 
-    def _turn(self, reads: bool, work: Callable[[], object] | None) -> None:
+    def _step(self, reads: bool, work: Callable[[], object] | None) -> None:
         self._has_new_holder = False
-        Driver._turn(self, reads, work)
+        Driver._step(self, reads, work)
 
     def _wake(self, token: int, revision: int) -> None:
         self._has_new_holder |= revision > 0 and not self.worker.is_own_thread()
@@ -85,19 +88,19 @@ class LoopDriver(Driver):
                 self._readers.pop(loop, None)
                 reader.unwatch()
             elif reader.stream is not self._readable:
-                call_soon(loop, reader.take_turn, False)
+                call_soon(loop, reader.run_step, False)
 
     def _is_attended(self) -> bool:
         return any(reader.is_ticking() for reader in self._readers.copy().values())
 
 
 class _LoopReader:
-    """Takes a turn when the socket has data, and regularly while something is expected."""
+    """Runs an I/O step when the socket has data, and regularly while something is expected."""
 
     def __init__(self, driver: LoopDriver, loop: asyncio.AbstractEventLoop) -> None:
         self.stream: Stream | None = None
-        self.next_turn: list[None] = []
-        """Has an item while a turn is scheduled for the next iteration of the loop."""
+        self.next_step: list[None] = []
+        """Has an item while a step is scheduled for the next iteration of the loop."""
         self._driver, self._loop = driver, loop
         self._socket: socket.socket | None = None
         """A duplicate. Another thread may close the original, and the program could get its descriptor again."""
@@ -105,26 +108,25 @@ class _LoopReader:
         self._tick_at = NEVER
 
     def send_soon(self) -> None:
-        """Take a turn after the tasks that are ready have run."""
-        # Ctrl-C may strike any callback that is written in Python, so there is a second one.
-        for callback in self.next_turn.clear, self._send, self._send:
+        """Run a step after the tasks that are ready have run."""
+        for callback in self.next_step.clear, self._send, self._send:  # twice: interrupts.py, rule 6
             self._loop.call_soon(callback)
-        self.next_turn.append(None)
+        self.next_step.append(None)
 
     def _send(self) -> None:
         if self._driver._inbox or self._driver._has_new_holder:
-            self.take_turn(False)
+            self.run_step(False)
 
-    def take_turn(self, reads: bool) -> None:
+    def run_step(self, reads: bool) -> None:
         driver = self._driver
-        driver.take_turn(reads)
+        driver.run_step(reads)
         if driver._has_new_holder:
             self.send_soon()
         if self.stream is not (stream := driver._readable):
             self.unwatch()
             self._socket = None if stream is None else stream.duplicate_socket()
             if self._socket is not None:
-                self._loop.add_reader(self._socket.fileno(), self.take_turn, True)
+                self._loop.add_reader(self._socket.fileno(), self.run_step, True)
             self.stream = stream
         if stream is not None and (driver._is_busy or driver.waits):
             now, seconds = self._loop.time(), TICK_S if driver._is_busy else IDLE_TICK_S
@@ -135,7 +137,7 @@ class _LoopReader:
 
     def _tick(self) -> None:
         self._tick_at = NEVER
-        self.take_turn(True)
+        self.run_step(True)
 
     def is_ticking(self) -> bool:
         return self._loop.is_running() and 0 < self._tick_at - self._loop.time() <= TICK_S

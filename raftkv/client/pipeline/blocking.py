@@ -5,9 +5,8 @@ when their responses arrive. When it leaves, it wakes a successor. If no caller 
 (for a future, a renewal, or a wait for a job), a reader thread takes over. The role only saves wakeups: any thread may
 read under the lock, and the worker does if a response is late.
 
-A signal handler or a finalizer that interrupts a turn can't wait for the end of that turn. It uses a spare driver, with
-its own connection and session. Its writes must not overtake earlier futures, so callers take no turns while there are
-any. Renewals and revocations use the spare driver too, as long as that turn lasts.
+The spare driver (interrupts.py, rule 5) has its own connection and session. Its writes must not overtake earlier
+futures, so callers run no I/O steps while there are any. Renewals and revocations use it too while a step is suspended.
 """
 
 from __future__ import annotations
@@ -21,17 +20,14 @@ from typing import Any, Final
 
 from raftkv.client.cluster import Cluster
 from raftkv.client.pipeline.calls import PENDING, PendingCall
-from raftkv.client.pipeline.driver import CLOSE_S, IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
+from raftkv.client.pipeline.driver import CLOSE_S, GRACE_S, IDLE_TICK_S, LONG_TICK_S, TICK_S, Driver
 from raftkv.client.pipeline.futures import CallFuture, Futures
 from raftkv.client.tasks import CALLERS_THREAD, RUNNER
 from raftkv.client.threads import why_own_thread
-from raftkv.client.waiting import NEVER, Mailbox, Wakeup
+from raftkv.client.waiting import NEVER, Mailbox, Wakeup, callers_wakeup
 from raftkv.client.worker import Worker
 from raftkv.rpc.clock import monotonic
 
-_GRACE_S: Final = (0.1,) * 4
-"""How long after its deadline a caller still waits for a turn that ends the call. A pause of the whole process uses up
-only one of these waits."""
 _FEW_CALLERS: Final = 3
 _SERVED_AT: Final[dict[str, float]] = {}
 """While a leader serves any client of the process, none searches for another. A search starts threads, and those of
@@ -44,11 +40,11 @@ _TICK_SPACING_S: Final = 0.005
 class BlockingDriver(Driver):
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         super().__init__(cluster, fails_fast)
-        self._served_at = _SERVED_AT
+        self._health.served_at = _SERVED_AT
         self._callers: dict[PendingCall, Wakeup | None] = {}
         """The calls whose threads are ready to read. A thread that sleeps has a wakeup."""
-        self._reader: dict[None, int] = {}
-        """Holds the id of the reader, if there is one. `setdefault` takes the role atomically."""
+        self._reader: dict[None, object] = {}
+        """Holds the reader's call, or the reader thread. `setdefault` takes the role atomically."""
         self._futures = Futures(self.worker, cluster.timeout)
         self._reader_thread = self._new_reader_thread()
         self._spare: BlockingDriver | None = None
@@ -62,11 +58,11 @@ class BlockingDriver(Driver):
         """Block until the call has ended, and return its result."""
         driver = self
         try:
-            if self.borrowers or self._diverted:
+            if self.io.owners or self._diverted:
                 driver = self.for_caller()
             has_ended = driver._wait(call, call.deadline - monotonic())
-            has_ended = has_ended or any(map(partial(driver._wait, call), _GRACE_S))
-        except BaseException:  # Ctrl-C
+            has_ended = has_ended or any(map(partial(driver._wait, call), GRACE_S))
+        except BaseException:
             driver.abandon(call)
             raise
         return call.result() if has_ended else driver._give_up(call)
@@ -74,16 +70,9 @@ class BlockingDriver(Driver):
     async def finish(self, call: PendingCall) -> Any:
         if RUNNER.get() is CALLERS_THREAD:
             return self.run(call)
-        if self._is_held_up and self.borrowers and not (call.is_submitted or self.worker.refusal()):
+        if self.io.is_suspended and self.io.owners and not (call.is_submitted or self.worker.refusal()):
             return await self._get_spare().finish(call)
-        try:
-            for seconds in call.deadline - monotonic(), *_GRACE_S:
-                if await self.wait_for(call, seconds):
-                    return call.result()
-        except BaseException:  # the task was cancelled
-            self.abandon(call)
-            raise
-        return self._give_up(call)
+        return await self._finish_in_background(call)
 
     async def wait_for(self, call: PendingCall, seconds: float) -> bool:
         if RUNNER.get() is CALLERS_THREAD:
@@ -91,15 +80,9 @@ class BlockingDriver(Driver):
         self.submit(call)
         return await call.ended(seconds)
 
-    def _give_up(self, call: PendingCall) -> Any:
-        self._is_held_up = True
-        copy = PendingCall(call.code, b"", b"", b"", 0.0)  # a turn may change `call` at any moment
-        copy.in_doubt = not self.abandon(call)
-        raise copy.error("DEADLINE_EXCEEDED", "no response in time: overload or a signal handler holds up the client")
-
     def _wait(self, call: PendingCall, seconds: float) -> bool:
         """Begin the call unless it has begun, and return whether it ends within this time."""
-        if (thread := threading.get_ident()) in self.worker.threads and not self.worker.is_inherited():
+        if threading.get_ident() in self.worker.threads and not self.worker.is_inherited():
             reason = why_own_thread("a future's callback must not wait for a call: use the _async form")
             raise call.error("FAILED_PRECONDITION", reason)
         if self._futures.pending:
@@ -112,24 +95,24 @@ class BlockingDriver(Driver):
                     # The last response has woken the others too. Let their next calls join this one.
                     self._responses_due = (call.kind,)
                     time.sleep(0)
-                self.take_turn(False)
+                self.run_step(False)
             until, tick_s = monotonic() + seconds, TICK_S
             while call.outcome is PENDING and seconds > 0:
                 stream = self._readable
-                if stream is not None and self._reader.setdefault(None, thread) == thread:
+                if stream is not None and self._reader.setdefault(None, call) is call:
                     is_woken = stream.wait(min(seconds, self._spaced(tick_s)))
-                    self.take_turn(True)
+                    self.run_step(True)
                 elif not (is_woken := self._sleep(call, min(seconds, tick_s + LONG_TICK_S))):
-                    self.take_turn(False)
+                    self.run_step(False)
                 if call.outcome is not PENDING:
                     break
                 if not is_woken:
                     tick_s = min(2 * tick_s, LONG_TICK_S)
                     _WAITING.add(id(self))
                 seconds = until - monotonic()
-            self._leave(call, thread)
-        except BaseException:  # not `finally`, which may itself be interrupted
-            self._leave(call, thread)
+            self._leave(call)
+        except BaseException:
+            self._leave(call)
             raise
         return call.outcome is not PENDING
 
@@ -138,19 +121,19 @@ class BlockingDriver(Driver):
 
     def _sleep(self, call: PendingCall, seconds: float) -> bool:
         """Wait until the call ends, or a reader is needed. Returns False if the time is over first."""
-        self._resign(threading.get_ident())
-        wakeup = self._callers[call] = Wakeup()
+        self._resign(call)
+        wakeup = self._callers[call] = callers_wakeup()
         return call.outcome is not PENDING or bool(self._readable and not self._reader) or wakeup.wait(seconds)
 
-    def _resign(self, thread: int) -> None:
-        if self._reader.get(None) == thread:
+    def _resign(self, reader: object) -> None:
+        if self._reader.get(None) is reader:
             self._reader.clear()
 
-    def _leave(self, call: PendingCall, thread: int) -> None:
+    def _leave(self, call: PendingCall) -> None:
         self._callers.pop(call, None)
         if _WAITING:
             _WAITING.discard(id(self))
-        self._resign(thread)
+        self._resign(call)
         if self._callers or self._is_busy or self.waits:
             self._find_reader()
 
@@ -167,8 +150,7 @@ class BlockingDriver(Driver):
         return False
 
     def _is_attended(self) -> bool:
-        """Futures and renewals must not rely on a caller, which may run a signal handler for any length of time."""
-        return bool(self._callers) and not self.worker.lingers
+        return bool(self._callers)
 
     def _notify(self, calls: list[PendingCall]) -> None:
         futures = self._futures
@@ -186,7 +168,7 @@ class BlockingDriver(Driver):
 
     def begin(self, call: PendingCall) -> Future[Any]:
         """Submit the call, and return its future. Raises NotApplied."""
-        if (self.borrowers or self._diverted) and (spare := self.for_caller()) is not self:
+        if (self.io.owners or self._diverted) and (spare := self.for_caller()) is not self:
             self._diverted.add(threading.get_ident())
             return spare.begin(call)
         try:
@@ -213,16 +195,16 @@ class BlockingDriver(Driver):
         self._futures.complete_ended(thread)
         if is_over:
             thread.end()
-        stream, own = self._readable, threading.get_ident()
+        stream = self._readable
         if thread.is_over or stream is None or not (self._is_busy or self.waits):
             return NEVER
-        if self._wake_caller() or self._reader.setdefault(None, own) != own:
+        if self._wake_caller() or self._reader.setdefault(None, thread) is not thread:
             return NEVER
         try:
             stream.wait(TICK_S if self._futures.pending else IDLE_TICK_S)
-            self.take_turn(True)
+            self.run_step(True)
         finally:
-            self._resign(own)
+            self._resign(thread)
             self._wake_caller()
         return 0.0
 
@@ -242,7 +224,7 @@ class BlockingDriver(Driver):
     def wait_for_calls(self) -> None:
         """Wait for the unfinished futures, and the calls of other threads, but at most for the timeout."""
         if self.worker.refusal() is None and not self.is_nested():
-            until = monotonic() + self.cluster.timeout + sum(_GRACE_S)
+            until = monotonic() + self.cluster.timeout + sum(GRACE_S)
             for call in [*self._futures.pending.copy(), *self._callers.copy()]:
                 call.wait(until - monotonic())
         if self._spare is not None:
@@ -265,17 +247,18 @@ class BlockingDriver(Driver):
         thread, spare = threading.get_ident(), self._spare
         if thread in self._diverted and not (spare and spare._futures.pending):
             self._diverted.discard(thread)
-        if not (thread in self.borrowers or thread in self._diverted):
+        if not (thread in self.io.owners or thread in self._diverted):
             return self
         if self.worker.is_own_thread() or self.worker.refusal():
             return self
-        self._is_held_up |= thread in self.borrowers
+        self.io.is_suspended |= thread in self.io.owners
         return self._get_spare().for_caller()
 
     def _get_spare(self) -> BlockingDriver:
         if (spare := self._spare) is None:
             addresses = [member.address for member in self._search.members if member.is_given]
-            spare = BlockingDriver(Cluster(addresses, self._timeout, self._access, self.cluster), self._fails_fast)
+            cluster = Cluster(addresses, self._timeout, self.cluster.access, self.cluster)
+            spare = BlockingDriver(cluster, self._breaker.is_enabled)
             spare.waits, self._spare = self.waits, spare
         return spare
 

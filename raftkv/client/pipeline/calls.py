@@ -1,6 +1,6 @@
 """A call of the client, from its submission to its outcome, and the way to wait for that.
 
-Ctrl-C, a signal handler or a finalizer may interrupt a caller at any line, so a call has no lock. Two rules replace it:
+A call has no lock (interrupts.py). Two rules replace it:
 
 * A waiter first adds its callback and then reads `outcome`. The client first sets `outcome` and then runs the
   callbacks. So no waiter is missed.
@@ -83,7 +83,7 @@ class PendingCall:
         self.outcome: Any = PENDING
         """Once the call has ended: its result, an Error, or CANCELLED."""
         self.callbacks: list[Callable[[], object]] = []
-        """They wake waiters, under the client's lock. After an interrupt they may be called twice."""
+        """They wake waiters, under the client's lock. They may be called twice."""
         self.future: asyncio.Future[None] | None = None
         """Wakes the task that waits for the call."""
         self.order = 0
@@ -95,7 +95,7 @@ class PendingCall:
         """The number of attempts that may have had an effect. An attempt counts from when it is sent, until a response
         proves that it had none."""
         self._claims: list[bool] = []
-        """The first item decides; True is the session's. Appending is atomic, and can be repeated after Ctrl-C."""
+        """The first item decides; True is the session's. Appending is atomic, and may be repeated."""
         self.is_submitted = False
         self.is_void: Callable[[], bool] | None = None
         """Whether the lock or job in whose name the call is made is lost. It is checked before each attempt."""

@@ -1,11 +1,9 @@
 """Connects a client's session (session.py) to a clock and to a stream to the leader.
 
-All I/O happens in *turns*: read what has arrived, fail late calls, send what may be sent, wake the waiters. A turn
-holds the client's lock, and neither blocks nor runs code of the program. Callers take the turns, on their threads
-(blocking.py) or in their event loop (awaiting.py). While a response is due they only append their calls to an inbox,
-and the turn that reads the response sends them together.
-
-A caller that is interrupted in a turn repairs nothing. The next turn treats the connection as lost.
+All I/O happens in *I/O steps*: read what has arrived, fail late calls, send what may be sent, wake the waiters. A step
+holds the client's lock, and neither blocks nor runs code of the program. Callers run the steps, on their threads
+(blocking.py) or in their event loop (awaiting.py), so interrupts.py applies. While a response is due they only append
+their calls to an inbox, and the step that reads the response sends them together.
 
 The worker's thread runs only to find the leader and connect, while responses are late, and for calls that no caller
 waits for. A new stream has a thread until its first response; one of grpcio keeps it.
@@ -20,7 +18,6 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Container
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
@@ -30,46 +27,42 @@ from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.failures import FailureKind, kind_of
+from raftkv.client.interrupts import IoState
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall
+from raftkv.client.pipeline.circuit_breaker import CircuitBreaker
+from raftkv.client.pipeline.connection import SLOW_S, Connection, ConnectionState, Health, HealthCheck
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
 from raftkv.client.search import SHORTEST_ATTEMPT_S, KnownMember, gave_up
 from raftkv.client.waiting import NEVER
 from raftkv.client.worker import CLOSED
-from raftkv.protocol.member_call import CONNECT_S, OpenedStream
+from raftkv.protocol.member_call import CONNECT_S
 from raftkv.protocol.operations import Code
-from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION, TOO_OLD
+from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
+from raftkv.rpc.sockets.portable import release_if_held
 from raftkv.rpc.stream import Stream
 from raftkv.wire.raft_pb2 import ClientReply, WaitRequest
 
 PATH: Final = "/RaftNode/ServeClientStream"
-_SLOW_S: Final = 0.3
-"""If a response takes this much longer than the last one, the client asks whether another member leads."""
-_SERVING_S: Final = _SLOW_S
-"""It does not ask for this long after a successful response of the leader."""
-_MEMBERS_INTERVAL_S: Final = 30.0
-"""How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
-members on the stream."""
-_UPGRADE_INTERVAL_S: Final = 0.5
-"""The same while the cluster lacks operations: a new one has them after a moment."""
-_OLD_RELEASE_INTERVAL_S: Final = 5.0
-"""The same for a cluster of an earlier release, which may not be upgraded for months."""
 _PROBE_INTERVAL_S: Final = 2.0
 """How often a client that only waits checks that its stream still leads to the leader."""
 TICK_S: Final = 0.02
-"""The time between turns while there are calls and nothing arrives."""
-LONG_TICK_S: Final = _SLOW_S / 2
+"""The time between steps while there are calls and nothing arrives."""
+LONG_TICK_S: Final = SLOW_S / 2
 """The same while responses are slow. Short ticks of many clients would make them slower still."""
 IDLE_TICK_S: Final = 1.0
 """The same while there are only waits for locks and jobs."""
 _FRESH_S: Final = 0.001
-"""After a longer pause a turn reads before it sends. A write to a closed connection would be in doubt for no reason."""
+"""After a longer pause a step reads before it sends. A write to a closed connection would be in doubt for no reason."""
 CLOSE_S: Final = 0.5
 """How long closing the session may take, besides the time of the network."""
 _CLOSE_TICK_S: Final = 0.002
+GRACE_S: Final = (0.1,) * 4
+"""How long after its deadline a caller still waits for a step that ends the call. A pause of the whole process uses up
+only one of these waits."""
 _OUTAGE_S: Final = 10.0
 """A client without a timeout assumes an outage after this time without a response."""
 
@@ -81,67 +74,43 @@ class _Notice(PendingCall):
         super().__init__(CALL, b"Wait", request.SerializeToString(), b"", deadline)
 
 
-@dataclass(eq=False)
-class _Connection:
-    leader: KnownMember
-    stream: OpenedStream = field(init=False)
-    has_ended: bool = False
-
-
 class Driver(ABC):
+    _callers_read = True
+    """If not, each stream keeps its thread."""
+
     def __init__(self, cluster: Cluster, fails_fast: bool = False) -> None:
         self.cluster = cluster
-        self.worker, self._search, self._access = cluster.worker, cluster.search, cluster.access
-        self._timeout = self._stall_s = cluster.timeout
-        """A connection is replaced after `_stall_s` without a response. The next one gets twice as long."""
+        self.worker, self._search, self._timeout = cluster.worker, cluster.search, cluster.timeout
+        self.io = IoState()
+        self.outage = Outage(cluster, self.start_over)
         self._session = ClientSession(cluster.timeout)
-        self._connection: _Connection | None = None
-        self._standby: _Connection | None = None
-        """A stream to the presumed leader. Its handshakes overlap with those of the search, which saves a distant
-        client two round trips. Nothing is sent on it before the search has confirmed the leader."""
+        self._health = HealthCheck(self._session, cluster.search, cluster.timeout)
+        self._breaker = CircuitBreaker(fails_fast, cluster.timeout)
+        self._connection: Connection | None = None
+        self._standby: Connection | None = None
         self._readable: Stream | None = None
         """The stream of `_connection`, once its thread has handed it over."""
-        self._reads_itself = True
-        self.outage = Outage(cluster, self.start_over)
-        self._fails_fast = fails_fast
-        self._why_down = ""
-        """The error text while calls fail at once."""
-        self._waiting_since = 0.0
-        """Since when calls have waited without a successful response."""
         self._inbox: deque[PendingCall] = deque()
         self._abandoned: deque[PendingCall] = deque()
         """Calls that may have been sent, and for which nobody waits any longer."""
         self._responses_due: Container[int] = ()
-        """The kinds of calls that need no turn of their own: they are sent after the next response."""
+        """The kinds of calls that need no step of their own: they are sent after the next response."""
         self.waits: dict[int, Callable[[int], None]] = {}
         """Token -> the function that gets the revision of the `Wakeup` (raft.proto), or 0 if the stream ends. It must
         not block. Any thread may add and remove items."""
-        self.borrowers: set[int] = set()
-        """The threads that are in a turn, or wait for one."""
-        self._is_held_up = False
-        """Since the last turn began, a borrower has been seen to run a signal handler or a finalizer."""
-        self._is_in_turn = False
-        """If it is set when a turn begins, the last one was interrupted."""
-        self._bug: BaseException | None = None
-        """An unexpected exception in a thread of the client, such as MemoryError. Another attempt would probably fail
-        too, so the next turn fails all calls, and begins a new session."""
-        self._last_bug: BaseException | None = None
         self._is_busy = False
-        """After the last turn, the session had calls or awaited a response."""
+        """After the last step, the session had calls or awaited a response."""
         self._is_supervised = False
         """The worker makes ticks."""
-        self._responded_at = self._members_due_at = 0.0
-        self._served_at: dict[str, float] | None = None
-        """Address -> the time of its last successful response to any client that shares this dict."""
         self._closes_when_idle = False
-        self.worker.steps.append(self._step)
+        self.worker.steps.append(self._tick)
         self.worker.failed = self._recover
 
     # ---- what differs between threads and tasks ----------------------------------------------------------------------
 
     @abstractmethod
     async def finish(self, call: PendingCall) -> Any:
-        """Begin the call unless it has begun, and return its result. An interrupt or a cancellation abandons it."""
+        """Begin the call unless it has begun, and return its result. An exception abandons it."""
 
     @abstractmethod
     async def wait_for(self, call: PendingCall, seconds: float) -> bool:
@@ -149,7 +118,7 @@ class Driver(ABC):
 
     @abstractmethod
     def _notify(self, calls: list[PendingCall]) -> None:
-        """Wake the waiters of calls that have ended. After an interrupt, this is repeated."""
+        """Wake the waiters of calls that have ended. It has to be idempotent."""
 
     @abstractmethod
     def _find_reader(self) -> None:
@@ -157,7 +126,7 @@ class Driver(ABC):
 
     @abstractmethod
     def _is_attended(self) -> bool:
-        """Whether callers take turns regularly."""
+        """Whether callers run I/O steps regularly."""
 
     def _spaced(self, tick_s: float) -> float:
         """The time until a tick at which there is probably nothing to do."""
@@ -175,26 +144,44 @@ class Driver(ABC):
         return self._session.state_version
 
     def _enqueue(self, call: PendingCall) -> bool:
-        """Add the call to the inbox, unless it has begun. Returns whether it needs a turn. Raises NotApplied."""
+        """Add the call to the inbox, unless it has begun. Returns whether it needs a step. Raises NotApplied."""
         if call.is_submitted:
             return False
         if refusal := self.worker.refusal():
             raise call.error(*refusal)
         call.is_submitted = True
         self._inbox.append(call)
-        if self.worker.is_closed and call.withdraw():  # closed meanwhile: no turn reads the inbox any more
+        if self.worker.is_closed and call.withdraw():  # closed meanwhile: no step reads the inbox any more
             raise call.error(*CLOSED)
         return call.kind not in self._responses_due or len(self._inbox) == MIN_CALLS
 
     def submit(self, call: PendingCall) -> None:
-        """Begin a call for which the caller takes no turns. Raises NotApplied."""
-        self.worker.lingers = True
+        """Begin a call for which the caller runs no steps. Raises NotApplied."""
+        self.worker.is_persistent = True
         if self._enqueue(call) or not self._is_supervised:
             try:
                 self.worker.wake()
             except RuntimeError as error:  # the system cannot start a thread
                 if call.withdraw():
                     raise call.error("RESOURCE_EXHAUSTED", str(error)) from None
+
+    async def _finish_in_background(self, call: PendingCall) -> Any:
+        """`finish` for the background thread, which relies on no caller and no event loop."""
+        try:
+            self.submit(call)
+            for seconds in call.deadline - monotonic(), *GRACE_S:
+                if await call.ended(seconds):
+                    return call.result()
+        except BaseException:  # the task was cancelled
+            self.abandon(call)
+            raise
+        return self._give_up(call)
+
+    def _give_up(self, call: PendingCall) -> Any:
+        self.io.is_suspended = True
+        copy = PendingCall(call.code, b"", b"", b"", 0.0)  # a step may change `call` at any moment
+        copy.in_doubt = not self.abandon(call)
+        raise copy.error("DEADLINE_EXCEEDED", "no response in time: overload or a signal handler holds up the client")
 
     def abandon(self, call: PendingCall) -> bool:
         """Let the session give the call up. Returns True if it has not been sent, and never will be."""
@@ -218,7 +205,7 @@ class Driver(ABC):
     def unfinished_calls(self) -> list[PendingCall]:
         calls: list[PendingCall] = []
         if self.worker.loss() is None:
-            self.take_turn(True, lambda: calls.extend([*self._session.calls(), *self._inbox.copy()]), -1)
+            self.run_step(True, lambda: calls.extend([*self._session.calls(), *self._inbox.copy()]), -1)
         return [call for call in calls if type(call) is not _Notice]
 
     def start_over(self) -> None:
@@ -230,7 +217,7 @@ class Driver(ABC):
             self._session.id, self._session.etcd_api_enabled = 0, False
             self._search.forget_cluster()
 
-        self.worker.post(partial(self._own_turn, forget_cluster))
+        self.worker.post(partial(self._run_own_step, forget_cluster))
 
     # ---- closing -----------------------------------------------------------------------------------------------------
 
@@ -257,62 +244,62 @@ class Driver(ABC):
 
     def is_nested(self) -> bool:
         """Whether the calling thread would wait for itself."""
-        return self.worker.is_own_thread() or threading.get_ident() in self.borrowers
+        return self.worker.is_own_thread() or threading.get_ident() in self.io.owners
 
     def _close(self) -> None:
         if not self.unfinished_calls() and self._session.id and self._connection:  # else the session expires later
             seconds = min(CLOSE_S + self._search.distance_s, self._timeout)
             self._inbox.append(last := PendingCall(Code.CLOSE_SESSION, b"", b"", b"", monotonic() + seconds))
             for _ in range(math.ceil(seconds / _CLOSE_TICK_S)):
-                self.take_turn(True)
+                self.run_step(True)
                 if last.wait(_CLOSE_TICK_S) or self.worker.is_over:
                     break
-        self._own_turn(partial(self._fail_all, *CLOSED))
+        self._run_own_step(partial(self._fail_all, *CLOSED))
         self.worker.end()
 
-    # ---- turns -------------------------------------------------------------------------------------------------------
+    # ---- I/O steps ---------------------------------------------------------------------------------------------------
 
-    def take_turn(self, reads: bool, work: Callable[[], object] | None = None, seconds: float = LONG_TICK_S) -> None:
-        """`reads`: something may have arrived. If the lock is not free within `seconds`, the worker takes the turn."""
-        thread, lock = threading.get_ident(), self.worker.lock
-        if thread in self.borrowers:
+    def run_step(self, reads: bool, work: Callable[[], object] | None = None, seconds: float = LONG_TICK_S) -> None:
+        """`reads`: something may have arrived. If the lock is not free within `seconds`, the worker runs the step."""
+        thread, lock, owners = threading.get_ident(), self.worker.lock, self.io.owners
+        if thread in owners:
             return self._wake_worker()
         try:
-            self.borrowers.add(thread)
+            owners.add(thread)
             if lock.acquire(False) or lock.acquire(True, seconds):
-                self._turn(reads, work)
+                self._step(reads, work)
                 lock.release()
             else:
                 self._wake_worker()
-            self.borrowers.discard(thread)
-        except BaseException as error:  # not `finally` or `with`, whose own lines may be interrupted
+            owners.discard(thread)
+        except BaseException as error:
             if self.worker.is_own_thread():
-                self._bug = self._last_bug = error
-            with suppress(RuntimeError):  # this thread does not hold it
-                lock.release()
-            self.borrowers.discard(thread)
+                self.io.report(error)
+            release_if_held(lock)
+            owners.discard(thread)
             self._wake_worker()
             raise
         return None
 
-    def _own_turn(self, work: Callable[[], object], reads: bool = False) -> None:
-        """Take a turn in a thread that does not wait for the socket afterwards."""
-        self.take_turn(reads, work, -1)
+    def _run_own_step(self, work: Callable[[], object], reads: bool = False) -> None:
+        """Run a step in a thread that does not wait for the socket afterwards."""
+        self.run_step(reads, work, -1)
         self._find_reader()
 
-    def _turn(self, reads: bool, work: Callable[[], object] | None) -> None:
-        if self._is_in_turn or self._bug is not None:
+    def _step(self, reads: bool, work: Callable[[], object] | None) -> None:
+        io, health = self.io, self._health
+        if io.step == "running" or io.bug is not None:
             self._repair()
-        self._is_in_turn, self._is_held_up = True, False
+        io.step, io.is_suspended = "running", False
         now = monotonic()
-        if self._readable is not None and (reads or not (self._is_busy or 0 < now - self._responded_at < _FRESH_S)):
+        if self._readable is not None and (reads or not (self._is_busy or 0 < now - health.responded_at < _FRESH_S)):
             self._readable.read()
         if not self._is_busy:
-            self._waiting_since = now
+            self._breaker.waiting_since = now
             if work is None and len(self._inbox) == 1 and self._send_alone(self._inbox[0], now):
-                self._is_in_turn = False
+                io.step = "complete"
                 return
-        self._responses_due = ()  # first: a call that is not in the inbox yet needs another turn
+        self._responses_due = ()  # first: a call that is not in the inbox yet needs another step
         if self._inbox or self._abandoned:
             self._read_inbox()
         if work is not None:
@@ -320,7 +307,7 @@ class Driver(ABC):
         session = self._session
         if now >= session.next_deadline:
             self._fail_late_calls(now)
-        if (self._why_down or self.waits) and self._needs_probe(now):
+        if (self._breaker.why_open or self.waits) and self._needs_probe(now):
             session.submit(_Notice(WaitRequest(), now + self._timeout))
         self._is_busy = not session.is_idle()
         if self._is_busy:
@@ -328,11 +315,11 @@ class Driver(ABC):
         if session.finished:
             self._notify(session.finished)
             session.finished = []
-        self._is_in_turn = False
+        io.step = "complete"
 
     def _send_alone(self, call: PendingCall, now: float) -> bool:
         stream = self._readable
-        if stream is None or self._why_down or now > self._members_due_at:
+        if stream is None or self._breaker.why_open or now > self._health.status_due_at:
             return False
         if (request := self._session.submit_alone(call, now)) is None:
             return False
@@ -342,23 +329,23 @@ class Driver(ABC):
         return True
 
     def _repair(self) -> None:
-        self._is_in_turn = True
+        self.io.step = "running"
         self._session.repair(submitted := self._inbox.copy())
         for _ in submitted:
             self._inbox.popleft()
         self._disconnect()
-        if self._bug is not None:
-            self._session.fail_all("INTERNAL", f"the client has failed: {self._bug!r}")
-            self._session.id, self._bug = 0, None
+        if self.io.bug is not None:
+            self._session.fail_all("INTERNAL", f"the client has failed: {self.io.bug!r}")
+            self._session.id, self.io.bug = 0, None
 
     def _read_inbox(self) -> None:
         inbox, session = self._inbox, self._session
         while inbox:
-            if self._why_down:
-                session.fail(inbox[0], "UNAVAILABLE", self._why_down)
+            if self._breaker.why_open:
+                session.fail(inbox[0], "UNAVAILABLE", self._breaker.why_open)
             else:
                 session.submit(inbox[0])
-            inbox.popleft()  # only now, so that an interrupt loses no call
+            inbox.popleft()
         while self._abandoned:
             session.fail(self._abandoned[0], "CANCELLED", "the caller no longer waits")
             self._abandoned.popleft()
@@ -369,16 +356,16 @@ class Driver(ABC):
         for call in self._session.late_calls(now):
             code, text = self._why_late(call)
             self._session.fail(call, code, text)
-            # Some calls, such as renewals, have a deadline that an election outlasts.
-            if self._fails_fast and now - self._waiting_since >= 0.9 * self._timeout:
-                self._why_down = f"the cluster is down (fail_fast): {text}"
+            self._breaker.on_timeout(text, now)
 
     def _needs_probe(self, now: float) -> bool:
         if self.worker.is_closed:
             return False
-        if self._why_down:
+        if self._breaker.why_open:
             return next(self._session.calls(), None) is None
-        return now >= self._responded_at + _PROBE_INTERVAL_S and bool(self._connection) and self._session.is_idle()
+        return (
+            now >= self._health.responded_at + _PROBE_INTERVAL_S and bool(self._connection) and self._session.is_idle()
+        )
 
     def _send(self, now: float) -> None:
         session, waited = self._session, NEVER
@@ -397,18 +384,25 @@ class Driver(ABC):
                     session.fail_all("RESOURCE_EXHAUSTED", str(error))
 
     def _needs_worker(self, waited: float, now: float) -> bool:
-        return waited > LONG_TICK_S or now > self._members_due_at or self._readable is None or bool(self._why_down)
+        return (
+            waited > LONG_TICK_S
+            or now > self._health.status_due_at
+            or self._readable is None
+            or bool(self._breaker.why_open)
+        )
 
     # ---- the worker's thread -----------------------------------------------------------------------------------------
 
-    def _step(self) -> float:
+    def _tick(self) -> float:
         """Returns when to call this again."""
         now, wake_at = monotonic(), list[float]()
         with self.worker.lock:
             self._is_supervised = True
-            self._own_turn(lambda: wake_at.append(self._supervise(now)), self._session.waited(now) >= TICK_S)
+            self._run_own_step(lambda: wake_at.append(self._supervise(now)), self._session.waited(now) >= TICK_S)
             session = self._session
-            is_left_to_callers = self._is_attended() and not self._needs_worker(session.awaited(now)[1], now)
+            # Futures and renewals must not rely on a caller, which may run a signal handler or block its event loop.
+            is_left_to_callers = self._is_attended() and not self.worker.is_persistent
+            is_left_to_callers = is_left_to_callers and not self._needs_worker(session.awaited(now)[1], now)
             self._is_supervised = self._is_busy and not is_left_to_callers
             if self._closes_when_idle and all(type(call) is _Notice for call in session.calls()):
                 self._closes_when_idle = False
@@ -420,7 +414,7 @@ class Driver(ABC):
 
     def _supervise(self, now: float) -> float:
         if self._connection is None and self._search.is_refused():
-            self._why_down = ""
+            self._breaker.why_open = ""
             for call in [*self._session.calls()]:
                 self._session.fail(call, *self._why_late(call))
         if self._timeout >= NO_TIMEOUT_S:
@@ -430,8 +424,8 @@ class Driver(ABC):
     def _check_outage(self, now: float) -> None:
         """Without a timeout no call fails, so no waiting call can notice an outage or a restore by itself."""
         call = next(self._session.calls(), None)
-        if call is not None and now > self._waiting_since + _OUTAGE_S:
-            self._waiting_since = now
+        if call is not None and now > self._breaker.waiting_since + _OUTAGE_S:
+            self._breaker.waiting_since = now
             self.outage.begin(call.error(*self._why_late(call)))
             try:
                 self.outage.follow_restore()
@@ -462,9 +456,9 @@ class Driver(ABC):
         if (leader := self._search.trusted()) is None:
             self._stand_by(self._search.presumed_leader())
             return self._search.poll()
-        self._stand_by(None if self._standby and self._standby.has_ended else leader)
+        self._stand_by(None if self._standby and self._standby.state is ConnectionState.CLOSED else leader)
         connection = self._connection = self._standby or self._open(leader)
-        self._standby = None
+        self._standby, connection.state = None, ConnectionState.ACTIVE
         session.connect(leader.address)
         return self._check_connection(connection, now)
 
@@ -476,65 +470,54 @@ class Driver(ABC):
         if self._standby is None and member is not None:
             self._standby = self._open(member)
 
-    def _open(self, member: KnownMember) -> _Connection:
-        connection = _Connection(member)
+    def _open(self, member: KnownMember) -> Connection:
+        connection = Connection(member)
         received, ended = partial(self._received, connection), partial(self._ended, connection)
-        connection.stream = self._access.open(member.address, PATH, received, ended, CONNECT_S)
+        connection.stream = self.cluster.access.open(member.address, PATH, received, ended, CONNECT_S)
         return connection
 
-    def _check_connection(self, connection: _Connection, now: float) -> float:
-        """If a response is late, ask whether another member leads by now. Disconnect if one does, or if the connection
-        has stalled. Returns when to call this again."""
+    def _check_connection(self, connection: Connection, now: float) -> float:
+        """Returns when to call this again."""
         session, search, leader = self._session, self._search, connection.leader
         if leader.status is not None and leader.status.serves_requests:
             session.etcd_api_enabled, session.state_version = True, leader.status.state_version
         elif search.trusted() is leader:  # a cluster without etcd's API can't respond to a probe
-            self._why_down = ""
-        interval = _MEMBERS_INTERVAL_S
-        if session.etcd_api_enabled and session.state_version < STATE_VERSION:
-            interval = _UPGRADE_INTERVAL_S if session.state_version < QUEUES_VERSION else _OLD_RELEASE_INTERVAL_S
-        waited, self._members_due_at = session.waited(now), search.asked_at + interval
-        is_late = waited > _SLOW_S + min(max(leader.response_s, session.response_s), self._timeout / 4)
-        if is_late and search.leader not in (None, leader):
-            session.failure = "ABORTED", f"{leader.address}: no response, and another member leads now"
-            self._disconnect()
-        elif is_late and waited > self._stall_s:
-            session.failure = "DEADLINE_EXCEEDED", f"{leader.address}: no response in time"
-            self._stall_s *= 2
-            self._disconnect()
-        elif (is_late and not self._serves(leader)) or session.awaits_etcd_api() or now > self._members_due_at:
-            return search.poll()
+            self._breaker.why_open = ""
+        match self._health.check(connection, now):
+            case Health.NEEDS_STATUS:
+                return search.poll()
+            case Health.DEPOSED:
+                session.failure = "ABORTED", f"{leader.address}: no response, and another member leads now"
+                self._disconnect()
+            case Health.DEAD:
+                session.failure = "DEADLINE_EXCEEDED", f"{leader.address}: no response in time"
+                self._disconnect()
         return NEVER
 
-    def _serves(self, leader: KnownMember) -> bool:
-        served_at = (self._served_at or {}).get(leader.address, NEVER)
-        return 0 <= monotonic() - served_at < _SERVING_S
-
     def _recover(self, bug: BaseException) -> None:
-        if bug is not self._last_bug:  # else `take_turn` has seen it
-            self._bug = bug
-        self.take_turn(False)
+        self.io.report(bug)
+        self.run_step(False)
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
-    def _received(self, connection: _Connection, data: bytes) -> None:
+    def _received(self, connection: Connection, data: bytes) -> None:
         self.worker.threads.add(threading.get_ident())
         try:
-            self._own_turn(partial(self._receive, connection, data))
+            self._run_own_step(partial(self._receive, connection, data))
         finally:
             self.worker.threads.discard(threading.get_ident())
-        stream: Any = getattr(connection.stream, "opened", connection.stream)  # a login wraps it
-        if self._reads_itself and hasattr(stream, "hand_over"):
-            stream.hand_over(partial(self._own_turn, partial(self._take_over, connection, stream)))
+        stream = connection.transport
+        if self._callers_read and hasattr(stream, "hand_over"):
+            stream.hand_over(partial(self._run_own_step, partial(self._take_over, connection, stream)))
 
-    def _ended(self, connection: _Connection, status: RpcError) -> None:
-        """The worker does the rest: if the stream ends while it is being opened, this thread is in a turn."""
+    def _ended(self, connection: Connection, status: RpcError) -> None:
+        """The worker does the rest: if the stream ends while it is being opened, this thread is in a step."""
         with suppress(RuntimeError):  # the system cannot start a thread
-            self.worker.post(partial(self._own_turn, partial(self._handle_end, connection, status)))
+            self.worker.post(partial(self._run_own_step, partial(self._handle_end, connection, status)))
 
-    # ---- in a turn ---------------------------------------------------------------------------------------------------
+    # ---- in an I/O step ----------------------------------------------------------------------------------------------
 
-    def _take_over(self, connection: _Connection, stream: Stream) -> None:
+    def _take_over(self, connection: Connection, stream: Stream) -> None:
         stream.received, stream.ended = partial(self._receive, connection), partial(self._handle_end, connection)
         if connection is self._connection:
             connection.stream = self._readable = stream
@@ -542,7 +525,7 @@ class Driver(ABC):
         else:
             stream.finish()
 
-    def _receive(self, connection: _Connection, data: bytes) -> None:
+    def _receive(self, connection: Connection, data: bytes) -> None:
         try:
             reply = ClientReply.FromString(data)
         except DecodeError:
@@ -555,11 +538,9 @@ class Driver(ABC):
                 for wakeup in reply.wakeups:
                     self._wake(wakeup.token, wakeup.revision)
             now = monotonic()
-            self._stall_s, self._responded_at = self._timeout, now
+            self._health.on_response(connection, not reply.code, now)
             if not reply.code:
-                self._waiting_since, self._why_down = now, ""
-                if self._served_at is not None:
-                    self._served_at[connection.leader.address] = now
+                self._breaker.waiting_since, self._breaker.why_open = now, ""
                 if self._timeout >= NO_TIMEOUT_S:
                     self.outage.end()
             self._search.heard_from(connection.leader)
@@ -568,9 +549,9 @@ class Driver(ABC):
             if self._session.is_drained:
                 self._disconnect()
 
-    def _handle_end(self, connection: _Connection, status: RpcError) -> None:
-        had_ended, connection.has_ended = connection.has_ended, True
-        if had_ended or connection is not self._connection:
+    def _handle_end(self, connection: Connection, status: RpcError) -> None:
+        former, connection.state = connection.state, ConnectionState.CLOSED
+        if former is not ConnectionState.ACTIVE:
             return
         code, details = status.code, status.details
         # A server that stops cancels its streams. gRPC supplies no error text for this.
@@ -587,11 +568,11 @@ class Driver(ABC):
         self._disconnect(was_refused=is_exhausted and status.had_no_effect)
 
     def _disconnect(self, was_refused: bool = False) -> None:
-        """It can be repeated after an interrupt."""
+        """It is idempotent, and waits for no lock of the stream."""
         self._session.disconnect(was_refused)
         self._stand_by(None)
         if (connection := self._connection) is not None:
-            connection.has_ended = True
+            connection.state = ConnectionState.CLOSED
             connection.stream.cancel()
             if self._readable is not None:
                 self._readable.finish()

@@ -83,7 +83,7 @@ MAX_FULL_REQUESTS: Final = 16
 MIN_CALLS: Final = 300
 """A request with fewer calls waits for the response to the one before it, so that more calls can join it. With 180 or
 450, the slowest calls take a sixth longer at half the highest rate. A timer of 1 or 2 ms makes them 40% slower."""
-_LINGER_S: Final = 0.02
+_BATCH_DELAY_S: Final = 0.02
 """The longest time that a request waits for that response."""
 MAX_METHODS: Final = 32
 """The most calls of etcd's methods in flight. A server processes up to 64 requests of a stream at once, so reads and
@@ -97,6 +97,11 @@ MAX_WAITING: Final = 100_000
 MAX_WAITING_BYTES: Final = 256 << 20
 SMALL_BYTES: Final = MAX_WAITING_BYTES // MAX_WAITING
 """Calls up to this size do not count towards MAX_WAITING_BYTES: MAX_WAITING already limits their memory."""
+HEALTH_CHECK_INTERVAL_S: Final = 10.0
+"""After this time without a response, writes wait for that to a probe. A proxy may have dropped the connection
+silently, and a write that enters it would be in doubt."""
+_SLOWEST_REQUEST_S: Final = 10.0
+"""The longest time that a link is assumed to need for a full request."""
 _SCAN_INTERVAL_S: Final = 0.02
 """The shortest time between two searches for late calls, each of which goes through all calls."""
 
@@ -119,7 +124,7 @@ _NO_RESULT: Final = OperationResult()
 class _Request:
     kind: int
     calls: list[PendingCall]
-    """Empty if the request opens the session."""
+    """Empty if the request opens the session, or is a probe."""
     waiting_since: float
     """When it was sent, or when the last response to an earlier request arrived: until then the link was busy."""
     lowest_pending: int = 0
@@ -139,8 +144,9 @@ class _Stream:
     in_flight: dict[int, _Request] = field(default_factory=dict)
     """By id, in the order of sending."""
     last_id: int = 0
-    is_accepted: bool = False
-    """The leader has responded."""
+    responded_at: float = inf
+    """Infinite until the leader has responded."""
+    probe_id: int = 0
     is_draining: bool = False
     """Nothing more is sent. The stream ends when all responses have arrived."""
     max_accepted_span: int = 1
@@ -250,7 +256,7 @@ class ClientSession:
         """Whether the session may send or end the call. If not, its caller has cancelled it."""
         if call.was_sent or call.claim():
             return True
-        self._finish(call, CANCELLED)  # Ctrl-C may have kept the caller from that
+        self._finish(call, CANCELLED)  # an exception may have kept the caller from that
         return False
 
     def _first(self, kind: int) -> PendingCall | None:
@@ -310,7 +316,7 @@ class ClientSession:
         """The calls in flight will be sent again. `was_refused`: the server says that it has not taken the stream."""
         if stream := self._stream:
             for request in stream.in_flight.values():
-                if was_refused and not stream.is_accepted:
+                if was_refused and stream.responded_at == inf:
                     _had_no_effect(request.calls)
                 self._retry(request.calls)
         self._stream = None
@@ -352,15 +358,26 @@ class ClientSession:
         requests = self._stream.in_flight.values() if self._stream else ()
         return now - next((request.waiting_since for request in requests), now)
 
+    def is_probing(self) -> bool:
+        return self._stream is not None and self._stream.probe_id in self._stream.in_flight
+
+    def upload_s(self) -> float:
+        """How long the link may need for the requests in flight, behind which a ping has to wait."""
+        if (stream := self._stream) is None:
+            return 0.0
+        return stream.bytes_in_flight() / stream.link_bytes * min(self._timeout, _SLOWEST_REQUEST_S)
+
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     def submit_alone(self, call: PendingCall, now: float) -> bytes | None:
         """A shortcut for `submit` and `next_request` while the session is idle, which most calls of a web server take.
-        Returns None, and has done nothing, if the call needs more thought."""
+        Returns None, and has done nothing, unless this fast path applies."""
         stream, code, is_write = self._stream, call.code, call.kind == WRITE
         if stream is None or stream.is_draining or stream.reads_paused_until or not self.etcd_api_enabled:
             return None
         if self.state_version < _VERSIONS.get(code, 0) or not (self.id if is_write else code in READS):
+            return None
+        if is_write and now - stream.responded_at > HEALTH_CHECK_INTERVAL_S:
             return None
         if now >= call.deadline or (call.is_void is not None and call.is_void()) or not call.claim():
             return None
@@ -409,7 +426,7 @@ class ClientSession:
                 return True
         if len(sent) >= MAX_REQUESTS:
             return False
-        return len(self._queues[kind]) >= MIN_CALLS or now - sent[-1].waiting_since > _LINGER_S
+        return len(self._queues[kind]) >= MIN_CALLS or now - sent[-1].waiting_since > _BATCH_DELAY_S
 
     def _next_method(self, stream: _Stream, now: float) -> ClientRequest | None:
         calls = self._take(stream, _Request(METHOD, [], now))
@@ -425,6 +442,8 @@ class ClientSession:
         first, in_flight = self._first(WRITE), stream.requests(WRITE)
         if first is None or any(not self.id or request.span > stream.max_accepted_span for request in in_flight):
             return None
+        if now - stream.responded_at > HEALTH_CHECK_INTERVAL_S:
+            return None if self.is_probing() else self._probe(stream, now)
         if not self.id:
             stream.last_id += 1
             stream.in_flight[stream.last_id] = _Request(WRITE, [], now)
@@ -439,6 +458,11 @@ class ClientSession:
             end = min([end, *self._abandoned.difference(call.sequence for call in sent)])
         calls = self._take(stream, _Request(WRITE, [], now, lowest), end)
         return ClientRequest(batch=encode_operations(calls, self.id, lowest)) if calls else None
+
+    def _probe(self, stream: _Stream, now: float) -> ClientRequest:
+        stream.probe_id = stream.last_id = stream.last_id + 1
+        stream.in_flight[stream.probe_id] = _Request(METHOD, [], now, sent_at=now)
+        return ClientRequest(call="Wait")
 
     def _take(self, stream: _Stream, request: _Request, end: int = 0) -> list[PendingCall]:
         """Move as many calls from the queue into the request as may share it. Writes get numbers below `end`."""
@@ -493,8 +517,10 @@ class ClientSession:
         stream = self._stream
         if stream is None or (request := stream.in_flight.get(reply.id)) is None:
             return True
-        stream.is_accepted = still_leads = True
-        if reply.code:
+        stream.responded_at, still_leads = now, True
+        if reply.id == stream.probe_id:
+            pass  # even a refusal proves the connection
+        elif reply.code:
             still_leads = self._on_error(stream, request, reply, now)
         elif len(request.calls) == 1 and self._on_plain_result(stream, request.calls[0], reply):
             self.failure = None
@@ -528,7 +554,7 @@ class ClientSession:
 
     def _measure_link(self, stream: _Stream, request: _Request, id: int, now: float) -> None:
         self.response_s = now - request.waiting_since
-        if request.bytes_in_flight <= SMALL_BYTES and self.response_s < _LINGER_S and not stream.in_flight:
+        if request.bytes_in_flight <= SMALL_BYTES and self.response_s < _BATCH_DELAY_S and not stream.in_flight:
             return  # this says nothing about the link
         link_bytes = self._adapted(stream.link_bytes, request.size, self.response_s)
         stream.link_bytes = min(max(link_bytes, MIN_BYTES), MAX_BYTES)

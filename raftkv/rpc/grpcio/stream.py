@@ -7,6 +7,7 @@ import ssl
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, Final
@@ -17,6 +18,7 @@ from raftkv.rpc import StatusCode, stream
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
+from raftkv.rpc.sockets.portable import start_thread
 from raftkv.rpc.stream import Ended
 from raftkv.rpc.tls.client import ClientTls
 
@@ -80,7 +82,7 @@ class GrpcioStream:
         self._response_count = 0
         self._heard_at = 0.0
         try:
-            threading.Thread(target=self._run, args=(method, tuple(metadata)), name="stream", daemon=True).start()
+            start_thread("stream", self._run, method, tuple(metadata))
         except RuntimeError as error:  # the system cannot start another thread
             ended(RpcError(StatusCode.UNAVAILABLE, str(error)))
 
@@ -99,8 +101,14 @@ class GrpcioStream:
 
     def _end(self, status: RpcError) -> None:
         self._status = self._status or status
-        if self._call is not None:  # else `_carry_out` finds the status
-            self._call.cancel()
+        if self._call is None:  # `_carry_out` finds the status
+            return
+        # grpcio's `cancel` takes a lock, which a signal handler's exception could leave held.
+        if threading.get_ident() == threading.main_thread().ident:
+            with suppress(RuntimeError):  # the system cannot start another thread
+                start_thread("cancel", self._call.cancel)
+                return
+        self._call.cancel()
 
     def _run(self, method: str, metadata: tuple[tuple[str, str], ...]) -> None:
         status = RpcError(StatusCode.UNKNOWN, "")

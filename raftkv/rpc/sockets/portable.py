@@ -14,11 +14,13 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from types import BuiltinFunctionType
 from typing import Any, Final
 
 DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
 """The flag for a `send` that must not block. Windows has none, and macOS ignores it: they get a `PolledSocket`."""
+_GREEN: Final = ("gevent", "eventlet")
 
 
 def has_green_threads() -> bool:
@@ -26,13 +28,37 @@ def has_green_threads() -> bool:
     return not isinstance(threading.get_ident, BuiltinFunctionType)
 
 
+def has_greenlets() -> bool:
+    """Whether a wait for a socket may switch to another greenlet, even if the threads are those of the system."""
+    return socket.socket.__module__.startswith(_GREEN) or has_green_threads()
+
+
+def current_caller() -> int:
+    """The id of the calling thread, or greenlet."""
+    if has_greenlets() and not has_green_threads():
+        return id(sys.modules["greenlet"].getcurrent())
+    return threading.get_ident()
+
+
 def start_thread(name: str, function: Callable[..., object], *arguments: Any) -> None:
     """Run the function in a daemon thread. Raises RuntimeError if the system cannot start one."""
     if has_green_threads():
         # `Thread.start` would switch to other greenlets, while the caller holds a lock or runs in an event loop.
         _thread.start_new_thread(function, arguments)
-    else:
+        return
+    try:
         threading.Thread(target=function, args=arguments, name=name, daemon=True).start()
+    except BaseException:
+        # A signal handler's exception may leave this lock held, and then no other thread could start a thread.
+        release_if_held(getattr(threading, "_active_limbo_lock", threading.RLock()))
+        raise
+
+
+def release_if_held(lock: threading.RLock) -> None:
+    """Release the lock if the calling thread holds it. `with` does not, if a signal handler raises an exception just
+    after `__enter__` (CPython issue 148874)."""
+    with suppress(RuntimeError):
+        lock.release()
 
 
 def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = False) -> list[int]:
@@ -61,7 +87,7 @@ def is_from_handler(error: OSError) -> bool:
 
 
 def is_green(connected: socket.socket) -> bool:
-    return type(connected).__module__.startswith(("gevent", "eventlet"))
+    return type(connected).__module__.startswith(_GREEN)
 
 
 class PolledSocket:

@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Final
 
 from raftkv.rpc.clock import monotonic
-from raftkv.rpc.sockets.portable import DONT_WAIT
+from raftkv.rpc.sockets.portable import DONT_WAIT, release_if_held
 from raftkv.rpc.tls.names import Certificate, common_name
 
 _AT_ONCE: Final = 1 << 16
@@ -52,7 +52,7 @@ class SecureSocket:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
         self._early = early
-        self._lock = threading.Lock()  # guards `_tls`, its two buffers, and the attributes below
+        self._lock = threading.RLock()  # guards `_tls`, its two buffers, and the attributes below
         self._unsent = b""
         """Encrypted bytes that the system has not accepted yet. Those in `_outgoing` come after them."""
         self._is_last_byte_pending = False
@@ -97,6 +97,10 @@ class SecureSocket:
             finally:
                 self._lock.release()
         self._socket.shutdown(how)
+
+    def release_lock(self) -> None:
+        """For a thread that a signal handler's exception has taken out of another method."""
+        release_if_held(self._lock)
 
     def _announce_end(self) -> None:
         if self._is_established and not self._is_shut:

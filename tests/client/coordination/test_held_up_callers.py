@@ -61,7 +61,7 @@ def test_signal_handler_that_closes_the_client_releases_its_locks(client, own, m
 
 def test_lease_is_renewed_and_revoked_if_no_thread_can_be_started(client, own, monkeypatch):
     """As in a container at its limit of processes."""
-    monkeypatch.setattr(worker, "LINGER_S", 0.01)
+    monkeypatch.setattr(worker, "IDLE_TIMEOUT_S", 0.01)
     own.put(name := uuid4().hex, "", lease := own.lease(600).grant())
     wait_until(lambda: own._renewer.ticks > 2, "idle threads have ended")
     with mock.patch("_thread.start_new_thread", side_effect=RuntimeError("can't start new thread")):

@@ -95,9 +95,9 @@ def test_slow_response_for_one_thread_does_not_delay_another(cluster, client):
 
 
 def test_late_response_starts_no_search_while_the_leader_serves_the_process(cluster, client, monkeypatch):
-    monkeypatch.setattr("raftkv.client.pipeline.driver._SERVING_S", LONG)
+    monkeypatch.setattr("raftkv.client.pipeline.connection._SERVING_S", LONG)
     client.set("key", "1")
-    client._driver._served_at.clear()
+    client._driver._health.served_at.clear()
     with Client(cluster.addresses) as other:
         other.set("other", "2")
     search, session = client._cluster.search, client._driver._session
@@ -212,7 +212,7 @@ def test_copy_of_a_client_fails_fast_too(cluster):
 
 @pytest.mark.parametrize("writes", [0, 1])
 def test_waiting_calls_share_a_request_with_those_of_a_new_holder(cluster, writes, monkeypatch):
-    monkeypatch.setattr(session, "_LINGER_S", LONG)
+    monkeypatch.setattr(session, "_BATCH_DELAY_S", LONG)
 
     async def main():
         def pass_lock(*arguments):
@@ -235,7 +235,7 @@ def test_waiting_calls_share_a_request_with_those_of_a_new_holder(cluster, write
             await client.set("key", "")
             token, _ = client._store.expect((has_lock := asyncio.Event()).set)
             cluster.next_calls(pass_lock, count)
-            with client._driver.worker.lock:  # the worker would take turns if a response is late
+            with client._driver.worker.lock:  # the worker would run I/O steps if a response is late
                 await asyncio.gather(hold(), client.set("key", "first"), client.set("key", "second"))
 
     sizes = []

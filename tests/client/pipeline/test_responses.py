@@ -155,7 +155,7 @@ def test_write_that_was_given_up_no_longer_counts_as_pending(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Else the stream may be left for the missing response just when the last write is on it, which then goes out twice.
-    monkeypatch.setattr("raftkv.client.pipeline.driver._SLOW_S", 60.0)
+    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", 60.0)
     with Client(cluster.addresses, timeout=1) as client:
         with timeout_of(client):
             client.set("key", "0")
@@ -490,8 +490,9 @@ def test_calls_that_time_out_do_not_disturb_the_others(cluster: FakeCluster, way
 
 
 def test_call_beside_a_slow_response_is_sent_without_a_tick(cluster, monkeypatch) -> None:
-    for name in "_SLOW_S", "LONG_TICK_S":
+    for name in "LONG_TICK_S":
         monkeypatch.setattr(f"raftkv.client.pipeline.driver.{name}", 600.0)
+    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", 600.0)
     with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "1")
         cluster.next_calls(wait_for(release := threading.Event()))

@@ -1,0 +1,62 @@
+"""The rule for interrupts, which all code follows that runs on a caller's thread.
+
+An *interrupt* is a signal handler (Ctrl-C, a time limit) or a finalizer. It may raise an exception or call the client,
+and it may come between any two instructions: also in a `finally` block, and on Python 3.14 between a lock's `__enter__`
+and its block (CPython issue 148874). Therefore:
+
+1. Callers share state by single atomic operations on lists, dicts and deques, and wait only for objects of their own
+   (waiting.py). An item is added to its new place before it is removed from the old one.
+2. A lock that a caller has to take is an RLock, which knows its owner. After an exception the caller releases it if it
+   holds it. `with` alone does not do that, so `threading.Event` and `Condition` are unsafe too.
+3. Cleanup never waits, and is idempotent. It stands at the end of the `try` block and again in `except BaseException`.
+4. An interrupted I/O step is not resumed. The next one discards the connection without waiting for any of its locks,
+   and sends the pending calls again.
+5. An interrupt that calls the client can't wait for the I/O step that it has suspended. It uses a spare connection.
+6. An event loop gets a callback twice if others depend on it, since an interrupt may end one before its first line.
+
+The locks of `concurrent.futures` are beyond this rule: pipeline/futures.py replaces a thread that is stuck at one.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Literal, TypeVar
+
+from raftkv.rpc.sockets.portable import release_if_held
+
+T = TypeVar("T")
+
+
+def call_locked(lock: threading.RLock, function: Callable[[], T]) -> T:
+    """Call the function with the lock held (rule 2)."""
+    try:
+        lock.acquire()
+        result = function()
+        release_if_held(lock)
+    except BaseException:
+        release_if_held(lock)
+        raise
+    return result
+
+
+@dataclass(slots=True)
+class IoState:
+    """Who uses a driver's connection, and what the latest I/O step has left behind (rules 4 and 5)."""
+
+    owners: set[int] = field(default_factory=set)
+    """The thread that runs an I/O step, and those that wait to run one."""
+    step: Literal["running", "complete"] = "complete"
+    """A step that is still "running" when the next one begins was interrupted."""
+    is_suspended: bool = False
+    """Since the latest step began, an owner has been seen to run a signal handler or a finalizer."""
+    bug: BaseException | None = None
+    """An unexpected exception in one of the client's own threads, such as MemoryError. Another attempt would probably
+    fail too, so the next step fails all calls, and begins a new session."""
+    _last_bug: BaseException | None = None
+
+    def report(self, bug: BaseException) -> None:
+        """An exception counts once, although both the step and its thread report it."""
+        if bug is not self._last_bug:
+            self.bug = self._last_bug = bug

@@ -1,0 +1,107 @@
+"""A client's connection to the leader, and the health check that decides when to replace it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Any, Final
+
+from raftkv.client.pipeline.session import ClientSession
+from raftkv.client.search import KnownMember, Search
+from raftkv.client.waiting import NEVER
+from raftkv.protocol.member_call import OpenedStream
+from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION
+
+SLOW_S: Final = 0.3
+"""If a response takes this much longer than the last one, the client asks whether another member leads."""
+_SERVING_S: Final = SLOW_S
+"""It does not ask for this long after a successful response of the leader."""
+_SILENCE_S: Final = 2.0
+"""How long a ping may go unanswered while the leader responds on other connections; at most a fifth of the timeout."""
+_MEMBERS_INTERVAL_S: Final = 30.0
+"""How often a busy client asks for the list of members, which takes a connection to each. The leader announces new
+members on the stream."""
+_UPGRADE_INTERVAL_S: Final = 0.5
+"""The same while the cluster lacks operations: a new one has them after a moment."""
+_OLD_RELEASE_INTERVAL_S: Final = 5.0
+"""The same for a cluster of an earlier release, which may not be upgraded for months."""
+
+
+class ConnectionState(Enum):
+    STANDBY = auto()
+    """Nothing is sent until the search has confirmed the leader. The handshakes overlap with those of the search, which
+    saves a distant client two round trips."""
+    ACTIVE = auto()
+    """The session uses it."""
+    CLOSED = auto()
+
+
+@dataclass(eq=False)
+class Connection:
+    leader: KnownMember
+    stream: OpenedStream = field(init=False)
+    state: ConnectionState = ConnectionState.STANDBY
+    silent_since: float = NEVER
+    """Since when a ping is unanswered although the leader is known to respond on other connections."""
+
+    @property
+    def transport(self) -> Any:
+        """The transport's own stream, which a login wraps; None during the login."""
+        return getattr(self.stream, "opened", self.stream)
+
+
+class Health(Enum):
+    GOOD = auto()
+    NEEDS_STATUS = auto()
+    """The connection stays, but the client asks all members for their status."""
+    DEPOSED = auto()
+    """A response is late, and another member leads."""
+    DEAD = auto()
+    """It carries nothing, as behind a proxy that has dropped it, or no response has come for a whole timeout."""
+
+
+class HealthCheck:
+    """Only I/O steps (driver.py) use it."""
+
+    def __init__(self, session: ClientSession, search: Search, timeout: float) -> None:
+        self._session, self._search, self._timeout = session, search, timeout
+        self.responded_at = self.status_due_at = 0.0
+        self.served_at: dict[str, float] | None = None
+        """Address -> the time of its last successful response to any client that shares this dict."""
+        self._backoff = 1.0
+        """Each dead connection in a row doubles the time that the next one gets, in case it was only slow."""
+
+    def on_response(self, connection: Connection, is_success: bool, now: float) -> None:
+        self._backoff, self.responded_at, connection.silent_since = 1.0, now, NEVER
+        if is_success and self.served_at is not None:
+            self.served_at[connection.leader.address] = now
+
+    def check(self, connection: Connection, now: float) -> Health:
+        session, leader = self._session, connection.leader
+        waited, self.status_due_at = session.waited(now), self._search.asked_at + self._status_interval_s()
+        if waited > SLOW_S + min(max(leader.response_s, session.response_s), self._timeout / 4):
+            if self._search.leader not in (None, leader):
+                return Health.DEPOSED
+            is_serving = now - (self.served_at or {}).get(leader.address, -NEVER) < _SERVING_S
+            is_reachable = is_serving or leader.responded_at > now - waited + SLOW_S
+            if waited > self._backoff * self._timeout or self._is_silent(connection, is_reachable, now):
+                self._backoff *= 2
+                return Health.DEAD
+            if not is_serving:
+                return Health.NEEDS_STATUS
+        return Health.NEEDS_STATUS if session.awaits_etcd_api() or now > self.status_due_at else Health.GOOD
+
+    def _is_silent(self, connection: Connection, is_reachable: bool, now: float) -> bool:
+        """A slow leader still responds to a ping, and a slow link still carries bytes. grpcio shows neither."""
+        stream, session = connection.transport, self._session
+        if not (stream.ping() if hasattr(stream, "ping") else session.is_probing()):
+            connection.silent_since = NEVER
+        elif is_reachable:
+            connection.silent_since = min(connection.silent_since, now)
+        allowed_s = min(_SILENCE_S, self._timeout / 5) + connection.leader.response_s + session.upload_s()
+        return now - connection.silent_since > self._backoff * allowed_s
+
+    def _status_interval_s(self) -> float:
+        if not self._session.etcd_api_enabled or self._session.state_version >= STATE_VERSION:
+            return _MEMBERS_INTERVAL_S
+        return _UPGRADE_INTERVAL_S if self._session.state_version < QUEUES_VERSION else _OLD_RELEASE_INTERVAL_S
