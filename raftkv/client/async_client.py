@@ -51,9 +51,11 @@ from raftkv.client.keys.many_keys import read_at_one_revision
 from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
+    Equals,
     HasId,
     Operation,
     Outcome,
+    Put,
     put_request,
     transaction_request,
     with_holds,
@@ -190,9 +192,14 @@ class AsyncClient(BaseClient):
             return bool(await self._call(*encode_arguments(operation)))
         return bool(await self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
-    async def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
-        """Set the key to `new` if it exists and has the value `expected`. Returns whether it was set."""
+    async def compare_and_set(
+        self, key: str | bytes, expected: str | bytes, new: str | bytes, ttl: Seconds | None = None
+    ) -> bool:
+        """Set the key to `new` if it exists and has the value `expected`. Returns whether it was set. `ttl` is as for
+        `set`, and makes the call a `transaction`."""
         key, expected, new = as_bytes("key", key), as_bytes("expected", expected), as_bytes("new", new)
+        if ttl is not None:
+            return bool(await self.transaction(Equals(key, expected), Put(key, new, ttl=ttl)))
         return bool(await self._call(Code.COMPARE_AND_SET, key, new, expected))
 
     async def keys(self, prefix: str | bytes = b"") -> list[bytes]:
@@ -315,15 +322,16 @@ class AsyncClient(BaseClient):
         request.reserve = int(reserve)
         return Outcome(request, await self._run(self._store.transact_with_ttls(request, timed, None, is_void)))
 
-    async def update(self, key: str | bytes, change: Change) -> bytes | None:
+    async def update(self, key: str | bytes, change: Change, ttl: Seconds | None = None) -> bytes | None:
         """Call `change` with the key's value, replace the value by the result, and return it. If another client writes
         the key meanwhile, `change` is called again with the new value. So `change` should have no side effects.
 
             client.update("visits", lambda value: str(int(value or 0) + 1))
 
-        `change` gets None if there is no such key, and returns None to delete it. The key keeps its lease.
+        `change` gets None if there is no such key, and returns None to delete it. With `ttl`, the key is deleted so
+        many seconds after this write. Otherwise it keeps its time to live or its lease.
         """
-        update = Update(self._store, key, change, may_skip_turn=self._is_blocking)
+        update = Update(self._store, key, change, may_skip_turn=self._is_blocking, ttl=ttl)
         try:
             while True:
                 value = change(await self._run(update.read()))

@@ -44,12 +44,15 @@ from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import read_at_one_revision
+from raftkv.client.keys.signs_of_life import make_leases, touch_lease
 from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
+    Equals,
     HasId,
     Operation,
     Outcome,
+    Put,
     put_request,
     transaction_request,
     with_holds,
@@ -204,9 +207,14 @@ class Client(BaseClient):
             return bool(self._call(*encode_arguments(operation)))
         return bool(self._call(Code.SET_IF_ABSENT, as_bytes("key", key), as_bytes("value", value)))
 
-    def compare_and_set(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> bool:
-        """Set the key to `new` if it exists and has the value `expected`. Returns whether it was set."""
+    def compare_and_set(
+        self, key: str | bytes, expected: str | bytes, new: str | bytes, ttl: Seconds | None = None
+    ) -> bool:
+        """Set the key to `new` if it exists and has the value `expected`. Returns whether it was set. `ttl` is as for
+        `set`, and makes the call a `transaction`."""
         key, expected, new = as_bytes("key", key), as_bytes("expected", expected), as_bytes("new", new)
+        if ttl is not None:
+            return bool(self.transaction(Equals(key, expected), Put(key, new, ttl=ttl)))
         return bool(self._call(Code.COMPARE_AND_SET, key, new, expected))
 
     def keys(self, prefix: str | bytes = b"") -> list[bytes]:
@@ -329,15 +337,16 @@ class Client(BaseClient):
         request.reserve = int(reserve)
         return Outcome(request, self._run(self._store.transact_with_ttls(request, timed, None, is_void)))
 
-    def update(self, key: str | bytes, change: Change) -> bytes | None:
+    def update(self, key: str | bytes, change: Change, ttl: Seconds | None = None) -> bytes | None:
         """Call `change` with the key's value, replace the value by the result, and return it. If another client writes
         the key meanwhile, `change` is called again with the new value. So `change` should have no side effects.
 
             client.update("visits", lambda value: str(int(value or 0) + 1))
 
-        `change` gets None if there is no such key, and returns None to delete it. The key keeps its lease.
+        `change` gets None if there is no such key, and returns None to delete it. With `ttl`, the key is deleted so
+        many seconds after this write. Otherwise it keeps its time to live or its lease.
         """
-        update = Update(self._store, key, change, may_skip_turn=self._is_blocking)
+        update = Update(self._store, key, change, may_skip_turn=self._is_blocking, ttl=ttl)
         try:
             while True:
                 value = change(self._run(update.read()))
@@ -629,7 +638,7 @@ class Client(BaseClient):
         return self._begin(*encode_arguments(operation))
 
     def compare_and_set_async(self, key: str | bytes, expected: str | bytes, new: str | bytes) -> Future[bool]:
-        """`compare_and_set`, as a future."""
+        """`compare_and_set` without a `ttl`, as a future."""
         key, expected, new = as_bytes("key", key), as_bytes("expected", expected), as_bytes("new", new)
         return self._begin(Code.COMPARE_AND_SET, key, new, expected)
 
@@ -650,6 +659,18 @@ class Client(BaseClient):
             failed: Future[Any] = Future()
             failed.set_exception(error)
             return failed
+
+    # ---- for the adapters in raftkv.contrib --------------------------------------------------------------------------
+
+    def _touch_lease(self, name: str, ttl: Seconds) -> int:
+        return self._run(touch_lease(self._store, name, checked_ttl(ttl)))
+
+    def _make_leases(self, keys: Iterable[bytes]) -> None:
+        self._run(make_leases(self._store, keys))
+
+    def _follow_restore(self) -> None:
+        """Do what a call that waits does after a failed attempt (outage.py)."""
+        self._store.outage.follow_restore()
 
     # ---- opening and closing -----------------------------------------------------------------------------------------
 

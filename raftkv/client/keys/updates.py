@@ -16,14 +16,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from raftkv.client.arguments import checked_key
+from raftkv.client.arguments import Seconds, checked_key, checked_ttl
 from raftkv.client.errors import NotApplied, WrongType
 from raftkv.client.keys.entries import Entry, entries_of
-from raftkv.client.keys.transactions import Absent, Delete, Put, Text, Unchanged
+from raftkv.client.keys.transactions import Absent, Delete, Put, Text, Unchanged, transaction_request
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, sleep
 from raftkv.rpc.clock import monotonic
-from raftkv.wire.etcd.rpc_pb2 import RangeRequest, TxnRequest
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 Change = Callable[[bytes | None], Text | None]
 """Takes the current value of a key, and returns the new one. None means that the key does not exist."""
@@ -40,7 +40,9 @@ tell whether the write was applied."""
 class Update:
     """One call of `update`. Turns have no lock: a race between threads costs at most a conflict."""
 
-    def __init__(self, store: RemoteStore, key: Text, change: object, may_skip_turn: bool = False) -> None:
+    def __init__(
+        self, store: RemoteStore, key: Text, change: object, may_skip_turn: bool = False, ttl: Seconds | None = None
+    ) -> None:
         """`may_skip_turn`: whether the first attempt does without a turn if no other caller has one. A thread's
         function may be slow, or update the same key, and would then delay other updates for no reason."""
         if not callable(change):
@@ -50,6 +52,7 @@ class Update:
         self._entry: Entry | None = None
         """The key when it was last read."""
         self._key = checked_key(key)
+        self._ttl = None if ttl is None else checked_ttl(ttl)
         self._store = store
         self._deadline = monotonic() + store.timeout
         self._last_start = self._deadline - store.timeout * _RESERVE
@@ -74,7 +77,12 @@ class Update:
         """Set the key to the value, or delete it (None), and end the turn. If another caller has written the key since
         `read`, pause instead, and return False."""
         self._turn_ends_at = self._deadline
-        if (await self._store.transact(_replacement(self._key, self._entry, value), self._deadline)).succeeded:
+        condition = Absent(self._key) if self._entry is None else Unchanged(self._entry)
+        operation = Delete(self._key) if value is None else Put(self._key, value, ttl=self._ttl)
+        request, timed = transaction_request(condition, operation, ())
+        if self._entry is not None and value is not None and not timed:
+            request.success[0].request_put.ignore_lease = True  # the key keeps its lease
+        if (await self._store.transact_with_ttls(request, timed, self._deadline)).succeeded:
             self.end()
             return True
         self._conflicts += 1
@@ -109,15 +117,6 @@ class Update:
                 first.end()
             else:
                 await self._has_turn.wait(min(first._turn_ends_at - now, self._last_start - now, _LONGEST_TURN_S))
-
-
-def _replacement(key: bytes, before: Entry | None, value: Text | None) -> TxnRequest:
-    """Build a transaction: if the key has not changed since `before`, set it to `value` or delete it (None)."""
-    operation = Delete(key).operation() if value is None else Put(key, value).operation()
-    if before is not None and value is not None:
-        operation.request_put.ignore_lease = True  # the key keeps its lease
-    condition = Absent(key) if before is None else Unchanged(before)
-    return TxnRequest(compare=[condition.compare()], success=[operation])
 
 
 def _late(reason: str) -> NotApplied:

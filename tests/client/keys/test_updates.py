@@ -140,3 +140,25 @@ def test_update_in_a_futures_callback_is_refused_though_others_wait(client):
 def test_stop_iteration_of_the_function_reaches_the_caller(addresses):
     with Client(addresses) as client, pytest.raises(StopIteration):
         client.update("stopped", lambda _: next(iter(())))
+
+
+def test_update_replaces_the_time_to_live_only_if_it_has_one(client):
+    for ttl, expected in [(1000, 1000), (None, 1000), (5000, 5000)]:
+        client.update("timed", Counter(), ttl=ttl)
+        assert expected - 500 < client.ttl("timed") <= expected
+    with pytest.raises(ValueError, match="ttl"):
+        client.update("timed", Counter(), ttl=0)
+    assert client.get("timed") == b"3"
+    client.update("timed", lambda _: None, ttl=5)
+    assert not client.exists("timed")
+
+
+async def test_compare_and_set_gives_a_time_to_live_only_if_it_sets(addresses):
+    async with AsyncClient(addresses) as client:
+        assert await client.compare_and_set("swapped", "", "new", ttl=1000) is False
+        await client.set("swapped", "")
+        assert await client.compare_and_set("swapped", "other", "new", ttl=1000) is False
+        assert await client.ttl("swapped") is None
+        assert await client.compare_and_set("swapped", "", "new", ttl=1000) is True
+        assert await client.get("swapped") == b"new"
+        assert 500 < await client.ttl("swapped") <= 1000

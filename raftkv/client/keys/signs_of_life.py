@@ -1,0 +1,39 @@
+"""Leases that belong to no client: each use renews them, and nobody revokes them.
+
+They are for keys that expire when nothing has happened for a while. Unlike a time to live, a lease does not count an
+outage, in which nothing can happen.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+
+from raftkv.client.errors import NotApplied
+from raftkv.client.store import RemoteStore
+from raftkv.protocol.errors import LEASE_EXISTS
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+
+
+async def touch_lease(store: RemoteStore, name: str, ttl: int) -> int:
+    """Renew or grant the lease that all clients share for this name and `ttl`, and return its id."""
+    digest = hashlib.sha256(f"{ttl}/{name}".encode()).digest()
+    id = 10**16 + (int.from_bytes(digest[:8], "big") >> 2)  # in the range of `new_lease_id`
+    if not await store.keep_alive(id):
+        try:
+            await store.grant_as(id, ttl)
+        except NotApplied as error:
+            if error.code != LEASE_EXISTS.code.name or not await store.keep_alive(id):
+                raise
+    return id
+
+
+async def make_leases(store: RemoteStore, keys: Iterable[bytes]) -> None:
+    """Turn the time to live of each key into a lease that ends with the key. Its first renewal does that."""
+
+    async def renew(key: bytes) -> None:
+        for found in (await store.range(RangeRequest(key=key, keys_only=True))).kvs:
+            if found.lease:
+                await store.keep_alive(found.lease)
+
+    await store.gather(map(renew, keys))
