@@ -300,14 +300,16 @@ def _decode(request_type: type[Message], fields: Any) -> Message:
     """Raises ParseError."""
     if not isinstance(fields, dict):
         raise json_format.ParseError("the request is not a JSON object")
-    _check(request_type.DESCRIPTOR, fields)
+    _normalize(request_type.DESCRIPTOR, fields)
     return json_format.ParseDict(fields, request_type(), ignore_unknown_fields=True)
 
 
-def _check(descriptor: Any, fields: dict[str, Any]) -> None:
-    """Raise ParseError, with etcd's text, for values of a wrong type, and for what ParseDict would silently accept:
+def _normalize(descriptor: Any, fields: dict[str, Any]) -> None:
+    """Check the fields, and rewrite their base64 in place for ParseDict.
+
+    Raises ParseError, with etcd's text, for values of a wrong type, and for what ParseDict would silently accept:
     unknown enum values, and invalid base64. (It adds missing padding, so a key that the client forgot to encode would
-    become another key.) Raise UnicodeEncodeError for text with an unpaired surrogate. If protobuf looked up a field or
+    become another key.) Raises UnicodeEncodeError for text with an unpaired surrogate. If protobuf looked up a field or
     enum value by such text, it would raise an exception that the server takes for a bug in the node."""
     for name, value in fields.items():
         name.encode()
@@ -317,21 +319,30 @@ def _check(descriptor: Any, fields: dict[str, Any]) -> None:
         is_repeated = field.default_value == []  # the only way to ask that all versions of protobuf have
         if is_repeated and not isinstance(value, list):
             raise _wrong_type(value, "[]json.RawMessage")
-        for each in value if is_repeated else [value]:
-            if type(each) not in _FIELD_TYPES[field.type][1]:
-                raise _wrong_type(each, _go_type(field))
-            if field.message_type is not None:
-                _check(field.message_type, each)
-            elif isinstance(each, str):
-                _check_text(field, each)
+        fields[name] = [_normalized(field, each) for each in value] if is_repeated else _normalized(field, value)
+
+
+def _normalized(field: Any, value: Any) -> Any:
+    if type(value) not in _FIELD_TYPES[field.type][1]:
+        raise _wrong_type(value, _go_type(field))
+    if field.message_type is not None:
+        _normalize(field.message_type, value)
+    elif isinstance(value, str):
+        if field.type == FieldDescriptor.TYPE_BYTES:
+            return _url_safe_base64(value)
+        _check_text(field, value)
+    return value
+
+
+def _url_safe_base64(text: str) -> str:
+    """ParseDict decodes with `urlsafe_b64decode`, and Python 3.15 warns that this will discard "+" and "/"."""
+    data = text.replace("\n", "").replace("\r", "")
+    if len(data) % 4 or not _BASE64.fullmatch(data):
+        raise json_format.ParseError(f"illegal base64 data at input byte {_illegal_byte(text)}")
+    return data.replace("+", "-").replace("/", "_")
 
 
 def _check_text(field: Any, text: str) -> None:
-    if field.type == FieldDescriptor.TYPE_BYTES:
-        data = text.replace("\n", "").replace("\r", "")
-        if len(data) % 4 or not _BASE64.fullmatch(data):
-            raise json_format.ParseError(f"illegal base64 data at input byte {_illegal_byte(text)}")
-        return
     text.encode()
     if field.enum_type:
         if text not in field.enum_type.values_by_name and not text.isdecimal():

@@ -112,6 +112,8 @@ class Tokens:
 
 def _check(token: str, auth: Auth, prefix: str = "") -> tuple[str, float] | None:
     """Return the user, and when the token was made; None if the signature is wrong."""
+    if "+" in token or "/" in token:
+        return None  # the decoder of Python 3.15 would warn
     try:
         data = urlsafe_b64decode(token.encode())
         signature, content = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]

@@ -124,6 +124,11 @@ def test_token_ends_with_its_reason(member, change):
     assert member.tokens.user_of(token) == INVALID_TOKEN
 
 
+@pytest.mark.parametrize("token", ["AAA+", "AAA/"])
+def test_token_in_the_standard_alphabet_of_base64_is_refused_without_a_warning(member, token):
+    assert member.tokens.user_of(token) == INVALID_TOKEN
+
+
 def test_changed_token_is_invalid(member):
     token = member.token()
     for position in range(0, len(token), 5):

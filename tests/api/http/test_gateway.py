@@ -1,5 +1,6 @@
 """How the JSON gateway decodes the bodies of requests."""
 
+import base64
 import json
 from unittest import mock
 
@@ -133,6 +134,19 @@ def test_invalid_base64_is_refused_with_the_text_of_etcd(server, text, position)
 def test_base64_may_have_line_ends(server, text):
     server.post("kv/put", json.dumps({"key": text, "value": "+/+/"}).encode())
     assert server.requests == [rpc.PutRequest(key=b"foo", value=b"\xfb\xff\xbf").SerializeToString()]
+
+
+@pytest.mark.parametrize("length", [254, 255, 256])
+def test_bytes_arrive_whole_if_python_discards_plus_and_slash_in_url_safe_base64(server, monkeypatch, length):
+    """Python 3.15 announces that a later version will."""
+    decode = base64.urlsafe_b64decode
+    monkeypatch.setattr(base64, "urlsafe_b64decode", lambda text: decode(text.translate(None, b"+/")))
+    data = bytes(range(length))
+    text = base64.b64encode(data).decode()
+    body = {"compare": [{"rangeEnd": text}], "success": [{"request_put": {"key": text, "value": text}}]}
+    server.post("kv/txn", json.dumps(body).encode())
+    sent = rpc.TxnRequest(compare=[{"range_end": data}], success=[{"request_put": {"key": data, "value": data}}])
+    assert server.requests == [sent.SerializeToString()]
 
 
 def test_base64_may_have_the_alphabet_for_urls(server):
