@@ -33,12 +33,15 @@ OLDEST = dict(
     re.findall(r'^    "([\w-]+)>=([\d.]+)[,"]', (ROOT / "pyproject.toml").read_text().split("[project.opt")[0], re.M)
 )
 """The lower end of each dependency, as pyproject.toml has it."""
-if sys.version_info >= (3, 13):  # there are no older builds for it
+# The lower ends of these have no builds for newer Pythons.
+if sys.version_info >= (3, 13):
     OLDEST |= {"grpcio": "1.66.2"}
+if sys.version_info >= (3, 14):
+    OLDEST |= {"grpcio": "1.75.1", "PyYAML": "6.0.3"}
+if sys.version_info >= (3, 15):
+    del OLDEST["grpcio"], OLDEST["PyYAML"]
 
 ENDS = {"newest": [], "oldest": [f"{name}=={version}" for name, version in OLDEST.items()]}
-if sys.version_info >= (3, 14):
-    del ENDS["oldest"]
 
 
 @pytest.fixture(scope="module")

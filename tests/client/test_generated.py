@@ -5,6 +5,7 @@ import runpy
 import subprocess
 import sys
 
+from raftkv import Client
 from tests.support.long_tests import long_test
 from tests.support.processes import ROOT
 
@@ -44,7 +45,8 @@ def test_blocking_methods_are_current():
 @long_test
 def test_jedi_completes_methods_and_shows_their_parameters():
     found = subprocess.run([sys.executable, "-c", EDITOR], cwd=ROOT, capture_output=True, text=True)
-    assert found.stdout.splitlines() == ["set set_async set_if_absent set_if_absent_async", "blocking timeout"], found
+    methods = [name for name in dir(Client) if name.startswith("set")]
+    assert found.stdout.splitlines() == [" ".join(methods), "blocking timeout"], found
 
 
 @long_test
