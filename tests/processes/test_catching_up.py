@@ -134,16 +134,23 @@ def test_a_follower_that_is_killed_during_a_transfer_starts_it_again(make_cluste
 
 @long_test
 def test_the_next_leader_replaces_a_snapshot_of_a_killed_one(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=4, settings=LARGE)  # three of four make a majority, so the first three run
-    cluster.start(cluster.nodes[:3])
-    first = cluster.leader()
+    cluster: Cluster = make_cluster(size=3, settings=LARGE)
+    cluster.start()
     with cluster.client(timeout=30.0) as client:
+        # A node that had never run would look as if it had lost its disk, and could not vote for the next leader.
+        write(client, 1)
+        cluster.wait_caught_up()
+        behind = cluster.followers()[0]
+        cluster.wait_voter(client, behind)
+        behind.kill()
+        lacked = wait_until(cluster.leader().status, "the leader responds").last_log_index + 1
         write(client, VALUES, VALUE)
-        wait_compacted(cluster, cluster.nodes[:3])
-        cluster[4].start(wait=False)
-        wait_until(lambda: coming_in(cluster[4]), "some of the snapshot is there", 30)
+        wait_compacted(cluster, without(cluster, behind), lacked)
+        first = cluster.leader()
+        behind.start(wait=False)
+        wait_until(lambda: coming_in(behind), "some of the snapshot is there", 30)
         first.kill()
-        write(client, VALUES, VALUE)  # needs node 4, since only it makes the remaining two a majority
+        write(client, VALUES, VALUE)  # the majority now includes the node that was behind
         assert cluster.leader() is not first
         first.start()
     expect_all_the_same(cluster, VALUES, VALUE)
