@@ -4,33 +4,39 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
+    inputs:
+      all:
+        description: also run the tests that are too long for each merge
+        type: boolean
 
 permissions:
   contents: read
 
 concurrency:
-  group: tests-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   all:
     name: .ci/run
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: ${{ inputs.all && 360 || 60 }}
     # As root on Debian, .ci/run installs the programs that tests need. Some tests make network namespaces.
     container:
-      image: python:3.11-bookworm
+      image: buildpack-deps:bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the tests of upgrades run released commits
           persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: git config --global --add safe.directory '*' # the checkout belongs to another user
       - run: apt-get update && apt-get install -y --no-install-recommends npm
-      - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run
+      - uses: mamba-org/setup-micromamba@v2 # installs the Pythons, and what Debian does not package
+      - run: .ci/run ${{ inputs.all && '--all' || '' }}
 
+  # The README's commands on the other Pythons. Without root rights, the tests of file permissions run too.
   quick:
     name: Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
@@ -38,7 +44,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.10", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -46,4 +52,5 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - run: scripts/start_cluster.sh && scripts/stop_cluster.sh
       - run: scripts/test.sh

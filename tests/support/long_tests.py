@@ -8,7 +8,7 @@
     @slow_variants                                                  # the same for all but its first parameters
 
 RAFTKV_LONG_TESTS=1 in the environment asks for a long run. `.ci/run` has the slow tests, and so has `scripts/test.sh`
-with any argument.
+with any argument. `.ci/run --all` has all long tests.
 """
 
 import os

@@ -1,0 +1,32 @@
+# The versions of Python that .ci/run tests, and where it gets them. Needs scripts/lib.sh.
+# shellcheck shell=bash disable=SC2034,SC2154
+
+oldest_version=$(sed -n 's/^requires-python = ">=\(.*\)"$/\1/p' "$root/pyproject.toml")
+image_version=$(sed -n 's/^ARG PYTHON=//p' "$root/deploy/Dockerfile")
+newest_version=3.15
+
+# is_python VERSION PROGRAM: whether the program starts, has this version, and can make environments.
+is_python() {
+    [ "$("$2" -c 'import ensurepip, sys; print(*sys.version_info[:2], sep=".")' 2>/dev/null)" = "$1" ]
+}
+
+# get_python VERSION: prints the path of such a Python. If PATH has none, it installs conda-forge's in .venv-pythons.
+get_python() {
+    local version=$1 place=$root/.venv-pythons/$1 candidate
+    # Not just the first of a name: a version manager may have put a shim there that does not start.
+    while read -r candidate; do
+        if is_python "$version" "$candidate"; then
+            echo "$candidate"
+            return
+        fi
+    done < <(type -aP "python$version" python3 || true)
+    if [ ! -e "$place/installed" ] || ! is_python "$version" "$place/bin/python"; then
+        command -v micromamba >/dev/null || die "needs Python $version: put python$version or micromamba on PATH"
+        echo "installing Python $version into .venv-pythons (once)" >&2
+        rm -rf -- "$place"
+        micromamba create -q -y -p "$place" --override-channels -c conda-forge "python=$version" pip >&2 ||
+            die "micromamba cannot install Python $version: put python$version on PATH"
+        touch "$place/installed"
+    fi
+    echo "$place/bin/python"
+}
