@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+LARGE_DELETION: Final = 100
+"""Nodes and clients log a warning for a deletion of so many keys."""
 _SHOWN_BYTES: Final = 80
 
 

@@ -14,6 +14,7 @@ from raftkv.protocol.requests import RequestKind, put_operation, request_operati
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.callers import Caller
 from raftkv.server.backend import Backend
+from raftkv.server.deletion_log import DeletionLog
 from raftkv.server.failures import TOO_LARGE, too_large_message
 from raftkv.server.host import RunInBackground
 from raftkv.server.methods import Pending, Respond
@@ -53,6 +54,7 @@ class KV:
         self._raise_nospace = raise_nospace
         self._backend = backend
         self.ranges = RangeReads(backend, sorter, run_in_background, lacks_budget)
+        self.deletions = DeletionLog()
         self._max_operations = max_operations
         self._max_request_bytes = max_request_bytes
         self.failed_writes = 0
@@ -96,7 +98,7 @@ class KV:
 
     def delete_range(self, request: rpc.DeleteRangeRequest, caller: Caller, respond: Respond) -> None:
         checks.check_delete_range(request)
-        self.write(request_operation(RequestKind.DELETE_RANGE, request), caller.revision, respond)
+        self.write(request_operation(RequestKind.DELETE_RANGE, request), caller.revision, respond, caller)
 
     def txn(self, request: rpc.TxnRequest, caller: Caller, respond: Respond) -> Pending | None:
         """The response may be a `LargeResponse` if the transaction reads."""
@@ -107,7 +109,7 @@ class KV:
             ranges += [rpc.RangeRequest(key=compare.key, range_end=compare.range_end) for compare in request.compare]
             select = partial(transact, request=request)
             return RangeRead(self.ranges, ranges, select, caller, respond).begin(is_serializable)
-        self.write(request_operation(RequestKind.TXN, request), caller.revision, respond)
+        self.write(request_operation(RequestKind.TXN, request), caller.revision, respond, caller)
         return None
 
     def compact(self, request: rpc.CompactionRequest, caller: Caller, respond: Respond) -> None:
@@ -115,8 +117,8 @@ class KV:
 
     # ---- what the other services use too -----------------------------------------------------------------------------
 
-    def write(self, operation: Operation, auth_revision: int, respond: Respond) -> None:
-        """Apply an operation and respond with its response."""
+    def write(self, operation: Operation, auth_revision: int, respond: Respond, deleter: Caller | None = None) -> None:
+        """Apply an operation and respond with its response. `deleter` is its caller if it may delete a range."""
         size = len(operation.key) + len(operation.value)
         if size > self._max_request_bytes:
             largest = self._max_request_bytes + _GRPC_BYTES
@@ -126,6 +128,8 @@ class KV:
         raise_nospace = None if self._raise_nospace is None or self._has_nospace() else self._raise_nospace
 
         def on_outcome(outcome: Result | RpcError) -> None:
+            if deleter is not None and isinstance(outcome, Result):
+                self.deletions.applied(deleter, operation, outcome)
             if isinstance(outcome, RpcError):
                 self.failed_writes += 1
                 respond(outcome)

@@ -36,6 +36,7 @@ from raftkv.server.queues import Queues
 from raftkv.server.retention import Retention
 from raftkv.server.space import Space
 from raftkv.server.states import Admission, State
+from raftkv.server.undo import Undo
 from raftkv.server.users import UserService
 from raftkv.server.waits import Waits
 from raftkv.server.watches.hub import EventHub
@@ -95,6 +96,7 @@ class Server:
         self.waits = Waits(self.backend)
         self.queues = Queues(self.backend)
         self.space = Space(self.backend)
+        self.undo = Undo(host, self.kv, limits)
         self._passwords = Passwords(limits.bcrypt_cost)
         self._token_exchange = TokenExchange(host, self.tokens)
         self.users = UserService(self.kv, self.backend, self.tokens, self._passwords)
@@ -126,6 +128,7 @@ class Server:
         self.link.close()
         self._passwords.stop()
         self.space.stop()
+        self.kv.deletions.end_period()
         self._token_exchange.cancel()
         self.directory.cancel()
 
@@ -174,6 +177,7 @@ class Server:
         """Repeat what has failed, and end what has timed out. Called every TICK_S seconds."""
         self.backend.tick()
         self.kv.ranges.tick()
+        self.kv.deletions.tick()
         self.locks.tick()
         self.waits.tick()
         self.space.tick()

@@ -378,6 +378,68 @@ class UsageResponse(_message.Message):
     quotas: _containers.RepeatedCompositeFieldContainer[UsageResponse.Quota]
     def __init__(self, keys: _Optional[int] = ..., size: _Optional[int] = ..., parts: _Optional[_Iterable[_Union[UsageResponse.Part, _Mapping]]] = ..., quotas: _Optional[_Iterable[_Union[UsageResponse.Quota, _Mapping]]] = ...) -> None: ...
 
+class BeforeDeletionRequest(_message.Message):
+    __slots__ = ("prefix", "only_asks")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    ONLY_ASKS_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    only_asks: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., only_asks: bool = ...) -> None: ...
+
+class BeforeDeletionResponse(_message.Message):
+    __slots__ = ("revision", "keys", "retention", "max_history_bytes", "max_history_changes")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_FIELD_NUMBER: _ClassVar[int]
+    MAX_HISTORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MAX_HISTORY_CHANGES_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    keys: int
+    retention: str
+    max_history_bytes: int
+    max_history_changes: int
+    def __init__(self, revision: _Optional[int] = ..., keys: _Optional[int] = ..., retention: _Optional[str] = ..., max_history_bytes: _Optional[int] = ..., max_history_changes: _Optional[int] = ...) -> None: ...
+
+class OldKeysRequest(_message.Message):
+    __slots__ = ("key", "range_end", "revision")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    RANGE_END_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    range_end: bytes
+    revision: int
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class OldKeysResponse(_message.Message):
+    __slots__ = ("keys", "more")
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedCompositeFieldContainer[OldKey]
+    more: bool
+    def __init__(self, keys: _Optional[_Iterable[_Union[OldKey, _Mapping]]] = ..., more: bool = ...) -> None: ...
+
+class OldKey(_message.Message):
+    __slots__ = ("key", "state", "value", "ttl", "create_revision")
+    class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        LIVE: _ClassVar[OldKey.State]
+        LEASED: _ClassVar[OldKey.State]
+        EXPIRED: _ClassVar[OldKey.State]
+    LIVE: OldKey.State
+    LEASED: OldKey.State
+    EXPIRED: OldKey.State
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    CREATE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    state: OldKey.State
+    value: bytes
+    ttl: int
+    create_revision: int
+    def __init__(self, key: _Optional[bytes] = ..., state: _Optional[_Union[OldKey.State, str]] = ..., value: _Optional[bytes] = ..., ttl: _Optional[int] = ..., create_revision: _Optional[int] = ...) -> None: ...
+
 class ClientReply(_message.Message):
     __slots__ = ("id", "code", "details", "statuses", "session", "refused", "found", "values", "number", "members", "results", "wakeups", "refusal_codes")
     ID_FIELD_NUMBER: _ClassVar[int]

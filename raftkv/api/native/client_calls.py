@@ -132,6 +132,7 @@ class UnaryCall(NativeRequests):
             elif error is errors.USER_EMPTY:
                 raise errors.USER_EMPTY.new(StatusCode.UNAUTHENTICATED)
             else:
+                self.context.server.kv.deletions.applied_batch(self.caller, batch, results)
                 self._respond(encode(results))
 
         self._in_doubt = _WRITE_UNKNOWN

@@ -75,6 +75,8 @@ CALLS: Final[Mapping[str, tuple[type[Message], Callable[[Server], Method]]]] = {
     "LeaseLeases": (rpc.LeaseLeasesRequest, lambda server: server.leases.leases),
     "Queues": (wire.QueuesRequest, lambda server: server.queues.count),
     "Usage": (wire.UsageRequest, lambda server: server.space.usage),
+    "BeforeDeletion": (wire.BeforeDeletionRequest, lambda server: server.undo.before_deletion),
+    "OldKeys": (wire.OldKeysRequest, lambda server: server.undo.old_keys),
     "RenewLeases": (wire.RenewLeasesRequest, lambda server: server.leases.renew_many),
 }
 """What `ClientRequest.call` can name -> (type of the request, the server's method)."""
@@ -170,6 +172,8 @@ class StreamRequests(NativeRequests):
                 self._server.waits.follow(self._server.host.state)  # first, since a lock is unused until then
             if waits is not None:
                 waits.applied(batch, results)
+            if has_requests:
+                self._server.kv.deletions.applied_batch(caller, batch, results)
             results = self._order.end(results, revision, opens_session)
             if has_requests and any(isinstance(result.response, LargeResponse) for result in results):
                 reply_of = partial(reply_with_results, id, refused, is_forwarded, has_numbers)

@@ -12,7 +12,7 @@ from typing import ClassVar, Final, Protocol
 
 from google.protobuf.message import Message
 
-from raftkv.protocol.key_ranges import describe_keys
+from raftkv.protocol.key_ranges import describe_keys, prefix_range
 from raftkv.protocol.lock_keys import bounds, key_of
 from raftkv.protocol.operations import OPERATIONS, Code, Malformed, Needs, Operation, arguments_of
 from raftkv.protocol.requests import decode_request, lease_of_put
@@ -139,7 +139,7 @@ def permissions_of(request: Message) -> Iterator[Permission]:
                 yield ReadKeys(request.key)
             if request.lease:
                 yield WriteLease(request.lease)
-        case rpc.RangeRequest():
+        case rpc.RangeRequest() | wire.OldKeysRequest():
             yield ReadKeys(request.key, request.range_end)
         case rpc.TxnRequest():
             for compare in request.compare:
@@ -173,6 +173,9 @@ def permissions_of(request: Message) -> Iterator[Permission]:
         case wire.WaitRequest() | wire.QueuesRequest():
             if request.name:
                 yield from _of_name(request)
+        case wire.BeforeDeletionRequest():
+            yield ReadKeys(*prefix_range(request.prefix))
+            yield DeleteKeys(*prefix_range(request.prefix))
         case rpc.AlarmRequest(action=rpc.AlarmRequest.GET):
             pass
         case rpc.AuthUserGetRequest():

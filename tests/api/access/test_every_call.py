@@ -183,6 +183,8 @@ def test_each_kind_of_read_needs_rights(ask, read):
 
 
 ONLY_IN_STREAMS = [
+    ("BeforeDeletion", wire.BeforeDeletionRequest(prefix=b"a/")),
+    ("OldKeys", wire.OldKeysRequest(key=b"a/", range_end=b"a0", revision=1)),
     ("Queues", wire.QueuesRequest(name=b"a/queue")),
     ("Wait", wire.WaitRequest(name=b"a/queue")),
     ("Wait", wire.WaitRequest(name=b"a/lock", lease=7)),

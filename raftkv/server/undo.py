@@ -1,0 +1,130 @@
+"""Tells clients what they need to undo a deletion: the revision before it, and the keys of that revision."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from raftkv.protocol.key_ranges import LARGE_DELETION, describe_keys, prefix_range
+from raftkv.protocol.lock_keys import key_of
+from raftkv.protocol.operations import MAX_TTL_S
+from raftkv.protocol.revisions import to_etcd
+from raftkv.protocol.units import show_bytes, show_seconds
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
+from raftkv.server.access.callers import Caller
+from raftkv.server.deletion_log import Deletion
+from raftkv.server.host import Host
+from raftkv.server.kv import KV
+from raftkv.server.limits import ServiceLimits, invalid
+from raftkv.server.methods import Respond
+from raftkv.server.range_reads import RangeRead
+from raftkv.state.deadlines.clock import Clock
+from raftkv.state.etcd.leases import LeaseRecord
+from raftkv.state.etcd.ranges import RangeCopy, select_range
+from raftkv.state.history import CHANGE_BYTES
+from raftkv.state.machine import FrozenState
+from raftkv.state.record import create_revision_of, lease_of, ttl_of, value_of
+from raftkv.state.store import Store
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+_PAGE_KEYS: Final = 1000
+_PAGE_BYTES: Final = 512 << 10
+
+
+class _Page(NamedTuple):
+    """`RangeRead` needs a result with a header."""
+
+    response: wire.OldKeysResponse
+    header: rpc.ResponseHeader
+
+
+class Undo:
+    """The methods with a `caller` are of the type `Method`. Only the leader serves them."""
+
+    def __init__(self, host: Host, kv: KV, limits: ServiceLimits) -> None:
+        self._host = host
+        self._kv = kv
+        self._limits = limits
+
+    def before_deletion(self, request: wire.BeforeDeletionRequest, caller: Caller, respond: Respond) -> None:
+        """The client then deletes each key by its name, in which the node could not see a range."""
+        key, end = prefix_range(request.prefix)
+
+        def on_counted(found: object) -> None:
+            if not isinstance(found, rpc.RangeResponse):
+                respond(found)
+                return
+            revision = found.header.revision
+            if found.count >= LARGE_DELETION and not request.only_asks:
+                ranges = describe_keys(key, end)
+                self._kv.deletions.add(Deletion(found.count, revision, caller.name, ranges, "begins to delete"))
+            response = wire.BeforeDeletionResponse(revision=revision, keys=found.count, retention=self._retention())
+            response.max_history_changes, response.max_history_bytes = self._host.state.history_limits
+            respond(response)
+
+        self._kv.range(rpc.RangeRequest(key=key, range_end=end, count_only=True), caller, on_counted)
+
+    def _retention(self) -> str:
+        changes, size = self._host.state.history_limits
+        changes = min(changes, self._limits.compaction_revisions or changes)
+        limit = f"later changes exceed {show_bytes(size)}"
+        if changes * CHANGE_BYTES < size:
+            limit += f" or {changes} in number"
+        seconds = self._limits.history_retention
+        return f"for at least {show_seconds(seconds)}, unless {limit}" if seconds else f"until {limit}"
+
+    def old_keys(self, request: wire.OldKeysRequest, caller: Caller, respond: Respond) -> None:
+        """A range would not do: it shows a deadline only as the id of a lease, which has ended with the key."""
+        if not (request.key and request.range_end and request.revision > 0):
+            raise invalid("expected a range of keys and a revision")
+        machine = self._host.state
+        keys = rpc.RangeRequest(
+            key=request.key, range_end=request.range_end, revision=request.revision, limit=_PAGE_KEYS
+        )
+
+        def read(store: Store | RangeCopy) -> _Page | RpcError:
+            if problem := why_unreadable(store, request.revision):
+                return RpcError(StatusCode.OUT_OF_RANGE, problem)
+            found, items = select_range(store, keys)
+            clock, time_ms = machine.clock, max(self._host.status().log_time_ms, machine.time_ms)
+            response, size = wire.OldKeysResponse(), 0
+            for key, record in items:
+                size += len(key) + len(record)
+                if size > _PAGE_BYTES and response.keys:
+                    break
+                response.keys.append(old_key(key, record, machine.leases, clock, time_ms))
+            response.more = len(response.keys) < found.count
+            return _Page(response, found.header)
+
+        def on_read(outcome: object) -> None:
+            respond(outcome.response if isinstance(outcome, _Page) else outcome)
+
+        RangeRead(self._kv.ranges, [keys], read, caller, on_read).begin(False)
+
+
+def why_unreadable(state: Store | RangeCopy | FrozenState, revision: int) -> str:
+    """Empty if the history has this revision, as etcd counts."""
+    oldest, latest = to_etcd(state.history.compacted), to_etcd(state.revision)
+    if revision < oldest:
+        return f"revision {revision} is compacted, and the oldest is {oldest}: use --backup with an earlier backup"
+    return f"there is no revision {revision}: the latest is {latest}" if revision > latest else ""
+
+
+def old_key(key: bytes, record: bytes, leases: Mapping[int, LeaseRecord], clock: Clock, time_ms: int) -> wire.OldKey:
+    """Describe a record, which the store may no longer have, at this time of the log."""
+    found = wire.OldKey(key=key, value=value_of(record), create_revision=to_etcd(create_revision_of(record)))
+    if not (id := lease_of(record)):
+        return found
+    lease = leases.get(id)
+    if lease is None and (ttl := ttl_of(record)):
+        left_ms = clock.left_ms(id, ttl, time_ms)
+    elif lease is not None and lease.ends_with_keys and not key.endswith(key_of(b"", id)):
+        ttl, left_ms = lease.ttl, lease.renewed_ms + 1000 * lease.ttl - time_ms  # as before there were deadlines
+    else:
+        return wire.OldKey(key=key, state=wire.OldKey.LEASED)
+    if left_ms <= 0:
+        return wire.OldKey(key=key, state=wire.OldKey.EXPIRED)
+    found.ttl = min((left_ms + 999) // 1000, ttl, MAX_TTL_S)
+    return found
