@@ -251,13 +251,22 @@ def _run_prompt(shell: Shell, timeout: float) -> None:
             return
         for line in pasted(text):
             try:
-                request = shell.run(line, known.learn)
+                request = shell.run(line, known.learn, confirm=_confirm)
             except Terminated:
                 raise
             except KeyboardInterrupt:
                 break
             if request is not None and request.command.name == "EXIT":
                 return
+
+
+def _confirm(effect: str) -> bool:
+    try:
+        print(f"{effect}. Go on? [y/N] ", end="", flush=True)
+        return sys.stdin.buffer.readline().strip().lower() in (b"y", b"yes")
+    except KeyboardInterrupt:
+        print()
+        return False
 
 
 def _greeting(rows: list[NodeStatus], timeout: float) -> str:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import json
 import re
 import select
+import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from shutil import get_terminal_size
 from typing import Any, Final, NamedTuple, TextIO
@@ -258,6 +260,12 @@ def write(out: TextIO, data: bytes) -> None:
     out.flush()
     out.buffer.write(data)
     out.buffer.flush()
+
+
+def notify(text: str) -> None:
+    """Print a line on standard error. If that fails, the command goes on."""
+    with suppress(OSError):
+        print(text, file=sys.stderr, flush=True)
 
 
 def has_reader(out: TextIO) -> bool:

@@ -78,6 +78,33 @@ def make_backup(cluster: Cluster, path: str | os.PathLike[str], progress: Progre
         raise NotApplied(f"{without_advice(str(error))}; {_NO_BACKUP}", code) from None
 
 
+def stream_backup(cluster: Cluster, write: Callable[[bytes], None], progress: Progress, saving: Progress) -> BackupInfo:
+    """Pass a backup to `write`, piece by piece. Raises NotApplied, or what `write` raises."""
+    output = _Output(write)
+    try:
+        contents = _receive(cluster, output, progress, saving)
+    except StorageError as error:
+        raise NotApplied(f"{without_advice(str(error))}; {_NO_BACKUP}", "DATA_LOSS") from None
+    write(output.last_piece)
+    last = contents.meta.last
+    return BackupInfo(last.index, last.term, contents.keys, contents.size, contents.cluster_id)
+
+
+class _Output:
+    """Holds the last piece back, so that the reader gets a complete backup only if it has passed the check."""
+
+    def __init__(self, write: Callable[[bytes], None]) -> None:
+        self._write = write
+        self.name = "the backup"
+        self.size = 0
+        self.last_piece = b""
+
+    def write(self, data: bytes) -> None:
+        self._write(self.last_piece)
+        self.last_piece = data
+        self.size += len(data)
+
+
 def _write(cluster: Cluster, path: str, progress: Progress, saving: Progress) -> BackupInfo:
     is_posix = hasattr(os, "pwrite")
     is_directory = os.path.isdir(path)
@@ -150,7 +177,7 @@ def _locked(path: str) -> BinaryIO:
     return file
 
 
-def _receive(cluster: Cluster, file: SnapshotFile, progress: Progress, saving: Progress) -> Contents:
+def _receive(cluster: Cluster, file: SnapshotFile | _Output, progress: Progress, saving: Progress) -> Contents:
     """Receive and check a backup from the leader. After a failure, this tries again only if no data has arrived yet."""
     deadline, backoff = monotonic() + cluster.timeout, Backoff()
     silence_s = max(cluster.timeout, _MIN_SILENCE_S)
@@ -177,7 +204,9 @@ class _Download:
     `check` runs while the leader sends, and the file need not be read again. The methods raise RpcError, NotApplied
     and StorageError."""
 
-    def __init__(self, messages: Iterator[bytes], file: SnapshotFile, progress: Progress, saving: Progress) -> None:
+    def __init__(
+        self, messages: Iterator[bytes], file: SnapshotFile | _Output, progress: Progress, saving: Progress
+    ) -> None:
         """Wait until the leader has saved its state."""
         self._messages = messages
         self._file = file

@@ -194,7 +194,8 @@ class Client(BaseClient):
     def delete_prefix(self, prefix: str | bytes) -> int:
         """Delete the keys that begin with `prefix`, and return their number. This works in small steps, each with the
         client's timeout, so it delays no other client. Keys that are written meanwhile may stay. To delete a prefix
-        atomically, use `Delete(prefix=...)` in a `transaction`."""
+        atomically, use `Delete(prefix=...)` in a `transaction`. The call logs the revision before the deletion, with
+        which you can undo it: as a warning from 100 keys on, and otherwise at the level INFO."""
         if not (deleted := self._run(delete_in_steps(self._store, as_bytes("prefix", prefix)))):
             warn_if_pattern(prefix)
         return deleted

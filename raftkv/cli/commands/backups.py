@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import os
+import select
+import stat
 import sys
 import time
-from contextlib import closing
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from io import UnsupportedOperation
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -13,28 +18,68 @@ from raftkv.cli.arguments import ADMIN
 from raftkv.cli.responses import TransientLine, shown_keys
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
-from raftkv.client.errors import OutcomeUnknown
+from raftkv.client.errors import NotApplied, OutcomeUnknown
 
 if TYPE_CHECKING:
-    from raftkv.client.backup_file import BackupInfo
+    from raftkv.client.backup_file import BackupInfo, Progress
 
 RESTORE: Final = f"{ADMIN} restore makes a new cluster out of a backup"
 DETAILS: Final = f"""\
 If the path is a directory, the file gets a name with the time. Once the new backup is checked and on disk,
 --keep N deletes all but the latest N backups of this cluster there, and --metrics FILE writes the time for Prometheus.
+--stdout, in place of the path, writes the backup to a pipe; it is complete only if the exit status is 0.
 {RESTORE}"""
 METRIC: Final = "raftkv_backup_timestamp_seconds"
 
 
-def backup(client: Client, path: bytes, keep: int = 0, metrics: Path | None = None) -> str:
+def backup(
+    client: Client, path: bytes | None = None, keep: int = 0, metrics: Path | None = None, stdout: bool = False
+) -> str:
+    if stdout and (keep or metrics):
+        raise UsageError("--keep and --metrics need a path: with --stdout, another program stores the backup")
+    if stdout == (path is not None):
+        raise UsageError("expected BACKUP path, or BACKUP --stdout")
+    return _to_stdout(client) if path is None else _to_file(client, path, keep, metrics)
+
+
+def _to_stdout(client: Client) -> str:
+    from raftkv.client.backup_file import stream_backup
+
+    if sys.__stdout__ is None or sys.stdout.isatty():
+        raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout | gzip > backup.gz")
+    try:
+        made = _with_progress(partial(stream_backup, client._cluster, _write_unbuffered))
+        with suppress(UnsupportedOperation):
+            if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+                os.fsync(sys.stdout.fileno())
+    except OSError as error:
+        raise NotApplied(f"standard output: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
+    return _summary(made)
+
+
+def _write_unbuffered(data: bytes) -> None:
+    """At the program's exit, a buffer would fail again, or wait for a reader that hangs."""
+    out, rest = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer), memoryview(data)
+    while rest:
+        if written := out.write(rest):
+            rest = rest[written:]
+        else:  # the pipe is full, and does not block
+            select.select([], [out], [])
+
+
+def _summary(made: BackupInfo) -> str:
+    return f"OK: {shown_keys(made.keys)}, as of log entry {made.last_index}, in {made.size} bytes"
+
+
+def _to_file(client: Client, path: bytes, keep: int, metrics: Path | None) -> str:
     from raftkv.client.backup_file import earlier_backups  # here, since it imports the storage, which takes long
 
     place = os.path.expanduser(os.fsdecode(path))
     is_directory = os.path.isdir(place)
     if keep and not is_directory:
         raise UsageError(f"--keep needs a directory, and {place} is none: make it first")
-    made = _with_progress(client, place)
-    text = f"OK: {shown_keys(made.keys)}, as of log entry {made.last_index}, in {made.size} bytes"
+    made = _with_progress(partial(client.backup, place))
+    text = _summary(made)
     try:
         for old in earlier_backups(made)[keep - 1 :] if keep else ():
             old.unlink(missing_ok=True)
@@ -60,7 +105,7 @@ def _write_metrics(path: Path) -> None:
     part.replace(path)
 
 
-def _with_progress(client: Client, path: str) -> BackupInfo:
+def _with_progress(make: Callable[[Progress, Progress], BackupInfo]) -> BackupInfo:
     with closing(TransientLine(sys.stderr)) as line:
         saved = ""
 
@@ -73,4 +118,4 @@ def _with_progress(client: Client, path: str) -> BackupInfo:
             saved = f": {100 * done // size}%"
             show(0, 0)
 
-        return client.backup(path, show, show_saving)
+        return make(show, show_saving)

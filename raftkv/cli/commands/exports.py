@@ -10,62 +10,73 @@ from base64 import b64decode, b64encode
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import cache
+from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from raftkv.cli.commands.keys import read_pages
+from raftkv.cli.commands.old_keys import from_backup, from_history, restorable
 from raftkv.cli.responses import JsonLines, shown_keys
 from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.arguments import as_bytes, checked_ttl, range_of_prefix
 from raftkv.client.client import Client
 from raftkv.client.errors import Error, NotApplied, OutcomeUnknown
-from raftkv.client.keys.entries import Entries
-from raftkv.client.keys.transactions import Put
+from raftkv.client.keys.transactions import Absent, Put
 from raftkv.protocol.checks import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from raftkv.protocol.operations import MAX_TTL_S
 from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2 import OldKey
 
-_FEW_KEYS: Final = 4
-_PAGE_KEYS: Final = 256
-_PAGE_BYTES: Final = 4 << 20
+EXPORT_DETAILS: Final = """\
+--revision N: the keys as they were at that revision
+--backup FILE: the keys in a backup, without a cluster; with --revision, from the backup's history
+Both leave out locks, other keys of leases and expired keys, and jobs unless --jobs is given."""
 _BATCH_BYTES: Final = 512 << 10
 _BASE64: Final = "_base64"
 _FIELDS: Final = {"key", "key" + _BASE64, "value", "value" + _BASE64, "ttl"}
 
 
-def export_keys(client: Client, prefix: bytes = b"") -> Iterator[JsonLines]:
+def export_keys(
+    client: Client, prefix: bytes = b"", revision: int | None = None, backup: Path | None = None, jobs: bool = False
+) -> Iterator[JsonLines]:
+    if backup is not None:
+        yield from _lines_of(restorable(from_backup(backup, prefix, revision), jobs))
+    elif revision is not None:
+        yield from _lines_of(restorable(from_history(client, prefix, revision), jobs))
+    elif jobs:
+        raise UsageError("--jobs needs --revision or --backup: a plain EXPORT has all keys")
+    else:
+        yield from _export_current(client, prefix)
+
+
+def _export_current(client: Client, prefix: bytes) -> Iterator[JsonLines]:
     portal = client._portal
     seconds_left = cache(lambda lease: portal.call(portal.store.time_to_live(lease)))
-    for page in _pages(client, prefix):
+    for page in read_pages(client, *range_of_prefix(prefix)):
         lines = []
         for entry in page:
-            fields: dict[str, object] = {**_field("key", entry.key), **_field("value", entry.value)}
-            if entry.lease:
-                if (seconds := seconds_left(entry.lease)) is None:
-                    continue  # it has expired meanwhile
-                fields["ttl"] = max(seconds, 1)
-            lines.append(json.dumps(fields, ensure_ascii=False))
+            if not entry.lease:
+                lines.append(_line(entry.key, entry.value, 0))
+            elif (seconds := seconds_left(entry.lease)) is not None:  # otherwise it has expired meanwhile
+                lines.append(_line(entry.key, entry.value, max(seconds, 1)))
         if lines:
-            yield JsonLines("\n".join(lines).encode())
+            yield JsonLines(b"\n".join(lines))
 
 
-def _pages(client: Client, prefix: bytes) -> Iterator[Entries]:
-    """Read all pages at the revision of the first. A request can limit only the number of keys, so the sizes in one
-    page decide the limit of the next, and a page that turns out too large is asked for again with few keys."""
-    (start, end), revision, limit = range_of_prefix(prefix), None, _FEW_KEYS
-    while True:
-        try:
-            page = client.range(start, end, limit=limit, revision=revision)
-        except Error as error:
-            if limit == _FEW_KEYS or error.code not in ("DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"):
-                raise
-            limit = _FEW_KEYS
-            continue
-        if not page:
-            return
-        yield page
-        start, revision = page[-1].key + b"\0", revision or page.revision
-        largest = max(len(entry.key) + len(entry.value) for entry in page)
-        limit = max(_FEW_KEYS, min(_PAGE_BYTES // largest, _PAGE_KEYS))
+def _lines_of(keys: Iterable[OldKey]) -> Iterator[JsonLines]:
+    lines = bytearray()
+    for each in keys:
+        lines += _line(each.key, each.value, each.ttl) + b"\n"
+        if len(lines) >= _BATCH_BYTES:
+            yield JsonLines(lines[:-1])
+            lines.clear()
+    if lines:
+        yield JsonLines(lines[:-1])
+
+
+def _line(key: bytes, value: bytes, ttl: int) -> bytes:
+    fields = {**_field("key", key), **_field("value", value), **({"ttl": ttl} if ttl else {})}
+    return json.dumps(fields, ensure_ascii=False).encode()
 
 
 def _field(name: str, data: bytes) -> dict[str, str]:
@@ -76,7 +87,7 @@ def _field(name: str, data: bytes) -> dict[str, str]:
         return {name + _BASE64: b64encode(data).decode()}
 
 
-def import_keys(client: Client, path: bytes = b"") -> str:
+def import_keys(client: Client, path: bytes = b"", missing: bool = False) -> str:
     """Check all lines, and then write the keys."""
     name = os.fsdecode(path)
     try:
@@ -93,6 +104,10 @@ def import_keys(client: Client, path: bytes = b"") -> str:
         raise UsageError(f"{name or 'standard input'} {error}") from None
     if not puts:
         return "OK: 0 keys, since the input is empty"
+    return _import_missing(client, puts) if missing else _import_all(client, puts)
+
+
+def _import_all(client: Client, puts: list[Put]) -> str:
     done, batches = 0, deque(_batches(puts))
     while batches:
         batch = batches.popleft()
@@ -102,15 +117,34 @@ def import_keys(client: Client, path: bytes = b"") -> str:
             if isinstance(error, NotApplied) and error.code == "INVALID_ARGUMENT" and (half := len(batch) // 2):
                 batches.extendleft([batch[half:], batch[:half]])  # the cluster's limits may be below the default ones
                 continue
-            kind = NotApplied if isinstance(error, NotApplied) and not done else OutcomeUnknown
-            advice = "the import may be repeated"
-            is_huge = error.code == "RESOURCE_EXHAUSTED" and len(batch[0].value) > MAX_REQUEST_BYTES
-            if error.code == "INVALID_ARGUMENT" or is_huge:
-                advice = f"the next is {shown(to_text(as_bytes('key', batch[0].key)))} (see MAX_REQUEST_BYTES)"
-            text = f"{done} of {shown_keys(len(puts))} are imported, and {advice}; then: {error}"
-            raise kind(text, error.code) from None
+            raise _failure(error, batch[0], done, len(puts)) from None
         done += len(batch)
     return f"OK: {shown_keys(done)}"
+
+
+def _import_missing(client: Client, puts: list[Put]) -> str:
+    """Each key is a write of its own, so jobs keep their order, and a repeated request still tells its result."""
+    done = 0
+    for batch in _batches(puts):
+        failures: list[tuple[Error, Put]] = []
+        for put, future in [(put, client.set_if_absent_async(put.key, put.value, put.ttl)) for put in batch]:
+            try:
+                is_large = isinstance(refusal := future.exception(), NotApplied) and refusal.code == "INVALID_ARGUMENT"
+                done += _write_large_if_absent(client, put) if is_large else future.result()
+            except Error as error:
+                failures.append((error, put))
+        if failures:
+            raise _failure(*max(failures, key=lambda each: isinstance(each[0], OutcomeUnknown)), done, len(puts))
+    return f"OK: {shown_keys(done)}; {len(puts) - done} existed already"
+
+
+def _failure(error: Error, put: Put, done: int, total: int) -> Error:
+    kind = NotApplied if isinstance(error, NotApplied) and not done else OutcomeUnknown
+    advice = "the import may be repeated"
+    is_huge = error.code == "RESOURCE_EXHAUSTED" and len(put.value) > MAX_REQUEST_BYTES
+    if error.code == "INVALID_ARGUMENT" or is_huge:
+        advice = f"the next is {shown(to_text(as_bytes('key', put.key)))} (see MAX_REQUEST_BYTES)"
+    return kind(f"{done} of {shown_keys(total)} are imported, and {advice}; then: {error}", error.code)
 
 
 def _write(client: Client, batch: list[Put]) -> None:
@@ -119,11 +153,24 @@ def _write(client: Client, batch: list[Put]) -> None:
     except NotApplied as error:
         if error.code != "INVALID_ARGUMENT" or len(batch) > 1:
             raise
-        # etcd's API takes values above MAX_VALUE_BYTES, so an export may have them.
-        put = batch[0]
-        lease = client._run(client._store.grant(checked_ttl(put.ttl))).ID if put.ttl else 0
-        request = rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
+        request = _large_put(client, batch[0])
         client._administration.call_leader("/etcdserverpb.KV/Put", request, time.monotonic() + client._timeout)
+
+
+def _write_large_if_absent(client: Client, put: Put) -> bool:
+    write = rpc.RequestOp(request_put=_large_put(client, put))
+    request = rpc.TxnRequest(compare=[Absent(put.key).compare()], success=[write])
+    data = client._administration.call_leader("/etcdserverpb.KV/Txn", request, time.monotonic() + client._timeout)
+    is_written = rpc.TxnResponse.FromString(data).succeeded
+    if put.ttl and not is_written:
+        client._run(client._store.revoke(write.request_put.lease))
+    return is_written
+
+
+def _large_put(client: Client, put: Put) -> rpc.PutRequest:
+    """etcd's API takes values above MAX_VALUE_BYTES, so an export may have them."""
+    lease = client._run(client._store.grant(checked_ttl(put.ttl))).ID if put.ttl else 0
+    return rpc.PutRequest(key=as_bytes("key", put.key), value=as_bytes("value", put.value), lease=lease)
 
 
 def _parse(source: BinaryIO) -> list[Put]:

@@ -1,4 +1,4 @@
-"""The commands GET, RANGE and WATCH, and the scan of keys that LOCKS and RETRY need."""
+"""The commands GET, RANGE and WATCH, and the scans of keys that LOCKS, RETRY and EXPORT need."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ from typing import Any, Final
 
 from raftkv.client.arguments import range_of_prefix
 from raftkv.client.client import Client
+from raftkv.client.errors import Error
 from raftkv.client.keys.entries import Entries
 from raftkv.client.watches.feed import Event
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
-_PAGE_KEYS: Final = 5000
+_SCANNED_KEYS: Final = 5000
+_FEW_KEYS: Final = 4
+_PAGE_KEYS: Final = 256
+_PAGE_BYTES: Final = 4 << 20
 
 
 def get(client: Client, key: bytes, revision: int | None = None) -> bytes | None:
@@ -36,10 +40,30 @@ def watch(
     return islice(changes, limit)
 
 
+def read_pages(client: Client, start: bytes, end: bytes, revision: int | None = None) -> Iterator[Entries]:
+    """Read all pages at the revision of the first. A request can limit only the number of keys, so the sizes in one
+    page decide the limit of the next, and a page that turns out too large is asked for again with few keys."""
+    limit = _FEW_KEYS
+    while True:
+        try:
+            page = client.range(start, end, limit=limit, revision=revision)
+        except Error as error:
+            if limit == _FEW_KEYS or error.code not in ("DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"):
+                raise
+            limit = _FEW_KEYS
+            continue
+        if not page:
+            return
+        yield page
+        start, revision = page[-1].key + b"\0", revision or page.revision
+        largest = max(len(entry.key) + len(entry.value) for entry in page)
+        limit = max(_FEW_KEYS, min(_PAGE_BYTES // largest, _PAGE_KEYS))
+
+
 def scan_keys(client: Client, prefix: bytes) -> Iterator[KeyValue]:
     """Yield all keys with the prefix, without their values. Each page is read at the latest revision."""
     start, end = range_of_prefix(prefix)
-    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_PAGE_KEYS)
+    request = RangeRequest(key=start, range_end=end, keys_only=True, limit=_SCANNED_KEYS)
     while True:
         found = client._portal.call(client._store.range(request))
         yield from found.kvs

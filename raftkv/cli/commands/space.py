@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 
+from raftkv.cli.responses import notify, shown_keys
 from raftkv.cli.words import UsageError, to_text
+from raftkv.client.arguments import warn_if_pattern
 from raftkv.client.client import Client
-from raftkv.client.keys.space import Quota
+from raftkv.client.errors import Error, NotApplied
+from raftkv.client.keys.space import Quota, before_deletion, checked_size, delete_in_steps, describe_revision
+from raftkv.protocol.key_ranges import describe_keys, prefix_range, quoted
 from raftkv.protocol.units import parse_bytes, show_bytes
+from raftkv.wire.etcd.rpc_pb2 import RangeRequest
+from raftkv.wire.raft_pb2 import BeforeDeletionRequest, BeforeDeletionResponse
 
 
 def quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False) -> str | list[Quota]:
@@ -21,6 +28,8 @@ def quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False
         client.set_quota(prefix, None)
         return "OK"
     has_evicted = not evict and any(each.prefix == prefix and each.evict for each in client.quotas())
+    if eviction := preview_quota(client, prefix, *size, evict=evict):
+        notify(f"{eviction}; {describe_revision(_ask_before_deletion(client, prefix))}")
     client.set_quota(prefix, text, evict)
     if has_evicted:
         print("warning: the prefix no longer evicts; to keep evicting, repeat this with --evict", file=sys.stderr)
@@ -31,8 +40,79 @@ def quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False
     return "OK"
 
 
+def preview_quota(client: Client, prefix: bytes = b"", *size: bytes, evict: bool = False) -> str:
+    """Say how much QUOTA would delete at once. It is less if locks and jobs alone exceed the quota."""
+    text = to_text(b" ".join(size))
+    if not (evict and prefix and size) or text.lower() == "none":
+        return ""
+    limit, used = checked_size(text), _size_of(client, prefix)
+    if used is None:
+        return f"the size of {quoted(prefix)} is not known, and this quota deletes all beyond {show_bytes(limit)}"
+    if used <= limit:
+        return ""
+    before, excess = _ask_before_deletion(client, prefix), used - limit
+    keys = -(-before.keys * excess // used)
+    amount = f"{show_bytes(excess)} of the {show_bytes(used)} under {quoted(prefix)}"
+    count = f"about {keys} of {shown_keys(before.keys)}"
+    return f"this quota deletes up to {amount}, {count}{_beyond_history(before, keys, excess)}"
+
+
 def delete_prefix(client: Client, prefix: bytes = b"", all: bool = False) -> int:
     """An empty prefix may come from a script's unset variable, so deleting everything takes an option."""
     if all == bool(prefix):
         raise UsageError("expected DELPREFIX prefix, or DELPREFIX --all to delete every key")
-    return client.delete_prefix(prefix)
+    revision = 0
+
+    def report(_: bytes, before: BeforeDeletionResponse) -> None:
+        nonlocal revision
+        revision = before.revision
+        notify(f"deleting {shown_keys(before.keys)}; {describe_revision(before)}")
+        notify(f"to undo this: {_export_command(prefix, revision)}, and IMPORT --missing of its output")
+
+    if not (deleted := client._run(delete_in_steps(client._store, prefix, report))):
+        warn_if_pattern(prefix)
+    elif _is_compacted(client, prefix, revision):
+        notify(f"warning: revision {revision} is compacted already, so only an earlier backup has the keys")
+    return deleted
+
+
+def preview_deletion(client: Client, prefix: bytes = b"", all: bool = False) -> str:
+    """Say what DELPREFIX would delete."""
+    if all == bool(prefix) or not (before := _ask_before_deletion(client, prefix)).keys:
+        return ""
+    warning = _beyond_history(before, before.keys, _size_of(client, prefix) or 0)
+    return f"this deletes {shown_keys(before.keys)} ({describe_keys(*prefix_range(prefix))}){warning}"
+
+
+def _export_command(prefix: bytes, revision: int) -> str:
+    word = shlex.quote(text) if (text := to_text(prefix)).isprintable() else "PREFIX"
+    if text.startswith("-"):
+        return f"EXPORT --revision {revision} -- {word}"
+    return f"EXPORT {word} --revision {revision}"
+
+
+def _ask_before_deletion(client: Client, prefix: bytes) -> BeforeDeletionResponse:
+    return client._run(before_deletion(client._store, BeforeDeletionRequest(prefix=prefix, only_asks=True)))
+
+
+def _size_of(client: Client, prefix: bytes) -> int | None:
+    """None if the leader is too old or too busy to scan its keys, which must not prevent making room."""
+    try:
+        return client.usage(prefix).size
+    except NotApplied as error:
+        if error.code not in ("DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION"):
+            raise
+        return None
+
+
+def _beyond_history(before: BeforeDeletionResponse, keys: int, size: int) -> str:
+    is_beyond = 0 < before.max_history_bytes < size or 0 < before.max_history_changes < keys
+    return "; the history may not hold so much, so an undo needs a backup" if is_beyond else ""
+
+
+def _is_compacted(client: Client, prefix: bytes, revision: int) -> bool:
+    try:
+        client._run(client._store.range(RangeRequest(key=prefix or b"\0", revision=revision, count_only=True)))
+    except Error as error:
+        return error.code == "OUT_OF_RANGE"
+    return False

@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftkv.cli import words
 from raftkv.cli.arguments import LIKE_AN_ADDRESS, program_name
 from raftkv.cli.commands import backups
-from raftkv.cli.commands.exports import export_keys, import_keys
+from raftkv.cli.commands.exports import EXPORT_DETAILS, export_keys, import_keys
 from raftkv.cli.commands.keys import get, read_range, watch
 from raftkv.cli.commands.leases import ACTIONS as LEASE_ACTIONS
 from raftkv.cli.commands.leases import lease, put
@@ -24,7 +24,7 @@ from raftkv.cli.commands.locks import elect, lock, locks
 from raftkv.cli.commands.options import Options, lease_id, number, seconds, split_program, take_options
 from raftkv.cli.commands.programs import Held
 from raftkv.cli.commands.queues import FAILED_SHOWN, cancel, enqueue, failed, priority, queues, retry
-from raftkv.cli.commands.space import delete_prefix, quota
+from raftkv.cli.commands.space import delete_prefix, preview_deletion, preview_quota, quota
 from raftkv.cli.commands.transactions import CONDITIONS, OPERATIONS, transact
 from raftkv.cli.commands.users import AUTH_ACTIONS, ROLE_ACTIONS, USER_ACTIONS, add_password, authentication, role, user
 from raftkv.cli.responses import Value
@@ -32,6 +32,7 @@ from raftkv.cli.top.live import ObservedCluster
 from raftkv.cli.words import UsageError, shown, to_bytes, to_text
 from raftkv.client.client import Client, NodeStatus
 from raftkv.doctor.diagnosis import diagnose
+from raftkv.protocol.paths import parse_path
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,11 @@ class Command:
     waits_for: str = ""
     """What to show on a terminal while the command waits for another client. If the cluster has no leader, the terminal
     shows that instead."""
+    preview: Callable[..., str] | None = None
+    """Called like `run`, at the prompt only. It says what the command would delete, and the user has to confirm that.
+    An empty text needs no confirmation."""
+    takes_any_word: bool = False
+    """A single word is the argument even if it begins with `--`, unless it is an option's full name."""
 
     @property
     def name(self) -> str:
@@ -167,6 +173,7 @@ COMMANDS: Final = {
             "remove the keys that begin with the prefix, in steps; how many",
             delete_prefix,
             (0, 1),
+            preview=preview_deletion,
             changes=True,
             options={"all": None},
         ),
@@ -295,6 +302,7 @@ COMMANDS: Final = {
             (0, 3),
             changes=True,
             options={"evict": None},
+            preview=preview_quota,
             details="size: such as 64MiB; none removes the quota\n--evict: delete the oldest keys to make room",
         ),
         Command(
@@ -332,16 +340,34 @@ COMMANDS: Final = {
             "AUTH action", "whether clients need a user", authentication, (0, 1), changes=True, details=AUTH_ACTIONS
         ),
         Command(
-            "BACKUP path [--keep N] [--metrics FILE]",
+            "BACKUP path [--keep N] [--metrics FILE] [--stdout]",
             "write the state to a new file",
             backups.backup,
-            (1, 1),
+            (0, 1),
             changes=True,
             details=backups.DETAILS,
-            options={"keep": number, "metrics": backups.metrics_file},
+            options={"keep": number, "metrics": backups.metrics_file, "stdout": None},
+            takes_any_word=True,
         ),
-        Command("EXPORT [prefix]", "print the keys as JSON lines, with their times to live", export_keys, (0, 1)),
-        Command("IMPORT [path]", "write the keys of EXPORT, from a file or a pipe", import_keys, (0, 1), changes=True),
+        Command(
+            "EXPORT [prefix] [--revision N] [--backup FILE] [--jobs]",
+            "print the keys as JSON lines, with their times to live",
+            export_keys,
+            (0, 1),
+            options={"revision": number, "backup": parse_path, "jobs": None},
+            details=EXPORT_DETAILS,
+            takes_any_word=True,
+        ),
+        Command(
+            "IMPORT [path] [--missing]",
+            "write the keys of EXPORT, from a file or a pipe",
+            import_keys,
+            (0, 1),
+            changes=True,
+            options={"missing": None},
+            details="--missing: write only the keys that do not exist",
+            takes_any_word=True,
+        ),
         Command("HELP [command]", "all commands, or one in detail", lambda _, name=b"": help_on(to_text(name)), (0, 1)),
         Command("EXIT", "leave (so does Ctrl-D)", lambda _: None, (0, 0)),
     )
@@ -465,7 +491,8 @@ def parse(line: str) -> ParsedCommand | None:
         if command.runs_program:
             own, program = split_program(given, command.options, high)
             given, options["program"] = [*own], tuple(map(to_bytes, program))
-        if command.options and len(given) > low:
+        is_argument = command.takes_any_word and len(given) == 1 and given[0][2:].split("=")[0] not in command.options
+        if command.options and len(given) > low and not is_argument:
             given, after, taken = take_options(given, command.options)
             options |= taken
             if any(word.startswith("--") for word in given):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import sys
 import time
@@ -17,6 +18,7 @@ from raftkv.cli.responses import ExitStatus, JsonPrinter, TextPrinter, Transient
 from raftkv.cli.shell.command_table import COMMANDS, ParsedCommand, note, parse
 from raftkv.cli.startup import INTERRUPTED
 from raftkv.cli.top.live import ObservedCluster
+from raftkv.cli.words import UsageError
 from raftkv.client import arguments as client_arguments
 from raftkv.client.client import Client, Error, NodeStatus, NotApplied, OutcomeUnknown
 from raftkv.client.failures import CONNECTION_REFUSED
@@ -29,6 +31,8 @@ _SLOW_S: Final = 1.0
 """How long a call may take before the terminal shows why it waits, and how often that text is updated."""
 _WAITING: Final = {name for name in COMMANDS if name not in ("STATUS", "TOP", "DOCTOR", "HELP", "EXIT")}
 """Commands that need a leader."""
+_WRITES_DATA: Final = re.compile(r"\s*(EXPORT\b|BACKUP\s.*--stdout)", re.IGNORECASE)
+"""The output of such a line is saved as data, even if the line is not valid."""
 _INTERRUPTED_S: Final = 1.0
 """How long to wait until an interrupted call fails with its own error, which says whether the write may have been
 applied. Nearly always it fails at once, because its client is being closed."""
@@ -45,15 +49,21 @@ class Shell:
         self._printer = JsonPrinter(out) if as_json else TextPrinter(out)
         self.status = 0
         self._noted: set[str] = set()
+        self._has_responded = False
 
     def run(
-        self, line: str, learn: Callable[[ParsedCommand, Value], object] | None = None, program_input: int | None = None
+        self,
+        line: str,
+        learn: Callable[[ParsedCommand, Value], object] | None = None,
+        program_input: int | None = None,
+        confirm: Callable[[str], bool] | None = None,
     ) -> ParsedCommand | None:
         """Run a line, and write the response. Returns the request, or None if the line is blank or not a valid command.
         Raises KeyboardInterrupt for Ctrl-C, after a response that says whether a write may have been applied.
 
         `learn` gets the request and its response (None after a failure), if there is a single one. `program_input` is
-        the standard input of a program that the command runs; None: that of this program."""
+        the standard input of a program that the command runs; None: that of this program. `confirm` asks the user
+        before a command deletes a prefix or a part of it."""
         request: ParsedCommand | None = None
         value: Value | Iterator[Value] | Held | ObservedCluster = None
         try:
@@ -63,6 +73,11 @@ class Shell:
                 signals = STOP_SIGNALS if request.command.runs_program else (signal.SIGINT,)
                 asked = self._client if name in _WAITING else None
                 told = partial(self._note, "")
+                if request.options.get("stdout") and not self._out.isatty():
+                    self._reserve_output()
+                self._has_responded = True
+                if confirm is not None:
+                    self._ask(request, confirm)
                 with closing(_WaitNotice(asked, name == "BACKUP", request.command.waits_for, told)) as waiting:
                     run = partial(request.command.run, **request.options)
                     value = self.call(run, *words, meanwhile=waiting.update, signals=signals)
@@ -78,15 +93,30 @@ class Shell:
                         self.status = 1
                     self._note(name, note(line, request, value))
         except Error as error:
-            self._fail(error, request)
+            self._fail(error, line, request)
         except KeyboardInterrupt as interruption:
             if not isinstance(value, Iterator | Held):  # otherwise Ctrl-C is the usual way to end the command
                 by = "a signal" if interruption.args and interruption.args != (INTERRUPTED,) else "Ctrl-C"
-                self._fail(_interrupted(request, interruption.__cause__, by), request)
+                self._fail(_interrupted(request, interruption.__cause__, by), line, request)
             raise
         if learn and request is not None and not isinstance(value, Iterator | Held | ObservedCluster):
             learn(request, value)
         return request
+
+    def _reserve_output(self) -> None:
+        """Any response before or after a backup would damage it."""
+        self._out, self._printer = sys.stderr, type(self._printer)(sys.stderr)
+        if self._has_responded or self.status:
+            raise UsageError("BACKUP --stdout must be the first command, since the output may hold nothing else")
+
+    def _ask(self, request: ParsedCommand, confirm: Callable[[str], bool]) -> None:
+        """Raises NotApplied if the user declines."""
+        if (preview := request.command.preview) is None:
+            return
+        with closing(_WaitNotice(self._client, False, "", partial(self._note, ""))) as waiting:
+            effect = self.call(partial(preview, **request.options), *request.words, meanwhile=waiting.update)
+        if effect and not confirm(effect):
+            raise NotApplied("not confirmed; nothing was done", "CANCELLED")
 
     def call(
         self,
@@ -133,7 +163,7 @@ class Shell:
                 cluster.show(self._out)
 
     def _run_program(self, held: Held, program_input: int | None) -> None:
-        output = 2 if isinstance(self._printer, JsonPrinter) else None  # standard error
+        output = 2 if isinstance(self._printer, JsonPrinter) or self._out is sys.stderr else None
         try:
             status, received = run_program(held, program_input, output)
         finally:
@@ -162,12 +192,12 @@ class Shell:
             with suppress(OSError):  # a hint that can't be printed must not make the command fail
                 print(f"({hint})", file=sys.stderr)
 
-    def _fail(self, error: Error, request: ParsedCommand | None) -> None:
+    def _fail(self, error: Error, line: str, request: ParsedCommand | None) -> None:
         printer = self._printer
         has_program = request is not None and request.options.get("program")
         self.status = status_of(error) if has_program else 1
-        is_export = request is not None and request.command.name == "EXPORT"
-        if (has_program or is_export) and isinstance(printer, TextPrinter) and sys.stderr is not None:
+        is_data = request.command.name == "EXPORT" if request else _WRITES_DATA.match(line)
+        if (has_program or is_data) and isinstance(printer, TextPrinter) and sys.stderr is not None:
             printer = TextPrinter(sys.stderr)  # standard output belongs to the program, or is saved as data
         printer.error(error)
 

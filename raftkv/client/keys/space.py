@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from raftkv.client.arguments import as_bytes
-from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
+from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied, OutcomeUnknown, WrongType, WrongValue
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import sleep
-from raftkv.protocol.key_ranges import prefix_range
+from raftkv.protocol.key_ranges import LARGE_DELETION, describe_keys, prefix_range
 from raftkv.protocol.operations import OUTDATED, Code, encode_arguments
 from raftkv.protocol.signatures import SetQuota
 from raftkv.protocol.units import parse_bytes
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 
+_LOG: Final = logging.getLogger(__name__)
+
+UNKNOWN_CALL: Final = "UNIMPLEMENTED", "PERMISSION_DENIED"
+"""The codes with which a node refuses a method that it lacks: it first demands the role root."""
 _MIN_BYTES, _MAX_BYTES = 1 << 10, 1 << 40
 """A lower quota is most likely a number of megabytes without its unit, and would evict everything."""
 _POLL_S: Final = 0.02
@@ -52,7 +58,7 @@ class Usage(NamedTuple):
     """The quotas within the prefix, or the one that contains it."""
 
 
-def _checked_size(size: object) -> int:
+def checked_size(size: object) -> int:
     expected = f"a quota must be a size from 1 KiB to 1 TiB, in bytes or with a unit as in '64 MiB', not {size!r}"
     if isinstance(size, bool) or not isinstance(size, int | float | str):
         raise WrongType(expected)
@@ -70,7 +76,7 @@ async def change_quota(store: RemoteStore, prefix: str | bytes, max_bytes: int |
         raise WrongValue("a quota needs a prefix: the whole store has the limit MAX_STATE_BYTES, and never evicts")
     if not isinstance(evict, bool):  # the text "false" must not delete keys
         raise WrongType(f"evict must be True or False, not {evict!r}")
-    size = 0 if max_bytes is None else _checked_size(max_bytes)
+    size = 0 if max_bytes is None else checked_size(max_bytes)
     is_counted = await store.apply(*encode_arguments(SetQuota(prefix, size, evict)))
     try:
         while not is_counted:  # repeating the write would undo another client's change, and restart the count
@@ -95,8 +101,33 @@ async def read_usage(store: RemoteStore, prefix: bytes, only_quotas: bool = Fals
     return Usage(found.keys, found.size, parts, quotas)
 
 
-async def delete_in_steps(store: RemoteStore, prefix: bytes) -> int:
-    """Each key is deleted by its name. For a range, a follower might first have to search all its unsorted keys."""
+async def before_deletion(store: RemoteStore, request: wire.BeforeDeletionRequest) -> wire.BeforeDeletionResponse:
+    try:
+        return wire.BeforeDeletionResponse.FromString(await store._call("BeforeDeletion", request, NOT_DONE))
+    except NotApplied as error:
+        if error.code not in UNKNOWN_CALL:
+            raise
+    start, end = prefix_range(request.prefix)
+    found = await store.range(rpc.RangeRequest(key=start, range_end=end, count_only=True))
+    retention = "for the nodes' HISTORY_RETENTION (by default 10 minutes)"
+    return wire.BeforeDeletionResponse(revision=found.header.revision, keys=found.count, retention=retention)
+
+
+def describe_revision(before: wire.BeforeDeletionResponse) -> str:
+    return f"the revision before is {before.revision}, and stays readable {before.retention}"
+
+
+def _log_deletion(prefix: bytes, before: wire.BeforeDeletionResponse) -> None:
+    level = logging.WARNING if before.keys >= LARGE_DELETION else logging.INFO
+    keys = describe_keys(*prefix_range(prefix))
+    _LOG.log(level, "raftkv: deleting %s (%d); %s", keys, before.keys, describe_revision(before))
+
+
+async def delete_in_steps(
+    store: RemoteStore, prefix: bytes, report: Callable[[bytes, wire.BeforeDeletionResponse], None] = _log_deletion
+) -> int:
+    """Each key is deleted by its name. For a range, a follower might first have to search all its unsorted keys.
+    `report` is called before the first one, since a user who notices a mistake interrupts the call."""
 
     async def delete(key: bytes) -> bool | Error:
         try:
@@ -108,6 +139,8 @@ async def delete_in_steps(store: RemoteStore, prefix: bytes) -> int:
     try:
         while True:
             page = await store.range(rpc.RangeRequest(key=start, range_end=end, keys_only=True, limit=_STEP_KEYS))
+            if page.kvs and not deleted:
+                report(prefix, await before_deletion(store, wire.BeforeDeletionRequest(prefix=prefix)))
             outcomes = await store.gather(delete(each.key) for each in page.kvs)
             deleted += outcomes.count(True)
             if failures := [each for each in outcomes if isinstance(each, Error)]:

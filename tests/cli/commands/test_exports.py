@@ -39,7 +39,7 @@ def test_text_stays_text_and_keys_keep_their_time_to_live(run, client, tmp_path)
 
 
 def test_export_is_of_one_revision(run, client, monkeypatch):
-    monkeypatch.setattr("raftkv.cli.commands.exports._FEW_KEYS", 1)
+    monkeypatch.setattr("raftkv.cli.commands.keys._FEW_KEYS", 1)
     client.transaction(then=[Put("a", "old"), Put("b", "old")])
     pages = export_keys(client)
     next(pages)

@@ -1,0 +1,121 @@
+"""Reads the keys of an old revision or of a backup, and chooses those that are safe to write again."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from raftkv.cli.commands.keys import read_pages
+from raftkv.cli.responses import notify, shown_keys
+from raftkv.cli.words import UsageError
+from raftkv.client.client import Client
+from raftkv.client.errors import NOT_READ, NotApplied
+from raftkv.client.keys.space import UNKNOWN_CALL
+from raftkv.protocol.key_ranges import prefix_range
+from raftkv.protocol.queue_keys import JOBS, PRIORITY, TAKEN, split_key
+from raftkv.protocol.revisions import from_etcd
+from raftkv.wire.raft_pb2 import OldKey, OldKeysRequest, OldKeysResponse
+
+if TYPE_CHECKING:
+    from raftkv.state.machine import FrozenState
+
+_REASONS: Final = {OldKey.LEASED: "of locks and other holders of leases", OldKey.EXPIRED: "whose time to live is over"}
+_OF_JOBS: Final = "of jobs (--jobs includes them)"
+
+
+def from_history(client: Client, prefix: bytes, revision: int) -> Iterator[OldKey]:
+    start, end = prefix_range(prefix)
+    request = OldKeysRequest(key=start, range_end=end, revision=revision)
+    while True:
+        try:
+            page = OldKeysResponse.FromString(client._run(client._store._call("OldKeys", request, NOT_READ)))
+        except NotApplied as error:
+            if error.code not in UNKNOWN_CALL:
+                raise
+            yield from _from_old_leader(client, request)
+            return
+        yield from page.keys
+        if not page.more:
+            return
+        request.key = page.keys[-1].key + b"\0"
+
+
+def _from_old_leader(client: Client, request: OldKeysRequest) -> Iterator[OldKey]:
+    has_leases = False
+    for page in read_pages(client, request.key, request.range_end, request.revision):
+        for entry in page:
+            has_leases = has_leases or entry.lease != 0
+            state = OldKey.LEASED if entry.lease else OldKey.LIVE
+            yield OldKey(key=entry.key, value=entry.value, create_revision=entry.created_revision, state=state)
+    if has_leases:
+        notify(
+            "warning: a leader of 1.2.0 or earlier shows times to live and delays only as leases, so they are left "
+            "out; run BACKUP FILE now, and repeat this with --backup FILE"
+        )
+
+
+def from_backup(path: Path, prefix: bytes, revision: int | None) -> Iterator[OldKey]:
+    state = _read_state(path)
+    from raftkv.server.undo import old_key, why_unreadable
+
+    items = iter(sorted(item for part in state.records.parts for item in part.items() if item[0].startswith(prefix)))
+    if revision is not None:
+        if problem := why_unreadable(state, revision):
+            raise NotApplied(f"{path}: {problem}; {NOT_READ}", "OUT_OF_RANGE")
+        start, end = prefix_range(prefix)
+        items = state.history.changes_in_range(from_etcd(revision), start, None if end == b"\0" else end).undo(items)
+    clock, time_ms = state.clock, state.time_ms
+    if clock.origin_ms is not None:  # as after a restore, the time since the backup counts
+        time_ms = max(time_ms, int(1000 * time.time()) - clock.origin_ms - clock.skipped_ms)
+    return (old_key(key, record, state.leases, clock, time_ms) for key, record in items)
+
+
+def _read_state(path: Path) -> FrozenState:
+    if not hasattr(os, "pwrite"):
+        raise UsageError("--backup needs a system on which a node runs: on Windows, use WSL")
+    if os.path.exists(path) and not (os.path.isfile(path) or os.path.isdir(path)):
+        raise UsageError(f"{path} is not a regular file: save the backup in one first")
+    from raftkv.cli.program import Failed  # here, since a node's code takes long to import
+    from raftkv.cli.restore import read_backup
+
+    try:
+        return read_backup(str(path), lambda step, done, total: None).state
+    except Failed as error:
+        raise NotApplied(f"{error}; {NOT_READ}", "FAILED_PRECONDITION") from None
+
+
+def restorable(keys: Iterable[OldKey], with_jobs: bool) -> Iterator[OldKey]:
+    """Yield the keys in the order in which to write them, and say at the end what was left out. Jobs come last, since
+    a worker takes them at once, and may need the other keys."""
+    count, left_out, of_jobs = 0, Counter[str](), []
+    for each in keys:
+        is_of_job = bool(split_key(each.key)[1])
+        if each.state != OldKey.LIVE or (is_of_job and not with_jobs):
+            left_out[_REASONS.get(each.state, _OF_JOBS)] += 1
+            continue
+        count += 1
+        if is_of_job:
+            of_jobs.append(each)
+        else:
+            yield each
+    yield from _in_order_of_queues(of_jobs)
+    reasons = ", ".join(f"{shown_keys(number)} {reason}" for reason, number in sorted(left_out.items()))
+    notify(f"found {shown_keys(count)} to export; left out: {reasons or 'none'}")
+
+
+def _in_order_of_queues(keys: list[OldKey]) -> list[OldKey]:
+    """A delay has to precede its job, and a priority to follow it."""
+    created = {each.key: each.create_revision for each in keys}
+
+    def position(each: OldKey) -> tuple[int, bytes, bool]:
+        name, kind, _ = split_key(each.key)
+        if each.key.startswith(name + PRIORITY):
+            job = name + JOBS + each.key.removeprefix(name + PRIORITY)
+            return created.get(job, 0), job, True
+        return 0 if kind == TAKEN else each.create_revision, each.key, False
+
+    return sorted(keys, key=position)
