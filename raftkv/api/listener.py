@@ -133,7 +133,7 @@ class Listener:
         """Does the work of a call in the same pool. An exception is handled as in any other call."""
         self.methods = Methods(self._note_bug)
         descriptors = _raise_descriptor_limit()
-        connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
+        connections = self._max_connections = descriptors - min(descriptors // 2, _OWN_DESCRIPTORS)
         self._rpc = _server_type(limits)(
             self.methods.find,
             fail,
@@ -151,6 +151,7 @@ class Listener:
             speak_http2,
         )
         self.listen, self.listen_unix, self.responds = self._rpc.listen, self._rpc.listen_unix, self._rpc.responds
+        self.account_of = self._rpc.account_of
         self._speak_http1 = speak_http1
         assert self._rpc.default_loop is not None
         self.client_loop = self._rpc.default_loop
@@ -170,6 +171,11 @@ class Listener:
     def needs_proof(self) -> bool:
         """Whether only connections with a member's certificate may make the calls of members."""
         return self._tls is not None and self._tls.needs_proof
+
+    @property
+    def spare_connections(self) -> int:
+        """How many file descriptors for clients are not used by accepted connections."""
+        return self._max_connections - self._rpc.connection_count
 
     @property
     def hosts(self) -> list[str]:

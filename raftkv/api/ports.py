@@ -20,7 +20,7 @@ OF_MEMBERS: Final = frozenset(
     f"/RaftNode/{name}"
     for name in (
         *("AppendEntries", "AppendEntriesStream", "RequestVote", "TimeoutNow", "InstallSnapshot"),
-        *("ControlStream", "CompareState", "Identify", "Introduce"),
+        *("ControlStream", "CompareState", "Identify", "Introduce", "Relay"),
     )
 )
 _OF_BOTH: Final = frozenset(

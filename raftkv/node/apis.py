@@ -18,6 +18,7 @@ from raftkv.api.http.metrics import Metrics
 from raftkv.api.listener import Listener
 from raftkv.api.native.service import NativeApi
 from raftkv.api.peer_calls import PeerApi, PeerCalls
+from raftkv.api.relay.follower import Relays
 from raftkv.api.standard.health import register_health
 from raftkv.api.standard.reflection import register_reflection
 from raftkv.config import NodeConfig
@@ -43,6 +44,7 @@ class Apis:
         listener: Listener,
         peer_calls: PeerCalls,
         of_node: Callable[[], list[Metric]],
+        reachability: Callable[[], wire.Reachability],
     ) -> None:
         """For `of_node` see `Metrics`."""
         self._config = config
@@ -53,10 +55,11 @@ class Apis:
         self._announced: dict[int, str] = {}
         """The client addresses of the members that have some of their own, as clients were last told."""
         self.peers = PeerApi(peer_calls, listener, server.directory)
-        self.native = NativeApi(server, guard, listener)
+        self.native = NativeApi(server, guard, listener, reachability)
         self.etcd = EtcdApi(server, guard, listener)
         register_health(listener.methods, listener.client_loop)
         register_reflection(listener.methods, listener.client_loop)
+        self.relays = Relays(server, listener)
         self.gate = Gate(server.admission, listener.methods, listener.client_loop.submit)
         self.metrics = Metrics(server, listener.methods.tallies, of_node, certificate_files(config))
         self._http: HttpApi | None = None
@@ -102,6 +105,7 @@ class Apis:
         self.metrics.tick()
         self.gate.tick()
         self.native.tick()
+        self.relays.tick()
         self.etcd.large_responses.tick()
         directory = self._server.directory
         known = {id: address for id, address in directory.client_addresses().items() if directory.endpoints_of(id)}
@@ -136,13 +140,18 @@ class Apis:
         self._listener.run_in_background(announce)
 
     def drain(self, seconds: float) -> None:
-        self._listener.drain(seconds, self.native.close_streams)
+        self._listener.drain(seconds, self._close_streams)
+
+    def _close_streams(self) -> None:
+        self.native.close_streams()
+        self.relays.close()
 
     def stop(self) -> None:
         """Refuse all further calls."""
         self.native.context.stop()
         self._server.admission.end_in(State.STOPPING)
         self.gate.tick()
+        self.relays.close()
         self._close_observation()
         self.peers.close()
 

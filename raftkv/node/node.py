@@ -178,7 +178,7 @@ class NodeRuntime:
         self.server = Server(self, limits, config.election_timeout, listener.run_call, listener.needs_proof, profile)
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
         self._space = DiskReading(lambda: measurements.of_space(storage))
-        self.apis = Apis(config, self.server, listener, self._peer_calls, self._measure)
+        self.apis = Apis(config, self.server, listener, self._peer_calls, self._measure, self._reachability)
         self._checks: ChecksThread = ChecksThread(self.server, self._replica, storage, config, self._fail)
         self.compare_state = self._checks.respond
         self._settings = SettingsProposer(self, config, storage.identity.cluster_id)
@@ -326,6 +326,10 @@ class NodeRuntime:
             *measurements.of_links(senders, self._snapshots, self._peer_calls, self.member_id, id_format),
             *measurements.of_clients(self._listener, self.apis.native.context.refused),
         ]
+
+    def _reachability(self) -> wire.Reachability:
+        senders = self._peers.senders_in_use if self.is_leader else {}
+        return wire.Reachability(followers=[peer for peer, sender in senders.items() if sender.is_reachable])
 
     def examine(self) -> wire.Examination:
         found = examine(self._config, self._listener, self._replica.machine, self.apis.metrics.collect(), self.now())

@@ -250,6 +250,13 @@ class Call(Http2Stream):
         has an effect. Only the thread that reads the connection may call this."""
         self._connection.move(loop)
 
+    def charge_to(self, account: Account) -> None:
+        """Count the call's memory for another address from now on."""
+        with self._connection.lock:
+            if not self.is_over:
+                self._connection.limits.arriving.transfer(self.part + self.held, self.account, account)
+            self.account = account
+
     def attempt(self, work: Callable[[], None]) -> None:
         """Call `work`, which processes a part of the call. If it raises an exception, only the client's connection
         ends. Use this in all threads except the one that reads the connection, which handles exceptions itself."""

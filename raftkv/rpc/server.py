@@ -207,6 +207,10 @@ class RpcServer:
     def connection_count(self) -> int:
         return len(self._connections)
 
+    def account_of(self, host: str) -> Account:
+        """What the clients at this IP address use."""
+        return self._accounts.setdefault(host, Account(host))
+
     def traffic(self, loop: Loop) -> tuple[int, int]:
         """Return the number of bytes received and sent on the connections of a loop."""
         with self._ended:
@@ -243,8 +247,7 @@ class RpcServer:
                 return
             close_after_fork(connected)
             host, number = ("unix", 0) if listening.path else (show_host(place), place[1])
-            origin = self._accounts.get(host) or Account(host)
-            self._accounts[host] = origin
+            origin = self.account_of(host)
             if len(origin.connections) >= self._max_per_address:
                 self._close_idle_connections(1, now, origin.connections)
             elif len(self._connections) >= self._max_connections:

@@ -551,7 +551,7 @@ class Member(_message.Message):
     def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: bool = ..., is_wiped: bool = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals")
+    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability")
     ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -584,6 +584,7 @@ class StatusReply(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     FORMER_PEERS_FIELD_NUMBER: _ClassVar[int]
     RIVALS_FIELD_NUMBER: _ClassVar[int]
+    REACHABILITY_FIELD_NUMBER: _ClassVar[int]
     id: int
     role: str
     term: int
@@ -616,7 +617,54 @@ class StatusReply(_message.Message):
     token: bytes
     former_peers: _containers.RepeatedScalarFieldContainer[str]
     rivals: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    reachability: Reachability
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ...) -> None: ...
+
+class Reachability(_message.Message):
+    __slots__ = ("followers",)
+    FOLLOWERS_FIELD_NUMBER: _ClassVar[int]
+    followers: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, followers: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class RelayRequest(_message.Message):
+    __slots__ = ("begin", "message", "half_close")
+    class Begin(_message.Message):
+        __slots__ = ("path", "token", "common_name", "host")
+        PATH_FIELD_NUMBER: _ClassVar[int]
+        TOKEN_FIELD_NUMBER: _ClassVar[int]
+        COMMON_NAME_FIELD_NUMBER: _ClassVar[int]
+        HOST_FIELD_NUMBER: _ClassVar[int]
+        path: str
+        token: bytes
+        common_name: str
+        host: str
+        def __init__(self, path: _Optional[str] = ..., token: _Optional[bytes] = ..., common_name: _Optional[str] = ..., host: _Optional[str] = ...) -> None: ...
+    BEGIN_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    HALF_CLOSE_FIELD_NUMBER: _ClassVar[int]
+    begin: RelayRequest.Begin
+    message: bytes
+    half_close: bool
+    def __init__(self, begin: _Optional[_Union[RelayRequest.Begin, _Mapping]] = ..., message: _Optional[bytes] = ..., half_close: bool = ...) -> None: ...
+
+class RelayReply(_message.Message):
+    __slots__ = ("message", "end", "acknowledged")
+    class End(_message.Message):
+        __slots__ = ("code", "details", "had_no_effect")
+        CODE_FIELD_NUMBER: _ClassVar[int]
+        DETAILS_FIELD_NUMBER: _ClassVar[int]
+        HAD_NO_EFFECT_FIELD_NUMBER: _ClassVar[int]
+        code: int
+        details: str
+        had_no_effect: bool
+        def __init__(self, code: _Optional[int] = ..., details: _Optional[str] = ..., had_no_effect: bool = ...) -> None: ...
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
+    message: bytes
+    end: RelayReply.End
+    acknowledged: int
+    def __init__(self, message: _Optional[bytes] = ..., end: _Optional[_Union[RelayReply.End, _Mapping]] = ..., acknowledged: _Optional[int] = ...) -> None: ...
 
 class ChangeMembershipRequest(_message.Message):
     __slots__ = ("add", "remove", "add_learner", "promote", "schemes", "is_new")

@@ -114,6 +114,11 @@ class RaftNodeStub(object):
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.ChangeMembershipRequest.SerializeToString,
                 response_deserializer=raftkv_dot_wire_dot_raft__pb2.ChangeMembershipReply.FromString,
                 _registered_method=True)
+        self.Relay = channel.stream_stream(
+                '/RaftNode/Relay',
+                request_serializer=raftkv_dot_wire_dot_raft__pb2.RelayRequest.SerializeToString,
+                response_deserializer=raftkv_dot_wire_dot_raft__pb2.RelayReply.FromString,
+                _registered_method=True)
 
 
 class RaftNodeServicer(object):
@@ -234,6 +239,14 @@ class RaftNodeServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Relay(self, request_iterator, context):
+        """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
+        (raftkv/api/relay). The leader checks the client's own rights.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RaftNodeServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -311,6 +324,11 @@ def add_RaftNodeServicer_to_server(servicer, server):
                     servicer.ChangeMembership,
                     request_deserializer=raftkv_dot_wire_dot_raft__pb2.ChangeMembershipRequest.FromString,
                     response_serializer=raftkv_dot_wire_dot_raft__pb2.ChangeMembershipReply.SerializeToString,
+            ),
+            'Relay': grpc.stream_stream_rpc_method_handler(
+                    servicer.Relay,
+                    request_deserializer=raftkv_dot_wire_dot_raft__pb2.RelayRequest.FromString,
+                    response_serializer=raftkv_dot_wire_dot_raft__pb2.RelayReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -718,6 +736,33 @@ class RaftNode(object):
             '/RaftNode/ChangeMembership',
             raftkv_dot_wire_dot_raft__pb2.ChangeMembershipRequest.SerializeToString,
             raftkv_dot_wire_dot_raft__pb2.ChangeMembershipReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Relay(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/RaftNode/Relay',
+            raftkv_dot_wire_dot_raft__pb2.RelayRequest.SerializeToString,
+            raftkv_dot_wire_dot_raft__pb2.RelayReply.FromString,
             options,
             channel_credentials,
             insecure,

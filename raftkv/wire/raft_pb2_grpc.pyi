@@ -132,6 +132,14 @@ class RaftNodeStub:
     moment, so try again. In both cases nothing has changed.
     """
 
+    Relay: grpc.StreamStreamMultiCallable[
+        raftkv.wire.raft_pb2.RelayRequest,
+        raftkv.wire.raft_pb2.RelayReply,
+    ]
+    """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
+    (raftkv/api/relay). The leader checks the client's own rights.
+    """
+
 class RaftNodeAsyncStub:
     AppendEntries: grpc.aio.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.AppendEntriesRequest,
@@ -239,6 +247,14 @@ class RaftNodeAsyncStub:
     """For operators: add a member, remove one, or change its address. Only the leader accepts this call. It replies once
     the change is committed. FAILED_PRECONDITION: the change was refused. RESOURCE_EXHAUSTED: it is not possible at the
     moment, so try again. In both cases nothing has changed.
+    """
+
+    Relay: grpc.aio.StreamStreamMultiCallable[
+        raftkv.wire.raft_pb2.RelayRequest,
+        raftkv.wire.raft_pb2.RelayReply,
+    ]
+    """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
+    (raftkv/api/relay). The leader checks the client's own rights.
     """
 
 class RaftNodeServicer(metaclass=abc.ABCMeta):
@@ -378,6 +394,16 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
         """For operators: add a member, remove one, or change its address. Only the leader accepts this call. It replies once
         the change is committed. FAILED_PRECONDITION: the change was refused. RESOURCE_EXHAUSTED: it is not possible at the
         moment, so try again. In both cases nothing has changed.
+        """
+
+    @abc.abstractmethod
+    def Relay(
+        self,
+        request_iterator: _MaybeAsyncIterator[raftkv.wire.raft_pb2.RelayRequest],
+        context: _ServicerContext,
+    ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.RelayReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.RelayReply]]:
+        """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
+        (raftkv/api/relay). The leader checks the client's own rights.
         """
 
 def add_RaftNodeServicer_to_server(servicer: RaftNodeServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -26,7 +26,7 @@ from tests.support.processes import free_addresses, wait_until
 AS_MEMBER = ((CLUSTER_HEADER, ""),)
 PROBES = ("/metrics", "/health", "/livez", "/readyz", "/readyz/non_learner")
 OF_MEMBERS = "AppendEntries AppendEntriesStream RequestVote TimeoutNow InstallSnapshot CompareState Identify Introduce"
-OF_MEMBERS += " ControlStream"
+OF_MEMBERS += " ControlStream Relay"
 
 
 def call(address, path, request=b"", metadata=(), credentials=None):

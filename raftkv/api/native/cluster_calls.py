@@ -9,7 +9,7 @@ unknown, unless a trailer says otherwise (`RpcError.had_no_effect`).
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftkv.api.ports import claims_membership
@@ -44,7 +44,8 @@ _UNKNOWN: Final = "the change may have been made: look at the list of members"
 class ClusterCalls:
     """Each method serves one call. It may block the calling thread, and raises RpcError if the call fails."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, reachability: Callable[[], wire.Reachability | None]) -> None:
+        self._reachability = reachability
         self._server = server
         self._host = server.host
         self._timeout = server.limits.call_timeout
@@ -74,6 +75,7 @@ class ClusterCalls:
             state_version=max(filter(self._host.supports, range(QUEUES_VERSION, STATE_VERSION + 1)), default=0),
             examination=self._host.examine() if request.examine else None,
             view=self._host.view(request.view) if request.HasField("view") else b"",
+            reachability=None if call.is_member or claims_membership(call.request) else self._reachability(),
             token_uses=self._token_uses(request.tokens_used_within_ms, call),
         )
         reply.MergeFrom(details)

@@ -32,14 +32,15 @@ leader can serve reads."""
 
 
 class NativeApi:
-    def __init__(self, server: Server, guard: Guard, listener: Listener) -> None:
+    def __init__(self, server: Server, guard: Guard, listener: Listener, reachability: Callable[[], wire.Reachability | None] = lambda: None) -> None:
+        """`reachability` returns that field of a status; None if this member does not relay."""
         self.context = ClientContext(server, listener.run_in_background, listener.pool("lists"))
         self.streams: set[ClientStream] = set()
         self._callers = server.callers
         self._tokens = server.tokens
         self._guard = guard
         self._listener = listener
-        self._cluster = cluster = ClusterCalls(server)
+        self._cluster = cluster = ClusterCalls(server, reachability)
         self._backups = Backups(server.host, server.limits.call_timeout)
         self._backup_count = listener.count_transfers()
 

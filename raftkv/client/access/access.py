@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from raftkv.client.access.relay import open_route
 from raftkv.client.arguments import check_type
 from raftkv.client.errors import WrongType, WrongValue
 from raftkv.client.failures import is_token_refused
@@ -43,7 +44,7 @@ class Access:
         holds a lock or a lease. If they contain the password, it is kept up to date."""
         self.login: Login | None = None
         stream = Stream if transport == BUILTIN else stream_type(transport)  # the simulator replaces `Stream` here
-        self.open: OpenStream = partial(stream, tls=tls, metadata=metadata) if tls or metadata else stream
+        self.open: OpenStream = partial(open_route, stream, tls=tls, metadata=metadata)
         if user is not None and password is not None:
             from raftkv.client.access.login import Login  # here, because most programs do not need it
 

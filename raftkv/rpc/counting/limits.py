@@ -38,6 +38,11 @@ class Arriving:
             account.arriving += by
             return True
 
+    def transfer(self, size: int, source: Account, target: Account) -> None:
+        with self._lock:
+            source.arriving -= size
+            target.arriving += size
+
 
 class TimedCall(Protocol):
     """The part of a `Call` that `Deadlines` and `RpcServer` use."""

@@ -24,7 +24,7 @@ from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.errors import TRAILER, RpcError
 from raftkv.rpc.headers import RequestHeaders, shortened
 from raftkv.rpc.loop import Loop
-from raftkv.rpc.sockets.accounts import MEMBERS
+from raftkv.rpc.sockets.accounts import MEMBERS, Account
 from raftkv.rpc.sockets.ports import SHARED
 
 _Response = tuple[bytes, Callable[[], None] | None]
@@ -125,6 +125,9 @@ class GrpcioCall:
 
     def widen_window(self) -> None:
         """grpcio adapts its windows to the link by itself."""
+
+    def charge_to(self, account: Account) -> None:
+        self.account = account
 
     def move(self, loop: Loop) -> None:
         self._loop = loop

@@ -128,7 +128,7 @@ class GrpcioServer(RpcServer):
         call = GrpcioCall(path, context, method.loop or self._acceptor_loop, self.note_bug)
         if method.loop is self.default_loop and not self.is_member(cast(ServerConnection, call), call.request):
             host = call.peer().rpartition(":")[0]
-            call.account = self._accounts.setdefault(host, Account(host))
+            call.account = self.account_of(host)
         self._calls.add(asyncio.current_task())
         try:
             await call.run(method)

@@ -1,0 +1,271 @@
+"""Relays a client's call to the leader, if the client asks for that. Each relay has a connection and a thread.
+
+No request is passed on before the leader has accepted the relay. If it does not, this member responds as if it had not
+been asked to relay. A relay that breaks later ends with UNAVAILABLE, which means that the outcome is unknown.
+
+Both directions have backpressure. Requests that the leader has not acknowledged count against the client's flow-control
+window, and the relay's thread reads no further response while the client does not read.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from raftkv.api.listener import Listener
+from raftkv.api.ports import claims_membership
+from raftkv.api.relay.leader import ACKNOWLEDGE_BYTES, PATH, IncomingRelay
+from raftkv.protocol.member_call import CONNECT_S, OpenedStream
+from raftkv.protocol.relay import HEADER, PATHS
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import DISCARD, Call, Receiver, at_end, fail_call
+from raftkv.rpc.errors import RpcError, no_effect, reason_and_advice
+from raftkv.rpc.headers import RequestHeaders
+from raftkv.rpc.messages import HEAD_BYTES
+from raftkv.server.member_calls import member_streams
+from raftkv.server.server import Server
+from raftkv.wire import raft_pb2 as wire
+
+_HEADER: Final = HEADER.encode()
+_STREAM: Final = "/RaftNode/ServeClientStream"
+_STATUS: Final = "/RaftNode/Status"
+_CODES: Final = {code.value[0]: code for code in StatusCode}
+_KEEPALIVE_S: Final = 2.0
+_TOO_MANY: Final = "too many clients are connected"
+
+Begin = Callable[[Call], Receiver]
+
+
+class Relays:
+    """Registers the RPC Relay, and puts itself in front of the methods that can be relayed."""
+
+    def __init__(self, server: Server, listener: Listener) -> None:
+        """These methods have been registered."""
+        self._server = server
+        self._listener = listener
+        self._open: dict[_OutgoingRelay, None] = {}
+        """The oldest first. Needs no lock, since single operations on a dict are atomic."""
+        methods = listener.methods
+        methods.bidirectional(PATH, partial(IncomingRelay, server, listener), listener.client_loop)
+        for path in PATHS:
+            method = methods.find(path)
+            assert method is not None
+            methods.add(path, replace(method, begin=partial(self._begin, method.begin)))
+
+    def tick(self) -> None:
+        """Called several times a second. A paused or partitioned leader would not end its relays."""
+        leader, capacity = self._server.host.status().leader_id, self._listener.spare_connections
+        for position, relay in enumerate([*self._open]):
+            if relay.leader != leader:
+                relay.abort("the leader has changed")
+            elif position >= capacity:  # the remaining file descriptors are for the disk and the peers
+                relay.abort(_TOO_MANY)
+
+    def close(self) -> None:
+        for relay in [*self._open]:
+            relay.abort("the node is stopping")
+
+    def _begin(self, serve_here: Begin, call: Call) -> Receiver:
+        request, host = call.request, self._server.host
+        is_asked = _HEADER in request.fields and isinstance(request, RequestHeaders) and request.is_grpc
+        if not is_asked or call.is_member or claims_membership(request):
+            return serve_here(call)
+        leader = host.status().leader_id
+        addresses = host.membership.all_addresses_of(leader)
+        if leader == host.member_id or not addresses:
+            return serve_here(call)
+        if len(self._open) >= self._listener.spare_connections:
+            raise no_effect(StatusCode.RESOURCE_EXHAUSTED, _TOO_MANY, "try again later")
+        return _OutgoingRelay(self._server, self._listener, call, serve_here, leader, addresses, self._open)
+
+
+class _OutgoingRelay:
+    """Receives the requests of one call (rpc.call.Receiver), and holds its responses (`ResponseHolder`)."""
+
+    def __init__(
+        self,
+        server: Server,
+        listener: Listener,
+        call: Call,
+        serve_here: Begin,
+        leader: int,
+        addresses: list[str],
+        registry: dict[_OutgoingRelay, None],
+    ) -> None:
+        """`addresses`: where the leader may listen. The relay is in `registry` while it is open. Raises RpcError."""
+        self.leader = leader
+        self.account = call.account
+        self._server = server
+        self._call = call
+        self._serve_here = serve_here
+        self._addresses = addresses
+        self._registry = registry
+        self._submit = listener.client_loop.submit
+        self._limit = listener.streams if call.path == _STREAM else listener.long_calls
+        self._sent = threading.Event()
+        self._unsent = 0, 0.0
+        self._keepalive_at = 0.0
+        self._lock = threading.RLock()  # guards the rest; the call may be read by another loop than that for clients
+        self._is_accepted = self._is_half_closed = False
+        self._early: list[bytes] = []
+        """The requests that wait until the leader accepts the relay."""
+        self._unacknowledged = self._held = 0
+        self._local: Receiver | None = None
+        """Set if this member serves the call after all."""
+        self._limit.enter(call)
+        with self._lock:
+            self._upstream = self._connect()
+            registry[self] = None
+        at_end(call, self._close)
+        at_end(call, self._sent.set)
+
+    def _connect(self) -> OpenedStream:
+        call, server = self._call, self._server
+        begin = wire.RelayRequest.Begin(
+            path=call.path,
+            token=(call.metadata("token") or call.metadata("authorization")).encode("latin-1"),
+            common_name=call.common_name if server.limits.cert_login else "",
+            host=call.account.host,
+        )
+        ended = partial(self._in_loop, self._upstream_ended)
+        upstream = member_streams(server.host)(self._addresses.pop(0), PATH, self._take_reply, ended, CONNECT_S)
+        upstream.send(wire.RelayRequest(begin=begin).SerializeToString())
+        return upstream
+
+    def abort(self, reason: str) -> None:
+        self._in_loop(self._fail, RpcError(StatusCode.UNAVAILABLE, reason))
+
+    def _close(self) -> None:
+        try:
+            del self._registry[self]
+        except KeyError:
+            return
+        self._upstream.cancel()
+        self._limit.leave(self._call)
+
+    def _in_loop(self, function: Callable[..., None], *arguments: object) -> None:
+        def run() -> None:
+            with self._lock:
+                if self in self._registry:
+                    function(*arguments)
+
+        self._submit(partial(self._call.attempt, run))
+
+    # ---- in the loop -------------------------------------------------------------------------------------------------
+
+    def received(self, data: bytes) -> None:
+        with self._lock:
+            if self._local is not None:
+                self._local.received(data)
+                return
+            size = len(data) + HEAD_BYTES
+            self._unacknowledged += size
+            if self._unacknowledged >= ACKNOWLEDGE_BYTES:
+                self._held += size
+                self._call.hold(size)
+            if self._is_accepted:
+                self._pass_on(data)
+            else:
+                self._early.append(data)
+
+    def closed(self) -> None:
+        with self._lock:
+            self._is_half_closed = True
+            if self._local is not None:
+                self._local.closed()
+            elif self._is_accepted:
+                self._upstream.send(wire.RelayRequest(half_close=True).SerializeToString())
+
+    def _pass_on(self, data: bytes) -> None:
+        self._upstream.send(wire.RelayRequest(message=data).SerializeToString())
+
+    def _acknowledge(self, size: int) -> None:
+        self._unacknowledged -= size
+        self._release(self._held if self._unacknowledged < ACKNOWLEDGE_BYTES else self._held - self._unacknowledged)
+        if not self._is_accepted:
+            self._is_accepted = True
+            self._replay(self._pass_on)
+
+    def _release(self, size: int) -> None:
+        if size > 0:
+            self._held -= size
+            self._call.release(size)
+
+    def _replay(self, take: Callable[[bytes], None]) -> None:
+        early, self._early = self._early, []
+        for data in early:
+            take(data)
+        if self._is_half_closed:
+            self.closed()
+
+    def _upstream_ended(self, status: RpcError) -> None:
+        if self._addresses and not self._is_accepted and status.code is not StatusCode.UNIMPLEMENTED:
+            self._upstream = self._connect()
+            if self not in self._registry:  # another thread has just ended the call
+                self._upstream.cancel()
+        else:
+            self._fail(status)
+
+    def _fail(self, cause: RpcError) -> None:
+        call = self._call
+        self._close()
+        # A client that asks for the status has to tell a leader that is down from one that is too old for a relay.
+        if self._is_accepted or (call.path == _STATUS and cause.code is not StatusCode.UNIMPLEMENTED):
+            # The client splits a batch that is too large for the leader's transport. Other codes of the transport
+            # could be taken for the method's, and would then say that nothing was done.
+            keeps_code = cause.code is StatusCode.RESOURCE_EXHAUSTED and call.path == _STREAM
+            code = cause.code if keeps_code else StatusCode.UNAVAILABLE
+            call.finish(code, f"the relay to member {self.leader} has ended: {reason_and_advice(cause.details)[0]}")
+            return
+        self._release(self._held)
+        try:
+            self._local = self._serve_here(call)
+        except RpcError as refusal:
+            self._local = DISCARD
+            fail_call(call, refusal)
+        self._replay(self._local.received)
+
+    # ---- the relay's thread ------------------------------------------------------------------------------------------
+
+    def _take_reply(self, data: bytes) -> None:
+        reply = wire.RelayReply.FromString(data)
+        has_message = reply.HasField("message")
+        if has_message:
+            self._deliver(reply.message)
+        if reply.HasField("end"):
+            code = _CODES.get(reply.end.code, StatusCode.UNKNOWN)
+            self._in_loop(self._call.finish, code, reply.end.details, reply.end.had_no_effect)
+        elif not has_message:
+            self._in_loop(self._acknowledge, reply.acknowledged)
+
+    def _deliver(self, message: bytes) -> None:
+        call, budget, size = self._call, self._server.response_budget, len(message)
+        if call.takes(size):
+            call.send(message)
+            return
+        self._unsent = size, time.monotonic()
+        budget.charge(size, 0, self.account)
+        budget.watch(self)
+        self._sent.clear()
+        call.send(message, self._sent.set)
+        while call.is_active():
+            # This thread does not read the leader's pings now. It is for this member to notice a dead client.
+            if time.monotonic() >= self._keepalive_at:
+                self._keepalive_at = time.monotonic() + _KEEPALIVE_S
+                self._upstream.send(wire.RelayRequest().SerializeToString())
+            if self._sent.wait(_KEEPALIVE_S):
+                break
+        budget.forget(self)
+        budget.release(size, self.account)
+
+    # ---- as a ResponseHolder (server/budgets.py) ---------------------------------------------------------------------
+
+    def unsent(self) -> tuple[int, float]:
+        return self._unsent
+
+    def disconnect(self) -> None:
+        self._call.cancel()

@@ -1,0 +1,99 @@
+"""Decides when the client reaches the leader through another member, and when it returns to the direct route.
+
+The search (search.py) asks a follower to relay a status call if that follower names a leader whose own addresses fail
+or stay silent. If the leader responds, all calls take this route. Each later round still asks the leader's addresses.
+
+An address that the leader does not advertise may be that of a load balancer, whose next connection leads to another
+member. So calls to such an address always ask for a relay, which costs nothing if they do arrive at the leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final
+
+from raftkv.client import clock
+from raftkv.client.failures import NOT_ASKED
+from raftkv.wire.raft_pb2 import StatusReply
+
+if TYPE_CHECKING:
+    from raftkv.client.search import KnownMember
+
+_HEAD_START_S: Final = 0.25
+"""How long the leader's own address may be silent before a relay is tried, besides twice the follower's time."""
+NO_RELAY: Final = "a relay needs a version after 1.2.0 on both members"
+LEADER_CHANGED: Final = "the leader has changed"
+
+
+class Route(IntEnum):
+    """How the client reaches the leader, from best to worst."""
+
+    DIRECT = 0
+    ALIAS = 1
+    """By an address that the leader does not advertise, and at which no other member has responded so far."""
+    RELAY = 2
+
+
+def route_to(member: KnownMember, status: StatusReply) -> Route:
+    """The route by an address at which the leader has responded with this status."""
+    if not status.HasField("reachability"):
+        return Route.DIRECT
+    if member.is_shared:
+        return Route.RELAY
+    owners = [each.id for each in status.members if each.address == member.address]
+    return Route.DIRECT if owners == [status.id] or len(status.members) == 1 else Route.ALIAS
+
+
+def cut_off_from_leader(members: Sequence[KnownMember]) -> list[tuple[KnownMember, StatusReply]]:
+    """The members that respond, and follow a leader that the client does not reach; each with its status."""
+    statuses = [(member, member.status) for member in members if member.status and not member.error]
+    return [
+        (member, status)
+        for member, status in statuses
+        if status.leader_id not in (0, status.id)
+        and not any(each.term > status.term and each.cluster_id == status.cluster_id for _, each in statuses)
+        and not any(_may_reach_leader(other, status, 2 * member.response_s) for other in members)
+    ]
+
+
+def _may_reach_leader(member: KnownMember, follower: StatusReply, distance_s: float) -> bool:
+    if member.id != follower.leader_id:
+        return False
+    if member.call is not None and clock.now() > member.asked_at + _HEAD_START_S + distance_s:
+        return False
+    if member.error or member.status is None:
+        return member.error == NOT_ASKED
+    # An advertised address such as 127.0.0.1:50051 may lead to quite another node on the client's machine.
+    return member.status.id == member.id and follower.cluster_id in (b"", member.status.cluster_id)
+
+
+def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> KnownMember | None:
+    """The relay to ask for the leader's status; None if none is needed or possible. It is only one, since all clients
+    ask at once when a leader fails: the one in use while it works, and otherwise each in turn."""
+    relays = [m.relay_to(each.leader_id) for m, each in cut_off_from_leader(members) if each.HasField("reachability")]
+    idle = [relay for relay in relays if relay.call is None]
+    return min(idle, key=lambda relay: (relay is not in_use or bool(relay.error), relay.asked_at), default=None)
+
+
+def relay_failure(leader_id: int, status: StatusReply) -> str:
+    """Why the response to a relayed status call is not that leader's; empty if it is."""
+    if status.leader_id != leader_id:
+        return LEADER_CHANGED
+    return "" if status.role == "leader" else NO_RELAY
+
+
+def why_out_of_reach(members: Sequence[KnownMember]) -> str:
+    """Describe a leader that a member follows, and that the client can't reach; empty if there is none."""
+    for member, status in cut_off_from_leader(members):
+        leader = next((each for each in members if each.id == status.leader_id), None)
+        if leader is None:
+            continue
+        error = "no response from it" if leader.error in ("", NOT_ASKED) else leader.error
+        text = f"{member.address} follows member {leader.id}, which this client can't reach at {leader.address}"
+        relay_error = member.relay.error if member.relay else ""
+        if not status.HasField("reachability") or relay_error == NO_RELAY:
+            return f"{text} ({error}), and {NO_RELAY}"
+        cause = "no response in time" if relay_error in ("", NOT_ASKED) else relay_error
+        return f"{text} ({error}), nor by a relay ({cause})"
+    return ""

@@ -1,0 +1,20 @@
+"""How a client that can't reach the leader asks another member to relay a call (api/relay)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+HEADER: Final = "raftkv-relay"
+"""With this header, a follower relays the call to the leader. The leader ignores it, and so do nodes of 1.2.0."""
+PATHS: Final = frozenset(
+    [
+        "/RaftNode/ServeClient",
+        "/RaftNode/ServeClientStream",
+        "/RaftNode/Status",
+        "/RaftNode/Backup",
+        "/RaftNode/TransferLeadership",
+        "/RaftNode/ChangeMembership",
+        "/etcdserverpb.Watch/Watch",
+    ]
+)
+"""The methods that are relayed. A follower serves the others itself, so no password passes between members."""

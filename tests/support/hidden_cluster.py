@@ -1,0 +1,68 @@
+"""Three nodes as a client outside their network sees them: the addresses that they advertise lead nowhere."""
+
+import socket
+from contextlib import ExitStack, contextmanager
+
+from raftkv import Client, Error
+from tests.support.processes import Cluster, free_addresses, wait_until
+from tests.support.stalling_proxy import stalling_proxy
+
+
+class HiddenCluster:
+    def __init__(self, stack, directory, settings, access, programs):
+        self._stack, self.access = stack, access
+        addresses = free_addresses(9)
+        self.published, self.advertised = dict(enumerate(addresses[3:6], 1)), dict(enumerate(addresses[6:], 1))
+        self.nodes = nodes = stack.enter_context(Cluster(directory, addresses=addresses[:3], is_forked=not programs))
+        current = nodes.program
+        for id in self.published:
+            own = {"CLIENT_LISTEN": self.published[id], "CLIENT_ADVERTISE": self.advertised[id]}
+            if settings.get("TRANSPORT") == "grpcio":  # it has only one port
+                self.published[id] = nodes[id].address
+                del own["CLIENT_LISTEN"]
+            nodes.config, nodes.program = directory / f"{id}.ini", programs.get(id, current)
+            nodes.configure({"ELECTION_TIMEOUT": 2, "BCRYPT_COST": 4, **own, **settings})
+            nodes[id].launch()
+        for node in nodes.nodes:
+            node.wait_ready()
+        with self.inside() as client:
+            client.put("ready", "")
+            wait_until(lambda: [m.address for m in client.members()] == addresses[6:], "the addresses are advertised")
+        self.lead(2)
+
+    def inside(self):
+        """A client that reaches all members."""
+        return Client([*self.published.values()], 60, **self.access)
+
+    def lead(self, id):
+        def leads():
+            try:
+                return client.transfer_leadership(id) == id
+            except Error:  # on a busy machine, it may not be elected in time
+                return False
+
+        with self.inside() as client:
+            wait_until(leads, f"member {id} leads")
+            client.set("ready", "")
+            wait_until(lambda: all(row.leader_id == id for row in client.status()), "all follow it")
+
+    def proxy(self, *ids, at=":0"):
+        """A port-forward to one member, or a load balancer over several."""
+        proxy = self._stack.enter_context(stalling_proxy(self.published[ids[0]], int(at.rpartition(":")[2])))
+        proxy.targets = [self.published[id] for id in ids]
+        return proxy
+
+    @contextmanager
+    def dropping(self):
+        """Meanwhile the advertised addresses are silent: nothing accepts, and a full backlog drops further packets."""
+        with ExitStack() as stack:
+            for address in self.advertised.values():
+                stack.enter_context(socket.create_server(("127.0.0.1", int(address.rpartition(":")[2])), backlog=0))
+            yield
+
+
+@contextmanager
+def hidden_cluster(directory, settings=None, access=None, programs=None):
+    """Member 2 leads. `access` has the arguments of a client with all rights; `programs` those of other releases."""
+    with ExitStack() as stack:
+        yield HiddenCluster(stack, directory, settings or {}, access or {}, programs or {})
