@@ -23,7 +23,7 @@ LAYERS = {
         *("config", "view", "replica"),
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
-    "api": ("http", "standard", "native", "etcd"),
+    "api": ("http", "standard", "relay", "native", "etcd"),
     "cli": ("shell", "top", "commands", "etcd", "daemon"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "contrib": ("celery", "django"),

@@ -275,6 +275,6 @@ def _greeting(rows: list[NodeStatus], timeout: float) -> str:
     if not responding:
         asked = ", ".join(f"{row.address} ({row.error})" for row in rows)
         return f"raftkv {__version__}: no member responds at {asked}; each command will go on trying for {timeout:g} s."
-    newest = max(leaders, key=lambda row: row.term, default=None)
+    newest = max(leaders or [row for row in rows if row.seen_by], key=lambda row: row.term, default=None)
     leader = f"member {newest.id} ({newest.address}) leads" if newest else "none leads yet"
     return f"raftkv {__version__}: {len(responding)} of {len(rows)} members respond, {leader}. HELP lists the commands."

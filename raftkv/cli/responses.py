@@ -134,10 +134,16 @@ class TextPrinter:
         headings = ("id", "address", "role", "term", "leader", "commit", "applied", "last log", "keys", "version")
         self._table(headings, table)
         for row in rows:
+            if row.relayed_by:
+                self._write(f"member {row.id} has responded through {row.relayed_by}\n".encode())
+            if row.seen_by:
+                self._write(
+                    f"member {row.id} can't be reached from here, but member {row.seen_by} reaches it\n".encode()
+                )
             if row.lease_wait_ms:
                 self._write(f"member {row.id} leads, but {lease_wait_text(row.lease_wait_ms)}\n".encode())
             if row.lacks_vote:
-                waits = "the leader is repairing it" if any(r.serving for r in rows) else _awaited(rows)
+                waits = "the leader is repairing it" if any(r.serving or r.seen_by for r in rows) else _awaited(rows)
                 self._write(f"member {row.id} has a new or damaged data directory, and no vote; {waits}\n".encode())
 
     def _members(self, rows: list[ClusterMember]) -> None:

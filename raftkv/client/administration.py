@@ -17,8 +17,9 @@ from google.protobuf.message import Message
 from raftkv.client.arguments import check_type
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, NotApplied, OutcomeUnknown, WrongValue
-from raftkv.client.failures import NO_EFFECT, plain, received_error, split_details
-from raftkv.client.search import DISTANT_S, NOT_ASKED, OTHER_CLUSTER, Backoff, KnownMember, same_cluster
+from raftkv.client.failures import NO_EFFECT, NOT_ASKED, plain, received_error, split_details
+from raftkv.client.routes import NO_RELAY
+from raftkv.client.search import DISTANT_S, OTHER_CLUSTER, Backoff, KnownMember, same_cluster
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_INCARNATION
 from raftkv.rpc import StatusCode
@@ -69,10 +70,16 @@ class NodeStatus:
     """How long this leader still waits for the end of an earlier leader's lease, before it serves."""
     lacks_vote: bool = False
     """Whether it is a voter with a new or damaged data directory, which a leader has yet to bring up to date."""
+    relayed_by: str = ""
+    """The address of the member through which this leader has responded, if the client can't reach it directly."""
+    seen_by: int = 0
+    """If it is unreachable for this client, but not down: the id of a member that is in contact with it."""
 
 
 _COPIED_FIELDS: Final = [
-    name for name in NodeStatus.__dataclass_fields__ if name not in ("id", "address", "error", "lacks_vote")
+    name
+    for name in NodeStatus.__dataclass_fields__
+    if name != "id" and name in wire.StatusReply.DESCRIPTOR.fields_by_name
 ]
 """The fields of NodeStatus that are copied from the member's response, where they have the same names."""
 
@@ -104,6 +111,15 @@ def without_vote(replies: Collection[wire.StatusReply]) -> set[int]:
     }
 
 
+def witnesses(replies: Collection[wire.StatusReply]) -> dict[int, int]:
+    """Member -> a member that is in contact with it, according to these statuses. The leader knows that of all. Without
+    its status, only a follower vouches for it: a follower forgets a silent leader after an election timeout."""
+    newest = max(replies, key=lambda each: (each.term, each.role == "leader", each.leader_id), default=None)
+    if newest is None or not newest.leader_id:
+        return {}
+    return dict.fromkeys([newest.leader_id, *newest.reachability.followers], newest.id)
+
+
 def _newest(replies: Collection[wire.StatusReply], given: Collection[wire.StatusReply]) -> wire.StatusReply:
     """The status that knows most about the user's cluster: the one that responds at most of the `given` addresses.
     The terms of another cluster, which may have a member's address, say nothing about it."""
@@ -120,18 +136,29 @@ class Administration:
         self._cluster = cluster
 
     def status(self) -> list[NodeStatus]:
-        statuses = self._cluster.statuses(self._deadline(NOT_READ))
+        deadline = self._deadline(NOT_READ)
+        statuses = self._cluster.statuses(deadline)
         replies = [reply for _, reply in statuses if reply is not None]
         if not replies:
             return [NodeStatus(m.id, m.address, "unreachable", error=self._error_of(m)) for m, _ in statuses]
+        relay, relayed = self._cluster.relayed_status(deadline) or (None, None)
+        if relayed and not any(reply.id == relayed.id and same_cluster(reply, relayed) for reply in replies):
+            replies.append(relayed)
         newest = _newest(replies, [reply for member, reply in statuses if reply is not None and member.is_given])
         by_id = {reply.id: reply for reply in replies if same_cluster(reply, newest)}
         errors = {member.id: self._error_of(member) for member, reply in statuses if reply is None}
         foreign = {member.address for member, reply in statuses if reply and not same_cluster(reply, newest)}
         errors |= {member.id: OTHER_CLUSTER for member in newest.members if member.address in foreign}
         voteless = without_vote(by_id.values())
+        has_leader_failed = relay is not None and relayed is None and relay.error != NO_RELAY
+        seen_by = {} if has_leader_failed else witnesses(by_id.values())
         return [
-            replace(_row(m.id, m.address, by_id.get(m.id), errors.get(m.id, "")), lacks_vote=m.id in voteless)
+            replace(
+                _row(m.id, m.address, by_id.get(m.id), errors.get(m.id, "")),
+                lacks_vote=m.id in voteless,
+                relayed_by=str(relay.address) if relay and relayed and relayed is by_id.get(m.id) else "",
+                seen_by=0 if m.id in by_id else seen_by.get(m.id, 0),
+            )
             for m in sorted(newest.members, key=lambda m: m.id)
         ]
 

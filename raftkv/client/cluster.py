@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from raftkv.client.access.access import PLAIN, Access
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied
+from raftkv.client.routes import next_relay
 from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, KnownMember, Search
 from raftkv.client.threads import why_own_thread
 from raftkv.client.waiting import NEVER, Mailbox, Wakeup
@@ -176,6 +177,19 @@ class Cluster:
                     again.append(member)
             elif not missing or monotonic() >= deadline or self.worker.is_closed:
                 return [*replies.items()]
+
+    def relayed_status(self, deadline: float) -> tuple[KnownMember, StatusReply | None] | None:
+        """After `statuses`: ask a leader that the client does not reach for its status, through another member.
+        Returns that relay and the response; None if there is no such leader, or no member relays."""
+        chosen = Mailbox[KnownMember | None]()
+
+        def choose() -> None:
+            with self.worker.lock:
+                chosen.put(next_relay(self.search.members, self.search.leader))
+
+        self._post(choose, NOT_READ)
+        relay = self.worker.wait(chosen, deadline)
+        return None if relay is None else (relay, self.status_of(relay, deadline))
 
     def pause(self, backoff: Backoff, deadline: float) -> bool:
         """Wait before another attempt. Returns False if there is no time for one, or if the client is closed."""

@@ -22,6 +22,7 @@ NO_EFFECT: Final = ("INVALID_ARGUMENT", "FAILED_PRECONDITION", "PERMISSION_DENIE
 """With these statuses, the leader has done nothing. FAILED_PRECONDITION may mean that it no longer leads."""
 CONNECTION_REFUSED: Final = "connection refused"
 """The error of a member (`NodeStatus.error`) if no program listens at its address."""
+NOT_ASKED: Final = "not asked yet"
 UNRESOLVED: Final = "cannot resolve {host}"
 _NOT_TLS: Final = "during the TLS handshake"
 

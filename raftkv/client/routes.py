@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client import clock
 from raftkv.client.failures import NOT_ASKED
+from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply
 
 if TYPE_CHECKING:
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 _HEAD_START_S: Final = 0.25
 """How long the leader's own address may be silent before a relay is tried, besides twice the follower's time."""
+ATTEMPTS_PER_MEMBER: Final = 8
+"""To reach a certain member behind a load balancer, connect at most this many times for each member."""
 NO_RELAY: Final = "a relay needs a version after 1.2.0 on both members"
 LEADER_CHANGED: Final = "the leader has changed"
 
@@ -60,7 +62,7 @@ def cut_off_from_leader(members: Sequence[KnownMember]) -> list[tuple[KnownMembe
 def _may_reach_leader(member: KnownMember, follower: StatusReply, distance_s: float) -> bool:
     if member.id != follower.leader_id:
         return False
-    if member.call is not None and clock.now() > member.asked_at + _HEAD_START_S + distance_s:
+    if member.call is not None and monotonic() > member.asked_at + _HEAD_START_S + distance_s:
         return False
     if member.error or member.status is None:
         return member.error == NOT_ASKED

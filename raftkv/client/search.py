@@ -5,7 +5,7 @@ the first member that says it leads, in a term not older than the last one seen.
 waits for members that hang. Each response lists all members, so the client needs the address of only one. While there
 is no leader, the pauses between rounds grow. At worst, the client finds a new leader half a second after its election,
 or 1.5 seconds if a member hangs. The end of a round cancels no call: a distant member's response counts in a later
-round.
+round. A leader that the client can't reach is asked through another member (routes.py).
 
 The client trusts a leader for a second after its last response, and opens a stream only to a trusted leader. While no
 stream is open, new writes are not sent, so one that times out has definitely not been applied. On an open stream, calls
@@ -30,8 +30,10 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftkv.client.access.access import Access
+from raftkv.client.access.relay import RelayAddress
 from raftkv.client.arguments import NO_TIMEOUT_S
-from raftkv.client.failures import CERTAIN, UNRESOLVED, MemberFailure, count_refusals, member_failure
+from raftkv.client.failures import CERTAIN, NOT_ASKED, UNRESOLVED, MemberFailure, count_refusals, member_failure
+from raftkv.client.routes import Route, next_relay, relay_failure, route_to, why_out_of_reach
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
@@ -64,7 +66,6 @@ SHORTEST_ATTEMPT_S: Final = 0.1
 left. With less, a call might be sent and then time out: a definite failure would become an unknown outcome."""
 DISTANT_S: Final = 0.25
 """A member whose status takes longer than this is so far away that each round trip counts."""
-NOT_ASKED: Final = "not asked yet"
 _NO_LOGIN: Final = "cannot confirm the password, which may be wrong or new: it needs a leader for that"
 OTHER_CLUSTER: Final = "belongs to another cluster"
 _CLOCK_IS_BEHIND: Final = ("certificate is not yet valid", "bad certificate")
@@ -115,6 +116,24 @@ class KnownMember:
         self.responded_at = 0.0
         self.silence_s = _FIRST_SILENCE_S
         """For its next call in a search."""
+        self.asked_at = 0.0
+        """When `call` began."""
+        self.is_shared = False
+        """Several members have responded at this address, so it is probably that of a load balancer."""
+        self.route = Route.DIRECT
+        """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
+        self.relay: KnownMember | None = None
+        """The leader as it is reached through this address."""
+
+    def relay_to(self, leader_id: int) -> KnownMember:
+        """Return `relay`. Each leader has an object of its own, by which the driver notices a change."""
+        if self.relay is None or self.relay.id != leader_id:
+            if self.relay is not None and self.relay.call is not None:
+                self.relay.call.cancel()
+            self.relay = KnownMember(RelayAddress(self.address), leader_id)
+            self.relay.is_given, self.relay.route = self.is_given, Route.RELAY
+            self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
+        return self.relay
 
     @property
     def awaits_name_server(self) -> bool:
@@ -136,6 +155,7 @@ class _Round:
         """The members that have not responded yet."""
         self.best: tuple[StatusReply, KnownMember] | None = None
         """Of the responses from leaders of outdated terms, the one with the highest term."""
+        self.has_asked_relay = False
 
 
 class Search:
@@ -185,6 +205,10 @@ class Search:
         named = {m.status.leader_id for m in self.members if m.status and not m.error and m.response_s > DISTANT_S}
         return next((member for member in self.members if member.id in named - {0} and member.call), None)
 
+    def has_better_route(self, leader: KnownMember) -> bool:
+        """Whether a stream to this leader may pass through another member, although it need not any more."""
+        return leader.route is not Route.DIRECT and self.leader not in (None, leader)
+
     def heard_from(self, member: KnownMember) -> None:
         """If the member is the leader, trust it for another second, since it has just responded."""
         if member is self.leader:
@@ -233,6 +257,10 @@ class Search:
         if not responding:
             silent = [f"{m.address} ({self.error_of(m)})" for m in self.members]
             return "UNAVAILABLE", f"no member responds at {', '.join(silent)}"
+        if out_of_reach := why_out_of_reach(self.members):
+            return "UNAVAILABLE", out_of_reach
+        if shared := next((m for m in self.members if m.is_shared and not m.error), None):
+            return "UNAVAILABLE", f"several members respond at {shared.address}, and none leads"
         # Count the members that the responses list: an address that the user gave may be that of a former member.
         listed = {m.id for status in responding.values() if status is not None for m in status.members}
         count, known = len(responding), len(listed | responding.keys())
@@ -270,8 +298,9 @@ class Search:
 
     def _close(self) -> None:
         for member in self.members:
-            if (call := member.call) is not None:
-                call.cancel()
+            for each in member, member.relay:
+                if each is not None and (call := each.call) is not None:
+                    call.cancel()
 
     # ---- rounds ------------------------------------------------------------------------------------------------------
 
@@ -286,12 +315,20 @@ class Search:
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:
                 self._ask_in_round(self._round, member)
+            if self._has_found_none:  # a distant follower may have responded between two rounds
+                self._ask_relay(self._round)
         return self._next_round if self._round is None else self._round.ends_at
 
     def _ask_in_round(self, current: _Round, member: KnownMember) -> None:
         current.waiting.add(member)
         if member.call is None:  # else the call of an earlier round is still in progress
+            member.asked_at = monotonic()
             member.call = self.ask(member, self._take_status, member.silence_s)
+
+    def _ask_relay(self, current: _Round) -> None:
+        if not current.has_asked_relay and (relay := next_relay(self.members, self.leader)):
+            current.has_asked_relay = True
+            self._ask_in_round(current, relay)
 
     def _take_status(self, member: KnownMember, reply: StatusReply | None, identifies_cluster: bool) -> None:
         member.call, current = None, self._round
@@ -307,6 +344,7 @@ class Search:
             for newcomer in self.members:
                 if newcomer.error == NOT_ASKED:
                     self._ask_in_round(current, newcomer)
+            self._ask_relay(current)
             if not current.waiting:
                 self._end_round(current)
 
@@ -321,9 +359,13 @@ class Search:
             self._next_round = monotonic() + pause
 
     def _follow(self, reply: StatusReply, member: KnownMember) -> None:
+        if member.route is Route.DIRECT and (route := route_to(member, reply)) is not Route.DIRECT:
+            alias, member = member, member.relay_to(reply.id)
+            member.route, member.status, member.error = route, reply, ""
+            member.response_s, member.responded_at = alias.response_s, alias.responded_at
         # The client may know the leader at two addresses, as two `KnownMember` objects. Do not switch between them: the
         # driver would take this for a change of leader, and close the connection if a response is slow.
-        if self.leader is None or self.leader.id != member.id or self.leader.error:
+        if self.leader is None or self.leader.id != member.id or self.leader.error or member.route < self.leader.route:
             self.leader = member
         self._leader_term = reply.term
         self._heard_at = monotonic()
@@ -364,7 +406,11 @@ class Search:
                     member.other_origin = origin_of(reply.cluster_id)
                     reply, failure = None, MemberFailure(OTHER_CLUSTER)
                     avoid(member.address)
+                if reply is not None and member.route is not Route.DIRECT and (why := relay_failure(member.id, reply)):
+                    reply, failure = None, MemberFailure(why)
                 member.error = "" if reply is not None else str(failure)
+                if member.error and member.relay is not None:
+                    member.relay.error = member.error
                 member.failure, member.refusals = failure, refusals
                 now = monotonic()
                 if reply is not None:
@@ -395,6 +441,8 @@ class Search:
 
     def _learn_from(self, member: KnownMember, reply: StatusReply) -> None:
         """Store the member's status and id, and the members that it lists."""
+        if member.status is not None and member.status.id != reply.id and reply.HasField("reachability"):
+            member.is_shared |= any(named.id == member.status.id for named in reply.members)  # else it was replaced
         member.status, member.id = reply, reply.id
         for named in reply.members:
             for known in self.members:
@@ -409,7 +457,7 @@ class Search:
         # The response may list a member at another address than the client knows, for example with another host name.
         # The listed address is added only if the last attempt at the known one has failed: then the member may have
         # moved.
-        found = {known.id for known in self.members if known.error in ("", NOT_ASKED)}
+        found = {known.id for known in self.members if known.error in ("", NOT_ASKED) and not known.is_shared}
         self.learn(m for m in reply.members if m.id not in found)
 
     def _mixed_lists(self) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from raftkv.client.failures import CONNECTION_REFUSED, UNRESOLVED
+from raftkv.client.routes import NO_RELAY
 from raftkv.client.search import OTHER_CLUSTER
 from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, lease_wait_text, sentence
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness
@@ -15,6 +16,8 @@ _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
 _CLOCK_DIFFERENCE_S: Final = 1.0
 _REPLACE: Final = ' If it is gone for good, see "Replace a member" in the manual.'
+_MAY_SERVE: Final = "First run DOCTOR on their machines: if they are only cut off from here, they may still serve."
+_IF_LOST: Final = ' If they are gone for good, see "Loss of a majority" in the manual.'
 
 
 def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
@@ -26,23 +29,30 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
             name, problem = "refused", "the members and this program do not accept each other"
         yield Finding(CRITICAL, name, f"{problem}: {tried}", _advice_on(view.silent, ""))
         return
-    voters = view.voters
-    silent = [member for member in view.silent if member.id in voters]
+    if view.hidden_leader is not None:  # it has a majority, and only it knows which members are down
+        return
+    voters, running = view.voters, view.out_of_reach
+    down = [member for member in view.silent if member not in running]
+    silent = [member for member in down if member.id in voters]
     wiped = view.wiped
     needed, working = len(voters) // 2 + 1, len(voters) - len(silent) - len(wiped)
-    if working < needed:
+    if working < needed and view.leader is None:
         reasons = [f"{_names(silent)} {'does' if len(silent) == 1 else 'do'} not respond"] if silent else []
         reasons += [f"{member.name} has lost its vote" for member in wiped]
-        problem = f"the cluster serves nothing: {needed} of {len(voters)} members are needed, and {', '.join(reasons)}"
+        may_serve = len(silent) >= needed
+        verdict = "the cluster serves nothing" + " at the members that this program reaches" * may_serve
+        problem = f"{verdict}: {needed} of {len(voters)} members are needed, and {', '.join(reasons)}"
         advice = "Start each of these members with its old data directory, or finish the restore on each."
         if silent:
             advice = _advice_on(silent, "" if wiped else f" If no majority can be started, {_last_resort(view)}.")
-        if wiped:
+        if may_serve:
+            advice = f"{_MAY_SERVE} {_advice_on(silent, _IF_LOST)}"
+        elif wiped:
             waits = f"The cluster waits for {_names(silent)}, which may have the only copy of a write. " * bool(silent)
             advice = f"{waits}{advice} If that data is lost too: {_last_resort(view)}."
         yield Finding(CRITICAL, "no_majority", problem, advice, [member.id for member in (*silent, *wiped)])
         return
-    for member in view.silent:
+    for member in down:
         is_last = member.id in voters and working == needed
         more = "; the cluster stops if one more fails" if is_last else ""
         what = OTHER_CLUSTER if member.error == OTHER_CLUSTER else f"does not respond: {member.error}"
@@ -55,6 +65,26 @@ def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
             f"the cluster stops if {'the only member' if needed == 1 else 'one of its two members'} fails",
             "Have at least three members: ADD id=address, then start the new one with --join.",
         )
+
+
+def check_reach(view: ExaminedCluster) -> Iterator[Finding]:
+    """Members that run, but that this program can't reach at their addresses."""
+    hidden, relayed = view.out_of_reach, [member for member in view.responding if member.relayed_by]
+    fix = next((sentence(member.advice) for member in hidden if member.advice), "")
+    if (leader := view.hidden_leader) is not None:
+        problem = f"this program can't reach {_names(view.silent)}, but a member reports that member {leader.id} leads"
+        advice = f"Run DOCTOR where it reaches the leader, or again if that has only just failed. {sentence(NO_RELAY)}"
+        yield Finding(WARNING, "out_of_reach", problem, fix or advice, [member.id for member in view.silent])
+    elif hidden or relayed:
+        facts = [f"reaches the leader, {member.name}, only through {member.relayed_by}" for member in relayed]
+        facts += [f"can't reach or examine {_names(hidden)}, which the leader reaches"] if hidden else []
+        advice = (
+            "That is normal behind a port-forward or a load balancer. Otherwise look at the firewall, and at the "
+            "addresses that the members advertise (CLIENT_ADVERTISE)."
+        )
+        level = WARNING if fix or view.client is None else NOTICE  # without a client, this program is a member
+        ids = sorted(member.id for member in (*relayed, *hidden))
+        yield Finding(level, "out_of_reach", f"this program {', and '.join(facts)}", fix or advice, ids)
 
 
 def _last_resort(view: ExaminedCluster) -> str:
@@ -90,7 +120,7 @@ def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
             "Wait: the cluster then serves by itself. A lower LEASE_DURATION shortens such waits.",
             [waiting.id],
         )
-    elif view.leader is None and 2 * len(working) > len(voters):
+    elif view.leader is None and view.hidden_leader is None and 2 * len(working) > len(voters):
         slow = slowness(view, working)
         duration = f"may take half a minute, since {slow}" if slow else "takes a second or two"
         yield Finding(

@@ -22,6 +22,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     cluster_checks.check_clock_speed,
     cluster_checks.check_disks,
     cluster_checks.check_connections,
+    cluster_checks.check_reach,
     member_checks.check_files,
     space_checks.check_state_size,
     space_checks.check_quotas,
@@ -57,6 +58,8 @@ def report_on(view: ExaminedCluster) -> Report:
 def _summary(view: ExaminedCluster) -> str:
     newest = view.newest
     leader = f"member {newest.id} leads" if newest.reply.serving or newest.reply.lease_wait_ms else "none leads"
+    if view.hidden_leader is not None:
+        leader = f"member {view.hidden_leader.id} leads"
     versions = sorted({member.reply.version for member in view.responding})
     version = f", version {' and '.join(versions)}" if versions else ""
     return f"{len(view.responding)} of {len(view.members)} members respond, {leader}{version}"

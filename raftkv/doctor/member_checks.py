@@ -28,7 +28,7 @@ def check_clusters(view: ExaminedCluster) -> Iterator[Finding]:
 
 def check_force_flags(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
-        if view.leader is None and (warning := member.reply.examination.ignored_force):
+        if not (view.leader or view.hidden_leader) and (warning := member.reply.examination.ignored_force):
             problem = f"{member.name} was started with --force-new-cluster, but has made no new cluster"
             yield Finding(WARNING, "force_ignored", problem, sentence(f"it {warning}"), [member.id])
 

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client.administration import NodeStatus, without_vote
+from raftkv.client.access.relay import RelayAddress
+from raftkv.client.administration import NodeStatus, without_vote, witnesses
 from raftkv.client.failures import MemberFailure, member_failure
+from raftkv.client.routes import ATTEMPTS_PER_MEMBER
+from raftkv.client.search import KnownMember
 from raftkv.client.threads import start
 from raftkv.protocol.versions import TOO_OLD
+from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 
@@ -49,6 +53,8 @@ class ExaminedMember:
     """Two readings, if it responds."""
     advice: str = ""
     """What to do about `error`, if this program and the member do not accept each other."""
+    relayed_by: str = ""
+    """As in `NodeStatus`."""
 
     @property
     def name(self) -> str:
@@ -103,6 +109,20 @@ class ExaminedCluster:
         return self.newest if self.newest.reply.serving else None
 
     @property
+    def out_of_reach(self) -> list[ExaminedMember]:
+        """The members that do not respond to this program, although another member is in contact with them."""
+        seen, leader = set(witnesses([member.reply for member in self.responding])), self.leader
+        if leader is not None and not leader.reply.HasField("reachability"):
+            seen |= {m.id for m in self.silent if leader.metric(f'raftkv_peer_reachable{{peer="{m.id}"}}')}
+        return [member for member in self.silent if member.id in seen]
+
+    @property
+    def hidden_leader(self) -> ExaminedMember | None:
+        """The leader, if this program knows of it only from a follower."""
+        followed = {member.reply.leader_id for member in self.responding if self.newest.reply.role != "leader"}
+        return next((member for member in self.out_of_reach if member.id in followed), None)
+
+    @property
     def voters(self) -> set[int]:
         return {member.id for member in self.newest.reply.members if not member.is_learner}
 
@@ -116,20 +136,27 @@ class ExaminedCluster:
 def look(client: Client) -> ExaminedCluster:
     """Look at the cluster. Takes a little longer than `PAUSE_S`, and a second more if a member does not respond."""
     rows = client.status()
-    responding = [member for member in client._cluster.search.members if member.id and not member.error]
+    members = client._cluster.search.members
     # A node that was started with a wrong id claims the id of another member, which is known by its address.
-    listed = {row.address: row.id for row in rows}
-    known = {listed.get(m.address, m.id): m for m in sorted(responding, key=lambda m: m.address in listed)}
-    failures = {str(member.failure): member.failure for member in client._cluster.search.members}
+    listed = {(row.id, row.address) for row in rows}
+    responding = [(m.status.id, m) for m in members if m.status and not m.error]
+    known = dict(sorted(responding, key=lambda each: (each[0], each[1].address) in listed))
+    known |= {row.id: KnownMember(RelayAddress(row.relayed_by), row.id) for row in rows if row.relayed_by}
+    failures = {str(member.failure): member.failure for member in members}
 
     def call(id: int, request: StatusRequest) -> bytes:
-        return client._cluster.call(known[id], "Status", request, time.monotonic() + client._timeout)
+        deadline = time.monotonic() + client._timeout
+        for _ in range(ATTEMPTS_PER_MEMBER * len(rows)):
+            data = client._cluster.call(known[id], "Status", request, deadline)
+            if StatusReply.FromString(data).id == id:
+                return data
+        raise RpcError(StatusCode.UNAVAILABLE, "other members respond at its address")
 
     def look_at(row: NodeStatus) -> ExaminedMember:
         if row.role == "unreachable" or row.id not in known:
             reason, advice = failures.get(row.error, MemberFailure(row.error))
             return ExaminedMember(row.id, row.address, error=reason, advice=advice)
-        return examine(row.id, row.address, call)
+        return replace(examine(row.id, row.address, call), relayed_by=row.relayed_by)
 
     return ExaminedCluster([each.result() for each in [start(look_at, row) for row in rows]], client)
 

@@ -12,10 +12,11 @@ from contextlib import contextmanager, suppress
 
 class StallingProxy:
     def __init__(self, target: str, port: int) -> None:
-        host, _, target_port = target.rpartition(":")
-        self._target = host, int(target_port)
+        self.targets = [target]
+        """New connections go to each of these addresses in turn, as in a load balancer."""
         self._listener = socket.create_server(("127.0.0.1", port))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self.carried_bytes = 0
         self._sockets: list[socket.socket] = []
         self._stalled: set[socket.socket] = set()
         self._accepting = threading.Thread(target=self._accept, daemon=True)
@@ -40,8 +41,9 @@ class StallingProxy:
         with suppress(OSError):  # closed
             while True:
                 near, _ = self._listener.accept()
+                host, _, port = self.targets[self.connections % len(self.targets)].rpartition(":")
                 try:
-                    far = socket.create_connection(self._target)
+                    far = socket.create_connection((host, int(port)))
                 except OSError:
                     near.close()
                     raise
@@ -53,6 +55,7 @@ class StallingProxy:
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 if source not in self._stalled:
+                    self.carried_bytes += len(data)
                     sink.sendall(data)
             if source not in self._stalled:
                 sink.shutdown(socket.SHUT_WR)

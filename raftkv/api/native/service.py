@@ -32,7 +32,13 @@ leader can serve reads."""
 
 
 class NativeApi:
-    def __init__(self, server: Server, guard: Guard, listener: Listener, reachability: Callable[[], wire.Reachability | None] = lambda: None) -> None:
+    def __init__(
+        self,
+        server: Server,
+        guard: Guard,
+        listener: Listener,
+        reachability: Callable[[], wire.Reachability | None] = lambda: None,
+    ) -> None:
         """`reachability` returns that field of a status; None if this member does not relay."""
         self.context = ClientContext(server, listener.run_in_background, listener.pool("lists"))
         self.streams: set[ClientStream] = set()

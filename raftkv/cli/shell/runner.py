@@ -249,9 +249,12 @@ class _WaitNotice:
 def _describe_wait(rows: list[NodeStatus], reason: str) -> str:
     """Return the reason why a call has to wait, according to the members' status."""
     responding = sum(row.role != "unreachable" for row in rows)
+    seen = [row for row in rows if row.seen_by]
     if not responding:
         text = f"nothing responds at {', '.join(row.address for row in rows)}"
-    elif responding <= len(rows) // 2:
+    elif seen and not any(row.role == "leader" for row in rows):
+        text = f"member {seen[0].id} leads, but can't be reached from here"
+    elif responding + len(seen) <= len(rows) // 2:
         text = f"{responding} of {len(rows)} members respond, a majority is needed"
     elif leaders := [row.id for row in rows if row.role == "leader"]:
         text = reason or f"member {leaders[0]} leads and has not responded yet"

@@ -17,9 +17,11 @@ from typing import Any, Final, TextIO
 from raftkv.cli.commands.programs import Terminated, caught
 from raftkv.cli.startup import signals
 from raftkv.cli.top.picture import Screen, draw, leader_of
+from raftkv.client.access.relay import RelayAddress
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied
-from raftkv.protocol.member_call import Done
+from raftkv.client.routes import ATTEMPTS_PER_MEMBER
+from raftkv.protocol.member_call import Done, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 from raftkv.view.moment import Moment
@@ -64,6 +66,11 @@ class ObservedCluster:
         }
         """Address in that list -> the addresses at which to ask the member in turn until it responds. The first is
         where the client has reached it, for example a forwarded port."""
+        self._leader = next((row.id for row in rows if row.role == "leader"), 0)
+        self._entry = next((known.address for known in client._cluster.search.members if not known.error), "")
+        """An address at which a member responds."""
+        self._hidden = {row.id for row in rows if row.relayed_by or row.seen_by}
+        """The members that run, but were not reached directly. While one of them leads, it is asked by a relay."""
         self._newest = 0, 0
         """The term and the commit index in the response from which `_addresses` was last updated."""
         if not self._addresses:
@@ -79,7 +86,7 @@ class ObservedCluster:
 
     def _ask(self, member: int, address: str, request: StatusRequest, done: Done) -> Callable[[], object]:
         places = self._places.get(address, [address])
-        place = places[0]
+        place = RelayAddress(self._entry) if member == self._leader and member in self._hidden else places[0]
         # Unless this call succeeds, the next one goes to the other address. Don't leave this to `ended`: if this call
         # hangs, it is cancelled, and `ended` may run only after the next one has begun.
         places.reverse()
@@ -87,15 +94,29 @@ class ObservedCluster:
         def ended(message: bytes, status: RpcError) -> None:
             if status.code is StatusCode.OK:
                 places.sort(key=lambda each: each != place)
-                self._follow_members(StatusReply.FromString(message))
+                self._follow_members(reply := StatusReply.FromString(message))
+                if reply.id != member and place == self._entry:  # it may be a load balancer
+                    if len(calls) < ATTEMPTS_PER_MEMBER * len(self._addresses) and not isinstance(place, RelayAddress):
+                        begin()
+                        return
+                    status = RpcError(StatusCode.UNAVAILABLE, "can't be reached from here")
             done(message, status)
 
-        return self._access.call(place, "Status", request.SerializeToString(), ended).cancel
+        def begin() -> None:
+            calls.append(self._access.call(place, "Status", request.SerializeToString(), ended))
+
+        def cancel() -> None:
+            for call in calls:
+                call.cancel()
+
+        calls: list[MemberCall] = []
+        begin()
+        return cancel
 
     def _follow_members(self, reply: StatusReply) -> None:
         """Adopt the list of members in the response, unless it is older than the last one."""
         if (reply.term, reply.commit_index) >= self._newest and reply.members:
-            self._newest = reply.term, reply.commit_index
+            self._newest, self._leader = (reply.term, reply.commit_index), reply.leader_id
             self._addresses = {m.id: m.address for m in reply.members}
 
     # ---- on a terminal -----------------------------------------------------------------------------------------------

@@ -492,6 +492,10 @@ class Driver(ABC):
             case Health.DEAD:
                 session.failure = "DEADLINE_EXCEEDED", f"{leader.address}: no response in time"
                 self._disconnect()
+            case _ if search.has_better_route(leader):
+                session.drain()
+                if session.is_drained:
+                    self._disconnect()
         return NEVER
 
     def _recover(self, bug: BaseException) -> None:

@@ -337,6 +337,11 @@ class ClientSession:
             else:
                 self._max_bytes = largest.size // 2
 
+    def drain(self) -> None:
+        """Send nothing more on this stream, so that it can end without leaving a call in doubt."""
+        if self._stream is not None:
+            self._stream.is_draining = True
+
     @property
     def is_drained(self) -> bool:
         """Whether the driver should end the stream."""

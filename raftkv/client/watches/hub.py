@@ -18,10 +18,12 @@ from collections.abc import Iterable
 from typing import Final
 from weakref import WeakMethod
 
+from raftkv.client.access.relay import RelayAddress
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.failures import FailureKind, kind_of, plain, received_error
 from raftkv.client.outage import STALL
+from raftkv.client.routes import Route
 from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, Task, home, sleep, spawn
@@ -242,7 +244,7 @@ class RemoteWatchHub:
                     await self._revision_now()
                 elif self._watchers and self._store.cluster.access.login is not None:
                     await self._check_login()
-                elif self._watchers and self._prefers_leader:
+                elif self._watchers and (self._prefers_leader or self._may_be_relayed()):
                     await self._revision_now()  # waits for a leader, and logs an outage
                 await sleep(backoff.next_seconds())
         except NotApplied as refusal:
@@ -285,15 +287,24 @@ class RemoteWatchHub:
     def _choose(self, tried: set[str]) -> str:
         """Choose the leader if this hub prefers it or a watcher needs it, otherwise a random member. Avoid members that
         have failed recently if there is another one."""
-        addresses = [member.address for member in self._store.cluster.search.members]
+        members = self._store.cluster.search.members
+        responding = [member.address for member in members if not member.error]
+        addresses = responding if responding and self._may_be_relayed() else [member.address for member in members]
         untried = [address for address in addresses if address not in tried]
         if not untried:
             tried.clear()
+            untried = addresses
         wants_leader = self._prefers_leader or any(watcher.needs_leader for watcher in self._watchers.values())
         leader = self._store.cluster.search.leader if wants_leader else None
         if leader is not None and leader.address in untried:
             return leader.address
-        return random.SystemRandom().choice(untried or addresses)
+        proven = [address for address in untried if address in responding] if tried else []
+        return random.SystemRandom().choice(proven or untried)
+
+    def _may_be_relayed(self) -> bool:
+        """If so, the addresses that the members advertise probably lead nowhere for this client."""
+        leader = self._store.cluster.search.leader
+        return leader is not None and leader.route is not Route.DIRECT
 
     async def _serve(self, address: str) -> bool:
         """Serve the watchers from one member until the connection ends. Returns whether the member has responded."""
@@ -359,7 +370,7 @@ class RemoteWatchHub:
 
     def _follows(self, address: str) -> bool:
         leader = self._store.cluster.search.leader
-        return leader is not None and leader.address != address
+        return leader is not None and not _is_same_route(leader.address, address)
 
     def _refusal(self, watcher: RemoteWatcher, reason: str) -> Error:
         if kind_of(reason) is not FailureKind.DENIED:
@@ -395,7 +406,7 @@ class RemoteWatchHub:
         """Close the connection when there is a new leader, unless the connection is to that member."""
         search = self._store.cluster.search
         first = search.leader
-        while search.leader in (None, first) or search.leader.address == stream.address:
+        while search.leader in (None, first) or _is_same_route(search.leader.address, stream.address):
             await sleep(_STEP_S)
         stream.cancel("another member leads")
 
@@ -445,6 +456,10 @@ class RemoteWatchHub:
             text = f"{foreign.address} {OTHER_CLUSTER} now: if it was restored from a backup, create a new client"
             return Replaced(text, "FAILED_PRECONDITION")
         return None
+
+
+def _is_same_route(one: str, other: str) -> bool:
+    return one == other and isinstance(one, RelayAddress) == isinstance(other, RelayAddress)
 
 
 def _other_cluster() -> Replaced:

@@ -20,7 +20,6 @@ from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.grpcio import LARGEST_MESSAGE
 from raftkv.rpc.grpcio.call import GrpcioCall
 from raftkv.rpc.server import SILENCE_S, RpcServer
-from raftkv.rpc.sockets.accounts import Account
 from raftkv.rpc.sockets.listening import CannotListen, bind, show_host
 from raftkv.rpc.sockets.ports import SHARED, Port
 from raftkv.rpc.tls.server import ClientAccess

@@ -46,6 +46,7 @@ def cluster(size=3):
         reply.examination.CopyFrom(Examination(metrics=HEALTHY, has_client_tls=True, has_member_tls=True, is_open=True))
         seen.append(ExaminedMember(member.id, member.address, reply, "", clocks))
     seen[0].reply.role, seen[0].reply.serving = "leader", True
+    seen[0].reply.reachability.SetInParent()
     return seen
 
 
@@ -94,6 +95,29 @@ def test_majority_is_missing():
     assert findings([one, silent(two), silent(three)]) == [("critical", "no_majority", [2, 3])]
     advice = report_on(ExaminedCluster([one, silent(two), silent(three)])).text()
     assert ("Loss of a majority" in advice, "Replace a member" in advice) == (True, False)
+
+
+def test_silent_majority_may_serve_elsewhere():
+    one, two, three = cluster()
+    two.reply.role, two.reply.leader_id = "pre-candidate", 0
+    text = report_on(ExaminedCluster([silent(one), two, silent(three)])).text()
+    assert ("they may still serve" in text, "force-new-cluster" in text) == (True, False)
+
+
+def test_leader_tells_members_out_of_reach_from_those_that_are_down():
+    one, two, three = cluster()
+    one.reply.reachability.followers.append(2)
+    seen = [one, silent(two), silent(three)]
+    assert findings(seen) == [("warning", "unreachable", [3]), ("warning", "out_of_reach", [2])]
+    one.reply.ClearField("reachability")  # a leader of 1.2.0 has only the metric
+    assert findings(seen) == [("warning", "out_of_reach", [2, 3])]
+
+
+def test_follower_vouches_for_its_leader():
+    one, two, three = cluster()
+    two.reply.examination.ignored_force = "ignores --force-new-cluster"
+    assert findings([silent(one), two, silent(three)]) == [("warning", "out_of_reach", [1, 3])]
+    assert findings([silent(one), two, three]) == [("warning", "out_of_reach", [1])]
 
 
 def test_one_member_is_missing():

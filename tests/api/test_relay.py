@@ -1,0 +1,111 @@
+"""The relay of clients' calls, as a program with its own stubs sees it."""
+
+from contextlib import closing
+from dataclasses import replace
+from queue import SimpleQueue
+
+import grpc
+import pytest
+
+from raftkv.api.relay import follower
+from raftkv.protocol.relay import HEADER
+from raftkv.server.access.callers import proof_of_membership
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import rpc_pb2 as rpc
+from raftkv.wire.raft_pb2_grpc import RaftNodeStub
+from tests.api.access.members import members_with_users, token_of
+from tests.support.long_tests import slow_test
+from tests.support.nodes import STEADY, Members
+from tests.support.processes import wait_until
+
+RELAY = (HEADER, "1")
+SET = wire.ServeClientRequest(request="SET a/key value")
+READ = wire.ClientRequest(id=1, get=[b"a/key"])
+
+
+@pytest.fixture(scope="module")
+def members():
+    """Member 1 leads."""
+    with members_with_users(3) as members:
+        yield members
+
+
+def stub(members, id):
+    return RaftNodeStub(members.channel_to(members.nodes[id]))
+
+
+def as_user(members, user):
+    return [RELAY, ("token", token_of(members, user))]
+
+
+def open_stream(members, id, metadata):
+    """A stream with one request that stays open."""
+    requests = SimpleQueue()
+    requests.put(READ)
+    call = stub(members, id).ServeClientStream(iter(requests.get, None), 60, metadata)
+    call.add_done_callback(lambda _: requests.put(None))
+    return call
+
+
+def test_follower_relays_only_on_request(members):
+    relay, token = as_user(members, "alice")
+    refused = stub(members, 2).ServeClient(SET, 60, [token])
+    assert (refused.success, refused.leader_id) == (False, 1)
+    assert stub(members, 2).ServeClient(SET, 60, [relay, token]).success
+
+
+def test_follower_refuses_as_before_if_the_leader_lacks_the_rpc(members, monkeypatch):
+    monkeypatch.setattr(follower, "PATH", "/RaftNode/Unknown")
+    refused = stub(members, 2).ServeClient(SET, 60, as_user(members, "alice"))
+    assert (refused.success, refused.leader_id) == (False, 1)
+    (reply,) = stub(members, 2).ServeClientStream(iter([READ]), 60, as_user(members, "alice"))
+    assert reply.code == grpc.StatusCode.FAILED_PRECONDITION.value[0]
+
+
+def test_relay_lends_no_rights_of_a_member(members):
+    with pytest.raises(grpc.RpcError, match="user name is empty"):
+        stub(members, 2).ServeClient(SET, 60, [RELAY])
+    request = wire.ClientRequest(id=1, read_index=True)
+    (reply,) = stub(members, 2).ServeClientStream(iter([request]), 60, as_user(members, "root"))
+    assert reply.details.startswith("permission denied")
+
+
+@pytest.mark.parametrize(
+    ("is_member", "id", "method", "refusal"),
+    [(False, 1, "Backup", "only members"), (True, 2, "Backup", "does not lead"), (True, 1, "Relay", "not relayed")],
+)
+def test_relay_leads_only_from_a_member_to_the_leaders_methods_for_clients(members, is_member, id, method, refusal):
+    metadata = proof_of_membership(members.nodes[1].state.auth) if is_member else as_user(members, "alice")
+    begin = wire.RelayRequest.Begin(path=f"/RaftNode/{method}", common_name="root")
+    with pytest.raises(grpc.RpcError, match=refusal):
+        next(stub(members, id).Relay(iter([wire.RelayRequest(begin=begin)]), 60, metadata))
+
+
+def test_watch_is_relayed_with_the_callers_rights(members):
+    watch = members.channel_to(members.nodes[2]).stream_stream(
+        "/etcdserverpb.Watch/Watch", rpc.WatchRequest.SerializeToString, rpc.WatchResponse.FromString
+    )
+    requests = [rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=key)) for key in (b"a/none", b"b")]
+    call = watch(iter(requests), 60, as_user(members, "alice"))
+    responses = next(call), next(call)
+    call.cancel()
+    assert [(each.header.member_id, each.canceled) for each in responses] == [(1, False), (1, True)]
+
+
+@slow_test
+def test_relay_counts_at_both_members_and_ends_with_the_leader(tmp_path):
+    with closing(Members(tmp_path, 3, replace(STEADY, max_client_streams=4, max_share_per_address=0.25))) as members:
+        members.start()
+        members.elect(1)
+        members.wait_until_settled()
+        wait_until(lambda: all(node.status().leader_id for node in members.nodes.values()), "all know the leader")
+        relayed = open_stream(members, 2, [RELAY])
+        assert next(relayed).code == 0
+        for id, metadata in (1, []), (2, []), (3, [RELAY]):
+            with pytest.raises(grpc.RpcError, match=r"127\.0\.0\.1, which has used up the share"):
+                next(open_stream(members, id, metadata))
+        stub(members, 1).TransferLeadership(wire.TransferLeadershipRequest(target=3), 60)
+        with pytest.raises(grpc.RpcError, match="the leader has changed"):
+            list(relayed)
+        assert relayed.code() is grpc.StatusCode.UNAVAILABLE
+        wait_until(lambda: not any(each.streams.count for each in members.listeners.values()), "no stream counts")
