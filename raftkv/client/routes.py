@@ -75,7 +75,8 @@ def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> Kn
     ask at once when a leader fails: the one in use while it works, and otherwise each in turn."""
     relays = [m.relay_to(each.leader_id) for m, each in cut_off_from_leader(members) if each.HasField("reachability")]
     idle = [relay for relay in relays if relay.call is None]
-    return min(idle, key=lambda relay: (relay is not in_use or bool(relay.error), relay.asked_at), default=None)
+    idle.sort(key=lambda relay: (relay is not in_use or bool(relay.error), relay.asked_at))
+    return idle[0] if idle else None
 
 
 def relay_failure(leader_id: int, status: StatusReply) -> str:
