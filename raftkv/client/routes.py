@@ -70,11 +70,17 @@ def _may_reach_leader(member: KnownMember, follower: StatusReply, distance_s: fl
     return member.status.id == member.id and follower.cluster_id in (b"", member.status.cluster_id)
 
 
+def may_ask(member: KnownMember) -> bool:
+    """Whether a round may begin a status call. Behind a load balancer, one member that hangs must not delay it."""
+    is_late = monotonic() > member.asked_at + _HEAD_START_S + 2 * member.response_s
+    return member.call is None or (member.is_shared and is_late)
+
+
 def next_relay(members: Sequence[KnownMember], in_use: KnownMember | None) -> KnownMember | None:
     """The relay to ask for the leader's status; None if none is needed or possible. It is only one, since all clients
     ask at once when a leader fails: the one in use while it works, and otherwise each in turn."""
     relays = [m.relay_to(each.leader_id) for m, each in cut_off_from_leader(members) if each.HasField("reachability")]
-    idle = [relay for relay in relays if relay.call is None]
+    idle = [relay for relay in relays if may_ask(relay)]
     idle.sort(key=lambda relay: (relay is not in_use or bool(relay.error), relay.asked_at))
     return idle[0] if idle else None
 

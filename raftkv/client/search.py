@@ -33,7 +33,7 @@ from raftkv.client.access.access import Access
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.arguments import NO_TIMEOUT_S
 from raftkv.client.failures import CERTAIN, NOT_ASKED, UNRESOLVED, MemberFailure, count_refusals, member_failure
-from raftkv.client.routes import Route, next_relay, relay_failure, route_to, why_out_of_reach
+from raftkv.client.routes import Route, may_ask, next_relay, relay_failure, route_to, why_out_of_reach
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
@@ -133,6 +133,7 @@ class KnownMember:
             self.relay = KnownMember(RelayAddress(self.address), leader_id)
             self.relay.is_given, self.relay.route = self.is_given, Route.RELAY
             self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
+        self.relay.is_shared = self.is_shared
         return self.relay
 
     @property
@@ -321,9 +322,13 @@ class Search:
 
     def _ask_in_round(self, current: _Round, member: KnownMember) -> None:
         current.waiting.add(member)
-        if member.call is None:  # else the call of an earlier round is still in progress
+        if may_ask(member):  # else the call of an earlier round is still in progress
             member.asked_at = monotonic()
             member.call = self.ask(member, self._take_status, member.silence_s)
+            if member.is_shared and self.leader is None and random.SystemRandom().getrandbits(1):
+                # If each search made the same number of connections, a round-robin load balancer could give each
+                # stream to the same broken member.
+                self.ask(member, lambda *_: None)
 
     def _ask_relay(self, current: _Round) -> None:
         if not current.has_asked_relay and (relay := next_relay(self.members, self.leader)):

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from raftkv.api.listener import Listener
-from raftkv.api.ports import claims_membership
+from raftkv.api.ports import ONLY_FOR_MEMBERS, claims_membership
 from raftkv.api.relay.leader import ACKNOWLEDGE_BYTES, PATH, IncomingRelay
 from raftkv.protocol.member_call import CONNECT_S, OpenedStream
 from raftkv.protocol.relay import HEADER, PATHS
@@ -81,6 +81,11 @@ class Relays:
         if len(self._open) >= self._listener.spare_connections:
             raise no_effect(StatusCode.RESOURCE_EXHAUSTED, _TOO_MANY, "try again later")
         return _OutgoingRelay(self._server, self._listener, call, serve_here, leader, addresses, self._open)
+
+
+def _lacks_relay(status: RpcError) -> bool:
+    """At a port for members, a leader of 1.2.0 takes an unknown method for a client's, and says so only in words."""
+    return status.code is StatusCode.UNIMPLEMENTED or status.details == ONLY_FOR_MEMBERS
 
 
 class _OutgoingRelay:
@@ -203,7 +208,7 @@ class _OutgoingRelay:
             self.closed()
 
     def _upstream_ended(self, status: RpcError) -> None:
-        if self._addresses and not self._is_accepted and status.code is not StatusCode.UNIMPLEMENTED:
+        if self._addresses and not self._is_accepted and not _lacks_relay(status):
             self._upstream = self._connect()
             if self not in self._registry:  # another thread has just ended the call
                 self._upstream.cancel()
@@ -214,7 +219,7 @@ class _OutgoingRelay:
         call = self._call
         self._close()
         # A client that asks for the status has to tell a leader that is down from one that is too old for a relay.
-        if self._is_accepted or (call.path == _STATUS and cause.code is not StatusCode.UNIMPLEMENTED):
+        if self._is_accepted or (call.path == _STATUS and not _lacks_relay(cause)):
             # The client splits a batch that is too large for the leader's transport. Other codes of the transport
             # could be taken for the method's, and would then say that nothing was done.
             keeps_code = cause.code is StatusCode.RESOURCE_EXHAUSTED and call.path == _STREAM
