@@ -18,8 +18,9 @@ from raftkv.client.arguments import check_type
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NOT_DONE, NOT_READ, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import NO_EFFECT, NOT_ASKED, plain, received_error, split_details
+from raftkv.client.known_member import KnownMember
 from raftkv.client.routes import NO_RELAY
-from raftkv.client.search import DISTANT_S, OTHER_CLUSTER, Backoff, KnownMember, same_cluster
+from raftkv.client.search import DISTANT_S, OTHER_CLUSTER, Backoff, same_cluster
 from raftkv.protocol.addresses import AddressError, parse_members
 from raftkv.raft.types import NO_INCARNATION
 from raftkv.rpc import StatusCode

@@ -13,8 +13,9 @@ from typing import Any, Final
 
 from raftkv.client.access.access import PLAIN, Access
 from raftkv.client.errors import NOT_DONE, NOT_READ, Error, NotApplied
-from raftkv.client.routes import next_relay
-from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, KnownMember, Search
+from raftkv.client.known_member import KnownMember
+from raftkv.client.routes import cut_off_from_leader, next_relay
+from raftkv.client.search import SHORTEST_ATTEMPT_S, Backoff, Search
 from raftkv.client.threads import why_own_thread
 from raftkv.client.waiting import NEVER, Mailbox, Wakeup
 from raftkv.client.worker import Worker
@@ -181,6 +182,8 @@ class Cluster:
     def relayed_status(self, deadline: float) -> tuple[KnownMember, StatusReply | None] | None:
         """After `statuses`: ask a leader that the client does not reach for its status, through another member.
         Returns that relay and the response; None if there is no such leader, or no member relays."""
+        if not cut_off_from_leader(self.search.members):
+            return None
         chosen = Mailbox[KnownMember | None]()
 
         def choose() -> None:

@@ -10,15 +10,12 @@ member. So calls to such an address always ask for a relay, which costs nothing 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import IntEnum
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv.client.failures import NOT_ASKED
+from raftkv.client.known_member import KnownMember, Route
 from raftkv.rpc.clock import monotonic
 from raftkv.wire.raft_pb2 import StatusReply
-
-if TYPE_CHECKING:
-    from raftkv.client.search import KnownMember
 
 _HEAD_START_S: Final = 0.25
 """How long the leader's own address may be silent before a relay is tried, besides twice the follower's time."""
@@ -26,15 +23,6 @@ ATTEMPTS_PER_MEMBER: Final = 8
 """To reach a certain member behind a load balancer, connect at most this many times for each member."""
 NO_RELAY: Final = "a relay needs a version after 1.2.0 on both members"
 LEADER_CHANGED: Final = "the leader has changed"
-
-
-class Route(IntEnum):
-    """How the client reaches the leader, from best to worst."""
-
-    DIRECT = 0
-    ALIAS = 1
-    """By an address that the leader does not advertise, and at which no other member has responded so far."""
-    RELAY = 2
 
 
 def route_to(member: KnownMember, status: StatusReply) -> Route:

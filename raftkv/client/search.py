@@ -30,17 +30,17 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftkv.client.access.access import Access
-from raftkv.client.access.relay import RelayAddress
 from raftkv.client.arguments import NO_TIMEOUT_S
-from raftkv.client.failures import CERTAIN, NOT_ASKED, UNRESOLVED, MemberFailure, count_refusals, member_failure
-from raftkv.client.routes import Route, may_ask, next_relay, relay_failure, route_to, why_out_of_reach
+from raftkv.client.failures import CERTAIN, NOT_ASKED, MemberFailure, count_refusals, member_failure
+from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
+from raftkv.client.routes import may_ask, next_relay, relay_failure, route_to, why_out_of_reach
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
-from raftkv.rpc.sockets.connecting import avoid, resolves_slowly
+from raftkv.rpc.sockets.connecting import avoid
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.raft_pb2 import StatusReply
 
@@ -56,11 +56,6 @@ _TRUST_S: Final = 1.0
 _SILENCE_S: Final = 1.5
 """If a member is silent for this long, it is asked again on a new connection: its host name may have a new address.
 Each such failure in a search doubles the time, up to CONNECT_S, in case the member is only slow."""
-_FIRST_SILENCE_S: Final = 2.5
-"""The same for the first attempt, whose name was just resolved. A proxy accepts a connection at once, so a distant
-member behind it is silent for two round trips."""
-_STATUS_MARGIN_S: Final = 1.0
-"""How much longer than usual a caller waits for a member's status."""
 SHORTEST_ATTEMPT_S: Final = 0.1
 """After a failed attempt to reach the leader, another begins only if the waiting calls have at least this much time
 left. With less, a call might be sent and then time out: a definite failure would become an unknown outcome."""
@@ -87,64 +82,6 @@ class Backoff:
         seconds = self._seconds * random.SystemRandom().uniform(0.5, 1.0)
         self._seconds = min(self._seconds * 1.5, 0.5)
         return seconds
-
-
-class KnownMember:
-    """A member, as the client knows it."""
-
-    def __init__(self, address: str, member_id: int = 0) -> None:
-        self.address = address
-        self.id = member_id
-        """0: not known yet."""
-        self.is_given = not member_id
-        """The user gave its address. Otherwise another member did."""
-        self.status: StatusReply | None = None
-        """The status in its last response."""
-        self.call: MemberCall | None = None
-        """The call in progress that asks for its status."""
-        self.error = NOT_ASKED
-        """The reason if it did not respond the last time, as in `NodeStatus.error`; otherwise empty."""
-        self.failure = MemberFailure(NOT_ASKED)
-        """The parts of `error`, if that has the same text."""
-        self.other_origin = b""
-        """If the error is OTHER_CLUSTER: the origin of that cluster; empty if the node has no cluster id yet."""
-        self.refusals = 0
-        """The result of `count_refusals`. If it is at least `CERTAIN`, the member and the client do not accept each
-        other, and another attempt would fail."""
-        self.response_s = 0.0
-        """How long its last response took, on a new connection: two round trips, or three with TLS."""
-        self.responded_at = 0.0
-        self.silence_s = _FIRST_SILENCE_S
-        """For its next call in a search."""
-        self.asked_at = 0.0
-        """When `call` began."""
-        self.is_shared = False
-        """Several members have responded at this address, so it is probably that of a load balancer."""
-        self.route = Route.DIRECT
-        """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
-        self.relay: KnownMember | None = None
-        """The leader as it is reached through this address."""
-
-    def relay_to(self, leader_id: int) -> KnownMember:
-        """Return `relay`. Each leader has an object of its own, by which the driver notices a change."""
-        if self.relay is None or self.relay.id != leader_id:
-            if self.relay is not None and self.relay.call is not None:
-                self.relay.call.cancel()
-            self.relay = KnownMember(RelayAddress(self.address), leader_id)
-            self.relay.is_given, self.relay.route = self.is_given, Route.RELAY
-            self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
-        self.relay.is_shared = self.is_shared
-        return self.relay
-
-    @property
-    def awaits_name_server(self) -> bool:
-        """Whether its last call has ended before the lookup of its name."""
-        return self.error == UNRESOLVED.format(host=self.address.rpartition(":")[0]) and resolves_slowly(self.address)
-
-    @property
-    def status_timeout_s(self) -> float:
-        """How long to wait for its status before another member may be the better choice."""
-        return _STATUS_MARGIN_S + 2 * self.response_s
 
 
 class _Round:
@@ -258,8 +195,8 @@ class Search:
         if not responding:
             silent = [f"{m.address} ({self.error_of(m)})" for m in self.members]
             return "UNAVAILABLE", f"no member responds at {', '.join(silent)}"
-        if out_of_reach := why_out_of_reach(self.members):
-            return "UNAVAILABLE", out_of_reach
+        if out_of_reach := why_out_of_reach([m for m in self.members if m.error != OTHER_CLUSTER]):
+            return "UNAVAILABLE", out_of_reach + self._mixed_lists()
         if shared := next((m for m in self.members if m.is_shared and not m.error), None):
             return "UNAVAILABLE", f"several members respond at {shared.address}, and none leads"
         # Count the members that the responses list: an address that the user gave may be that of a former member.
@@ -377,7 +314,7 @@ class Search:
         self._identity = self._identity or reply
         self.origin = origin_of(self._identity.cluster_id)
         # The handshakes of further rounds must not fill a thin link.
-        self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, _STATUS_MARGIN_S)
+        self._next_round = self._heard_at + _PROBE_INTERVAL_S + min(member.response_s, STATUS_MARGIN_S)
         self._round, self._has_found_none = None, False
         self._round_s, self._backoff = FIRST_ROUND_S, Backoff()
 

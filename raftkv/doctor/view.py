@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.client.access.relay import RelayAddress
 from raftkv.client.administration import NodeStatus, without_vote, witnesses
 from raftkv.client.failures import MemberFailure, member_failure
+from raftkv.client.known_member import KnownMember
 from raftkv.client.routes import ATTEMPTS_PER_MEMBER
-from raftkv.client.search import KnownMember
 from raftkv.client.threads import start
 from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode

@@ -12,7 +12,8 @@ from typing import Final, TypeVar
 from raftkv.client.access.access import Access
 from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
-from raftkv.client.search import Backoff, KnownMember
+from raftkv.client.known_member import KnownMember
+from raftkv.client.search import Backoff
 from raftkv.peers.belonging.types import CannotJoin, NoLeader, Search
 from raftkv.peers.membership import JOINING, JOINING_KEY, MEMBER_HEADER, entry_of
 from raftkv.rpc.errors import RpcError

@@ -84,9 +84,11 @@ def test_more_data_than_the_windows_hold_passes_in_both_directions(hidden, tmp_p
 @slow_test
 @ENTRIES
 def test_writes_are_applied_once_and_in_order_while_the_leader_changes(hidden, ids):
-    with Client(hidden.proxy(*ids).address, 60, **hidden.access) as client, client.watch("a/count") as watch:
+    proxy = hidden.proxy(*ids)
+    with Client(proxy.address, 60, **hidden.access) as client, client.watch("a/count") as watch:
         futures = [client.incr_async("a/count")]
         futures[0].result()
+        proxy.targets = [hidden.published[id] for id in ids if id != 2]  # its health check; open connections stay
         hidden.nodes[2].pause()
         try:
             futures += [client.incr_async("a/count") for _ in range(99)]

@@ -60,8 +60,8 @@ def test_addresses_where_nobody_listens_are_skipped(cluster: FakeCluster, way: t
 
 
 def test_hanging_member_does_not_delay_the_search(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in "FIRST_ROUND_S", "LONGEST_ROUND_S", "_FIRST_SILENCE_S":
-        monkeypatch.setattr(f"raftkv.client.search.{name}", 3600.0)
+    for name in "search.FIRST_ROUND_S", "search.LONGEST_ROUND_S", "known_member._FIRST_SILENCE_S":
+        monkeypatch.setattr(f"raftkv.client.{name}", 3600.0)
     cluster.members[2].pause()
     with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "value")

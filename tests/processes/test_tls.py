@@ -112,6 +112,7 @@ MEMBER_METHODS = {
     "TimeoutNow": (wire.TimeoutNowRequest(term=1, leader_id=2), wire.TimeoutNowReply),
     "CompareState": (wire.CompareStateRequest(index=1), wire.CompareStateReply),
     "InstallSnapshot": (wire.InstallSnapshotRequest(term=1, leader_id=2), wire.InstallSnapshotReply),
+    "Relay": (wire.RelayRequest(), wire.RelayReply),
 }
 
 

@@ -6,8 +6,9 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final
 
+from raftkv.client.known_member import KnownMember
 from raftkv.client.pipeline.session import ClientSession
-from raftkv.client.search import KnownMember, Search
+from raftkv.client.search import Search
 from raftkv.client.waiting import NEVER
 from raftkv.protocol.member_call import OpenedStream
 from raftkv.protocol.versions import QUEUES_VERSION, STATE_VERSION

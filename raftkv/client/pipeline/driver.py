@@ -28,15 +28,15 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.errors import NotApplied
 from raftkv.client.failures import FailureKind, kind_of
 from raftkv.client.interrupts import IoState
+from raftkv.client.known_member import KnownMember
 from raftkv.client.outage import Outage
 from raftkv.client.pipeline.calls import CALL, PENDING, PendingCall
 from raftkv.client.pipeline.circuit_breaker import CircuitBreaker
 from raftkv.client.pipeline.connection import SLOW_S, Connection, ConnectionState, Health, HealthCheck
 from raftkv.client.pipeline.session import MIN_CALLS, ClientSession
-from raftkv.client.search import SHORTEST_ATTEMPT_S, KnownMember, gave_up
+from raftkv.client.search import SHORTEST_ATTEMPT_S, gave_up
 from raftkv.client.waiting import NEVER
 from raftkv.client.worker import CLOSED
-from raftkv.protocol.member_call import CONNECT_S
 from raftkv.protocol.operations import Code
 from raftkv.protocol.versions import TOO_OLD
 from raftkv.rpc import StatusCode
@@ -473,7 +473,7 @@ class Driver(ABC):
     def _open(self, member: KnownMember) -> Connection:
         connection = Connection(member)
         received, ended = partial(self._received, connection), partial(self._ended, connection)
-        connection.stream = self.cluster.access.open(member.address, PATH, received, ended, CONNECT_S)
+        connection.stream = self.cluster.access.open(member.address, PATH, received, ended, member.connect_s)
         return connection
 
     def _check_connection(self, connection: Connection, now: float) -> float:

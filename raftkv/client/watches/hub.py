@@ -22,8 +22,8 @@ from raftkv.client.access.relay import RelayAddress
 from raftkv.client.clock import now
 from raftkv.client.errors import Compacted, Error, NotApplied
 from raftkv.client.failures import FailureKind, kind_of, plain, received_error
+from raftkv.client.known_member import Route
 from raftkv.client.outage import STALL
-from raftkv.client.routes import Route
 from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.store import RemoteStore
 from raftkv.client.tasks import Signal, Task, home, sleep, spawn

@@ -9,8 +9,8 @@ import pytest
 
 from raftkv.client.access.access import PLAIN
 from raftkv.client.errors import NotApplied
+from raftkv.client.known_member import KnownMember
 from raftkv.client.outage import Outage
-from raftkv.client.search import KnownMember
 from raftkv.client.watches import hub as hub_module
 from raftkv.client.watches.hub import RemoteWatcher, RemoteWatchHub
 from raftkv.client.watches.stream import StreamEnded

@@ -1,0 +1,90 @@
+"""What the client knows of a member at one address. Only the search (search.py, routes.py) changes it."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+from raftkv.client.access.relay import RelayAddress
+from raftkv.client.failures import NOT_ASKED, UNRESOLVED, MemberFailure
+from raftkv.protocol.member_call import CONNECT_S, MemberCall
+from raftkv.rpc.sockets.connecting import resolves_slowly
+from raftkv.wire.raft_pb2 import StatusReply
+
+_FIRST_SILENCE_S: Final = 2.5
+"""How long a member may be silent at the first attempt. A proxy accepts a connection at once, so a distant
+member behind it is silent for two round trips."""
+STATUS_MARGIN_S: Final = 1.0
+"""How much longer than usual a caller waits for a member's status."""
+
+
+class Route(IntEnum):
+    """How the client reaches the leader, from best to worst."""
+
+    DIRECT = 0
+    ALIAS = 1
+    """By an address that the leader does not advertise, and at which no other member has responded so far."""
+    RELAY = 2
+
+
+class KnownMember:
+    """A member, as the client knows it."""
+
+    def __init__(self, address: str, member_id: int = 0) -> None:
+        self.address = address
+        self.id = member_id
+        """0: not known yet."""
+        self.is_given = not member_id
+        """The user gave its address. Otherwise another member did."""
+        self.status: StatusReply | None = None
+        """The status in its last response."""
+        self.call: MemberCall | None = None
+        """The call in progress that asks for its status."""
+        self.error = NOT_ASKED
+        """The reason if it did not respond the last time, as in `NodeStatus.error`; otherwise empty."""
+        self.failure = MemberFailure(NOT_ASKED)
+        """The parts of `error`, if that has the same text."""
+        self.other_origin = b""
+        """If the error is OTHER_CLUSTER: the origin of that cluster; empty if the node has no cluster id yet."""
+        self.refusals = 0
+        """The result of `count_refusals`. If it is at least `CERTAIN`, the member and the client do not accept each
+        other, and another attempt would fail."""
+        self.response_s = 0.0
+        """How long its last response took, on a new connection: two round trips, or three with TLS."""
+        self.responded_at = 0.0
+        self.silence_s = _FIRST_SILENCE_S
+        """For its next call in a search."""
+        self.asked_at = 0.0
+        """When `call` began."""
+        self.is_shared = False
+        """Several members have responded at this address, so it is probably that of a load balancer."""
+        self.route = Route.DIRECT
+        """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
+        self.relay: KnownMember | None = None
+        """The leader as it is reached through this address."""
+
+    def relay_to(self, leader_id: int) -> KnownMember:
+        """Return `relay`. Each leader has an object of its own, by which the driver notices a change."""
+        if self.relay is None or self.relay.id != leader_id:
+            if self.relay is not None and self.relay.call is not None:
+                self.relay.call.cancel()
+            self.relay = KnownMember(RelayAddress(self.address), leader_id)
+            self.relay.is_given, self.relay.route = self.is_given, Route.RELAY
+            self.relay.response_s = 2 * self.response_s  # a guess: there are two connections
+        self.relay.is_shared = self.is_shared
+        return self.relay
+
+    @property
+    def awaits_name_server(self) -> bool:
+        """Whether its last call has ended before the lookup of its name."""
+        return self.error == UNRESOLVED.format(host=self.address.rpartition(":")[0]) and resolves_slowly(self.address)
+
+    @property
+    def status_timeout_s(self) -> float:
+        """How long to wait for its status before another member may be the better choice."""
+        return STATUS_MARGIN_S + 2 * self.response_s
+
+    @property
+    def connect_s(self) -> float:
+        """The timeout for a stream's connection. Behind a load balancer, another attempt may find a better member."""
+        return min(self.status_timeout_s, CONNECT_S) if self.is_shared else CONNECT_S
