@@ -1,7 +1,7 @@
 """Turns the status and details of a failed call into a kind, a reason and advice.
 
 Only this module reads the texts of received errors. It has to: etcd's protocol defines its errors by their texts, nodes
-of the previous release send nothing else, and neither do gRPC, TLS and the system.
+of 0.1.0 send nothing else, and neither do gRPC, TLS and the system.
 """
 
 from __future__ import annotations

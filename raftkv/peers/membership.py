@@ -24,7 +24,7 @@ from raftkv.wire import raft_pb2 as wire
 PROTOCOL: Final = 5
 """The version of the messages between members. It is increased only if a member would otherwise misunderstand a
 message; new operations leave it alone. A member refuses requests that name a later version than its own, so members
-from before the previous release refuse all requests. That release itself names a lower version in most requests."""
+older than OLDEST_PEER_RELEASE refuse all requests. That release itself names a lower version in most requests."""
 
 MEMBER_HEADER: Final = "raftkv-member"
 """The name of the header with which a member proves that it is a member, while authentication is enabled."""
@@ -248,7 +248,7 @@ def hash_token(token: str) -> bytes:
 
 
 def tokens_differ(one: bytes, other: bytes) -> bool:
-    """A member without a token fits any: `raftkv-node` and the previous release have none."""
+    """A member without a token fits any: `raftkv-node` and release 0.1.0 have none."""
     return bool(one and other) and one != other
 
 

@@ -64,7 +64,7 @@ _FIRST_BACKOFF: Final = 0.05
 """Seconds; doubled by each further failure."""
 
 _REFUSES_PROTOCOL: Final = "is of an earlier version (protocol"
-"""Members from before the previous release give this reason only as text."""
+"""Members older than OLDEST_PEER_RELEASE give this reason only as text."""
 _LACKS_OPERATIONS: Final = f"its version lacks operations that the cluster may use: upgrade it to raftkv {__version__}"
 _UNREACHABLE: Final = "can't be reached"
 
@@ -316,7 +316,7 @@ class PeerSender:
                 self._report_unreachable(self._peer)  # else the leader would wait for a reply to the dropped request
             return
         if request.entries and 0 < self.state_version < STATE_VERSION and self.state_version < self._needed_version():
-            # The previous release would skip an operation that it does not know, and its state would differ.
+            # A member of 0.1.0 would skip an operation that it does not know, and its state would differ.
             if 0 < self._version_term < request.term:  # it may have been upgraded since; the next heartbeat shows that
                 self._report_unreachable(self._peer)
                 return

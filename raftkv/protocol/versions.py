@@ -19,7 +19,7 @@ from typing import Final
 from raftkv.protocol.operations import OPERATIONS
 from raftkv.version import __version__
 
-PREVIOUS_RELEASE: Final = "0.1.0 (9add7d6282dd)"
+OLDEST_PEER_RELEASE: Final = "0.1.0 (9add7d6282dd)"
 """Three releases call themselves 0.1.0, so the commit is part of this one's name (docs/operating/upgrading.md)."""
 OLDEST_VERSION: Final = 6
 LEARNERS_VERSION: Final = 7
@@ -31,7 +31,7 @@ STATE_VERSION: Final = max(LEARNERS_VERSION, *(row.version for row in OPERATIONS
 """The latest version that this program can apply."""
 
 TOO_OLD: Final = (
-    f"is older than raftkv {PREVIOUS_RELEASE}, the oldest release that {__version__} works with: "
+    f"is older than raftkv {OLDEST_PEER_RELEASE}, the oldest release that {__version__} works with: "
     "upgrade the cluster through that release, or with all members stopped"
 )
 """Follows the name of a node that is refused."""

@@ -1,6 +1,6 @@
-"""Finds peers that are older than the previous release, so that this member neither follows them nor votes for them.
+"""Finds peers that are older than OLDEST_PEER_RELEASE, so that this member neither follows them nor votes for them.
 
-Their requests look like those of the previous release, but they lack the method Identify. Until a peer has responded to
+Their requests look like those of that release, but they lack the method Identify. Until a peer has responded to
 that, its requests are accepted, which is safe: an older leader proposes only entries that this member can apply.
 """
 

@@ -85,7 +85,7 @@ class UserService:
         try:
             return (yield partial(self._kv.write, request_operation(kind, public, secret), revision))
         except RpcError as error:
-            # A leader of the previous release proposes the request unchecked until every member has responded to it.
+            # A leader of 0.1.0 proposes the request unchecked until every member has responded to it.
             return NOT_CAPABLE if error.kind is errors.MALFORMED else error
 
     def _split_off_secret(self, request: Message) -> Steps[tuple[Message, bytes]]:

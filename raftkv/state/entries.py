@@ -18,7 +18,7 @@ UNCHECKED: Final = 0
 """Stands for no revision, since `Auth.revision` counts from 1."""
 _REVISION: Final = struct.Struct("<Q")
 _INCREMENT: Final = int(Code.INCREMENT)
-"""The only operation with a kind of entry of its own. Existing logs and members of the previous release expect that."""
+"""The only operation with a kind of entry of its own. Existing logs and members of 0.1.0 expect that."""
 _PART: Final = struct.Struct("<BH")
 """Begins each part of a GROUP: its kind, and the size of its payload."""
 _KINDS_OF_PARTS: Final = {int(kind): kind for kind in (EntryKind.BATCH, EntryKind.CHECKED, EntryKind.INCREMENTS)}

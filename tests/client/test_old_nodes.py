@@ -15,7 +15,7 @@ from tests.client.real_nodes import addresses, client  # noqa: F401
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
 from tests.support.programs import run_main
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_DEADLINES, program_of
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
 
@@ -43,7 +43,7 @@ for _module in (test_elections, test_queues, test_semaphores, test_everyday):
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), 3, is_forked=True) as nodes:
-        nodes.program = [str(program_of(LAST_RELEASE, tmp_path_factory.mktemp("released")))]
+        nodes.program = [str(program_of(BEFORE_DEADLINES, tmp_path_factory.mktemp("released")))]
         nodes.start(nodes.nodes[:2])
         yield nodes
 

@@ -107,7 +107,7 @@ def test_view_can_be_pickled() -> None:
     assert repr(pickle.loads(pickle.dumps(view))) == "<View of b'users/'>"
 
 
-def test_client_that_the_previous_release_has_pickled_loads() -> None:
+def test_client_that_release_0_1_0_has_pickled_loads() -> None:
     data = (
         b"craftkv.client.inheritance\n_copy\n(craftkv.client.client\nClient\n(lV127.0.0.1:1\naF3.0\n(dVca\nNsVcert\nNs"
         b"Vkey\nNsVtls\nI00\nsVuser\nNsVpassword\nNsVtransport\nVbuiltin\nstR."

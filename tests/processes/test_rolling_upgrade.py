@@ -8,7 +8,7 @@ from raftkv.protocol.versions import STATE_VERSION, TOO_OLD
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Node, free_addresses, unexpected_in, wait_until
-from tests.support.releases import LAST_RELEASE, OLDER_RELEASES, program_of
+from tests.support.releases import BEFORE_DEADLINES, LAST_RELEASE, OLDER_RELEASES, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the releases have no other
@@ -16,7 +16,7 @@ pytestmark = [slow_test, pytest.mark.builtin_transport]  # the releases have no 
 
 @pytest.fixture(scope="module", params=OLDER_RELEASES)
 def older(request, tmp_path_factory):
-    """The command of a release before the previous one."""
+    """The command of a release whose nodes are too old to be peers."""
     return [str(program_of(request.param, tmp_path_factory.mktemp("released")))]
 
 
@@ -49,9 +49,10 @@ class Load:
         self._thread.join()
 
 
-def test_cluster_of_the_previous_release_is_upgraded_node_by_node_under_load(tmp_path):
+@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_DEADLINES])
+def test_released_cluster_is_upgraded_node_by_node_under_load(release, tmp_path):
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster:
-        now, cluster.program = cluster.program, [str(program_of(LAST_RELEASE, tmp_path / "released"))]
+        now, cluster.program = cluster.program, [str(program_of(release, tmp_path / "released"))]
         cluster.start()
         with cluster.client(timeout=30.0) as client:
             client.set("before", "kept", ttl=3600)

@@ -13,7 +13,7 @@ from raftkv.protocol.versions import STATE_VERSION
 from tests.storage.test_released_data import SAMPLES, unpack
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_DEADLINES, LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -39,8 +39,9 @@ def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
             assert queue.take(30).value == "tomorrow"
 
 
-def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(tmp_path):
-    released = program_of(LAST_RELEASE, tmp_path / "released")
+@pytest.mark.parametrize("commit", [LAST_RELEASE, BEFORE_DEADLINES])
+def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(commit, tmp_path):
+    released = program_of(commit, tmp_path / "released")
     older = program_of(RELEASE, tmp_path / "older")
     sources = {"old-1": older.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
     with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, ExitStack() as stack:

@@ -222,7 +222,7 @@ def test_new_version_is_used_once_it_is_recorded_whatever_members_have_reported(
     assert cluster_supports(8, recorded, reported) is is_supported
 
 
-def test_version_of_the_previous_release_needs_no_record():
+def test_version_of_the_oldest_peer_release_needs_no_record():
     assert all(cluster_supports(version, 0, []) for version in range(OLDEST_VERSION + 1))
 
 

@@ -6,12 +6,14 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "bc5b2ae89efc"
+LAST_RELEASE = "9ffadf2e1d0d"
+BEFORE_DEADLINES = "bc5b2ae89efc"
+"""1.1.0, which lacks deadlines, quotas and priorities."""
 BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
-PEER_RELEASES = ["9add7d6282dd", BEFORE_QUEUES, LAST_RELEASE]
+PEER_RELEASES = ["9add7d6282dd", BEFORE_QUEUES, BEFORE_DEADLINES, LAST_RELEASE]
 """The releases whose nodes work with those of this version."""
-FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "504bef92eb45"}
+FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d"}
 """For each version of the state machine, the commit since which its operations must not change."""
 OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 

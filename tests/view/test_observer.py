@@ -161,7 +161,7 @@ def test_dead_member_is_shown_as_it_was_last(observed, members):
     assert observed.moment()["members"][0]["role"] == "follower"
 
 
-def test_member_older_than_the_previous_release_is_shown_with_how_to_upgrade(observed, members):
+def test_member_older_than_the_oldest_peer_release_is_shown_with_how_to_upgrade(observed, members):
     members.members[1].is_old = True
     old = observed.moment()["members"][0]
     assert (old["state"], old["error"]) == ("unreachable", TOO_OLD)

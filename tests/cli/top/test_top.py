@@ -72,7 +72,7 @@ def test_key_that_quits_is_recognized_among_others(keys, expected):
     assert is_quit(keys) == expected
 
 
-def test_members_older_than_the_previous_release_are_shown_with_how_to_upgrade(cluster):
+def test_members_older_than_the_oldest_peer_release_are_shown_with_how_to_upgrade(cluster):
     assert TOO_OLD in run("top", "--once", *cluster.addresses).stdout
 
 

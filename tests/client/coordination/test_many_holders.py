@@ -10,7 +10,7 @@ from raftkv.protocol.requests import NOT_RENEWED
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_DEADLINES, program_of
 
 
 async def until_there_are(client, prefix, count):
@@ -67,7 +67,7 @@ def test_lease_that_the_user_may_not_renew_does_not_cost_it_the_others():
 def test_many_jobs_outlive_their_ttl(tmp_path, is_released):
     with Cluster(tmp_path / "cluster", 1, is_forked=True) as cluster:
         if is_released:
-            cluster.program = [str(program_of(LAST_RELEASE, tmp_path / "released"))]
+            cluster.program = [str(program_of(BEFORE_DEADLINES, tmp_path / "released"))]
         cluster.start()
         with cluster.client(30) as client:
             queue = client.queue("many", ttl=4)
