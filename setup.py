@@ -33,7 +33,7 @@ GROUPS = {
         state/entries state/etcd/key_values state/etcd/ranges state/etcd/requests state/etcd/responses
         state/etcd/transactions state/etcd/writes state/history state/key_index state/machine state/record
         protocol/revisions state/operations state/sessions state/store state/term_settings
-        state/quotas/admission state/quotas/eviction_order state/quotas/quota state/quotas/table
+        protocol/spared_keys state/quotas/admission state/quotas/eviction_order state/quotas/quota state/quotas/table
     """,
     "raftkv._server": """
         api/admission api/etcd/decoding api/etcd/methods server/backend server/kv server/limits server/methods

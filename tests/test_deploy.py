@@ -1,7 +1,9 @@
 """The files in deploy/ match the program: their settings and arguments exist, and each node finds its member id."""
 
+import os
 import re
 import shlex
+import subprocess
 
 import pytest
 import yaml
@@ -110,6 +112,22 @@ def test_systemd_unit_starts_a_node():
     environment |= dict(word.split("=") for word in shlex.split((DEPLOY / "node.env").read_text(), comments=True))
     assert len(parse_arguments("", [], environment).addresses) == 3
     assert ports_of(load_config(None, environment)) == {"members": 50051, "clients": 2379, "monitoring": 2381}
+
+
+@pytest.mark.parametrize("server_responds", [True, False])
+def test_systemd_unit_waits_for_the_clock_once_and_not_for_ever(server_responds, tmp_path):
+    text = (DEPLOY / "raftkv.service").read_text().replace("\\\n", " ").replace("/run/raftkv", ".")
+    assert not re.search("^After=.*time-sync", text, re.M), "that target may never be reached"
+    [line] = re.findall(r"^ExecStartPre=-/usr/bin/timeout 30 (.*)$", text, re.M)
+    third_answer = "echo NTPSynchronized=yes" if server_responds else "kill $PPID"  # as timeout does
+    fake = f'printf x >> asked; if [ "$(cat asked)" = xxx ]; then {third_answer}; else echo NTPSynchronized=no; fi'
+    for name, script in {"timedatectl": fake, "sleep": ""}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    for _ in "boot", "restart":
+        subprocess.call(shlex.split(line), cwd=tmp_path, env=environment, start_new_session=True, timeout=60)
+        assert (tmp_path / "asked").read_text() == "xxx"
 
 
 def test_only_the_readiness_probe_needs_a_leader():

@@ -26,7 +26,7 @@ from raftkv.protocol.operations import OPERATIONS, Code, Operation, arguments_of
 from raftkv.protocol.requests import describe_request, lease_of_put
 from raftkv.raft.configuration import decode_configuration, describe_configuration
 from raftkv.raft.types import Entry, EntryKind, HardState, SnapshotMeta
-from raftkv.state.deadlines.clock import decode_tick
+from raftkv.state.deadlines.clock import decode_clock_entry
 from raftkv.state.entries import decode_writes, parts_of
 from raftkv.state.etcd.leases import decode_renewals
 from raftkv.state.snapshot_format import decode
@@ -143,7 +143,7 @@ def describe(entry: Entry, full: bool = False) -> list[str]:
         if entry.kind is EntryKind.NO_OP:
             return ["NO-OP"]
         if entry.kind is EntryKind.SETTINGS:
-            return ["SETTINGS" if decode_tick(entry.payload) is None else "TICK"]
+            return ["SETTINGS" if decode_clock_entry(entry.payload) is None else "TICK"]
         if entry.kind is EntryKind.GROUP:
             return [line for part in parts_of(entry) for line in describe(part, full)]
         if entry.kind is EntryKind.RENEWALS:

@@ -31,6 +31,7 @@ from raftkv.config import NodeConfig
 from raftkv.node import clock, measurements, start_and_stop
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
+from raftkv.node.clock_steps import log_steps
 from raftkv.node.measurements import RoundDelays, examine
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.ports import own_profile
@@ -71,6 +72,7 @@ from raftkv.rpc.channel import SentTogether
 from raftkv.server.host import BlockingCaller
 from raftkv.server.server import TICK_S, Server
 from raftkv.server.states import State
+from raftkv.state.deadlines.clock import Clock
 from raftkv.state.hooks import NO_HOOKS, Hooks, SessionObserver
 from raftkv.state.machine import StateMachine
 from raftkv.state.pauses import let_others_run
@@ -142,7 +144,13 @@ class NodeRuntime:
 
     def _build_replica(self, progress: Callable[[int, int], None]) -> None:
         storage = self._storage
-        hooks = Hooks(self._heartbeat_during_apply, self._before_compaction, self._auth_changed, self._session_observer)
+        hooks = Hooks(
+            self._heartbeat_during_apply,
+            self._before_compaction,
+            self._auth_changed,
+            self._session_observer,
+            self._clock_advanced,
+        )
         machine = recover(storage, progress, hooks)
         self._was_empty = not storage.last_index()
         self._snapshot_thread = SnapshotThread(storage, self.submit, self._fail)
@@ -505,6 +513,10 @@ class NodeRuntime:
     def _auth_changed(self) -> None:
         if self._has_started:
             self.apis.guard.check_open_calls()
+
+    def _clock_advanced(self, before: Clock, after: Clock) -> None:
+        if self._has_started:  # else the log is being replayed, and its steps are no news
+            log_steps(before, after)
 
     def _session_observer(self) -> SessionObserver | None:
         return self.server.link if self._has_started else None

@@ -10,7 +10,7 @@ from raftkv.config import NodeConfig
 from raftkv.peers.sender import SendingLimits
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.endpoints import parse_endpoints
-from raftkv.protocol.versions import STATE_VERSION
+from raftkv.protocol.versions import DEADLINES_VERSION, STATE_VERSION
 from raftkv.raft.types import Config, EntryKind, Proposal
 from raftkv.replica.inputs import Write
 from raftkv.replica.snapshots import SnapshotPolicy
@@ -44,15 +44,16 @@ class SettingsProposer:
         self._last_proposal: BlockingCaller | None = None
 
     def propose(self, peer_versions: dict[int, int]) -> None:
-        """On the leader: propose the limits of the history, which etcd's API needs. Record this program's version of
-        the state machine once all members have reported it."""
+        """On the leader: propose the limits of the history, which etcd's API needs. Record the latest version of
+        the state machine that all members have reported, from that of 1.2.0 on."""
         if self._last_proposal is not None and self._last_proposal.wait(0) is None:
             return
         self._last_proposal = None
         machine, membership, settings = self._host.state, self._host.membership, self._settings
-        upgraded = [peer for peer, version in peer_versions.items() if version >= STATE_VERSION]
-        if machine.cluster_version < STATE_VERSION and membership.addresses.keys() <= {membership.me, *upgraded}:
-            self._submit(encode_version(STATE_VERSION))
+        peers = membership.addresses.keys() - {membership.me}
+        common = min([STATE_VERSION, *(peer_versions.get(peer, 0) for peer in peers)])
+        if common > machine.cluster_version and common >= DEADLINES_VERSION:
+            self._submit(encode_version(common))
         if machine.history_limits != (settings.max_history_changes, settings.max_history_bytes):
             self._submit(encode_settings(settings))
 

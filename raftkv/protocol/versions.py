@@ -4,10 +4,11 @@
     7   raftkv 1.0.0: learners that are promoted only on request; the schemes of the members' peer URLs
     8   raftkv 1.1.0: operations for times to live, locks and queues
     9   raftkv 1.2.0: deadlines, quotas, priorities and expiry of jobs, and entries that several sessions share
+    10  the deadlines' clock tells a correction of the wall clocks from an outage
 
 A new operation raises the version by its row in operations.py.
 
-Each follower reports its version to the leader. Once all have reported the leader's own, the leader records it in the
+Each follower reports its version to the leader. Once all have reported a new version, the leader records it in the
 log, and only then uses its features. A program that finds a later version there stops before it applies any of them.
 """
 
@@ -27,7 +28,8 @@ QUEUES_VERSION: Final = 8
 DEADLINES_VERSION: Final = 9
 GROUPS_VERSION: Final = 9
 QUOTAS_VERSION: Final = 9
-STATE_VERSION: Final = max(LEARNERS_VERSION, *(row.version for row in OPERATIONS.values()))
+CORRECTIONS_VERSION: Final = 10
+STATE_VERSION: Final = max(CORRECTIONS_VERSION, *(row.version for row in OPERATIONS.values()))
 """The latest version that this program can apply."""
 
 TOO_OLD: Final = (
@@ -47,8 +49,9 @@ def cluster_supports(version: int, recorded: int, reported: Iterable[int]) -> bo
 
 
 def version_of_operations(recorded: int) -> int:
-    """The version that a member needs for all operations that may be in a log with this recorded version."""
-    return max((row.version for row in OPERATIONS.values() if row.version <= recorded), default=0)
+    """The version that a member needs for all operations and clock entries in a log with this recorded version."""
+    versions = [CORRECTIONS_VERSION, *(row.version for row in OPERATIONS.values())]
+    return max((version for version in versions if version <= recorded), default=0)
 
 
 ETCD_VERSION: Final = "3.5.27"

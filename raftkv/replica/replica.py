@@ -52,7 +52,7 @@ from raftkv.replica.inputs import (
 )
 from raftkv.replica.saving import Saver, SnapshotFailed, SnapshotSaved
 from raftkv.replica.snapshots import SnapshotPolicy, Snapshots
-from raftkv.replica.timekeeper import ReadAfterTick, Timekeeper, WallClocks
+from raftkv.replica.timekeeper import ReadAfterExpiry, Timekeeper, WallClocks
 from raftkv.state.machine import StateMachine
 from raftkv.state.store import Found
 from raftkv.state.term_starts import has_another_term_at, show_two_leaders
@@ -347,7 +347,7 @@ class Replica:
         except core.NotLeaderError as error:
             query.caller.respond(NotLeader(error.leader_id))
         else:
-            self._writers[position.index] = (position.term, ReadAfterTick(query, machine))
+            self._writers[position.index] = (position.term, ReadAfterExpiry(query, machine))
 
     def _serve_local_readers(self) -> None:
         while self._local_readers and self._local_readers[0][0] <= self.machine.applied_index:

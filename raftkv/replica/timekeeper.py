@@ -1,4 +1,4 @@
-"""Decides when a leader proposes a tick (state/deadlines/clock.py), and which reads have to wait for one.
+"""Decides when a leader proposes a clock entry (state/deadlines/clock.py), and which reads have to wait for one.
 
 A key ends only by an entry that deletes it. If a read hid an overdue key instead, the next leader could show it again.
 """
@@ -15,7 +15,7 @@ from raftkv.raft.member import Leader
 from raftkv.raft.tracker.quorum import quorum_size
 from raftkv.raft.types import EntryKind, LogPosition, Proposal
 from raftkv.replica.inputs import Applied, NotLeader, Outcome, Query, Served
-from raftkv.state.deadlines.clock import Tick
+from raftkv.state.deadlines.clock import ClockEntry
 from raftkv.state.deadlines.expiry import needs_sweep
 from raftkv.state.machine import StateMachine
 from raftkv.state.record import FLAGS_AT, TIMED_FLAGS, lease_of
@@ -27,7 +27,7 @@ ahead of the replica's `now`."""
 _IDLE_S: Final = 1.0
 """While there are deadlines, the log gets the time so often. Only the time since depends on wall clocks."""
 _PAUSE_S: Final = 0.05
-"""The keys that end within this time share a tick."""
+"""The keys that end within this time share a clock entry."""
 _MOST_IN_ENTRY: Final = 500
 
 
@@ -38,19 +38,19 @@ class Timekeeper:
         self._wall_clocks = wall_clocks
         self._last = LogPosition(0, 0)
         self._term_before = 0
-        """That of the tick before the last one. The second tick of a term follows the first at once."""
+        """That of the clock entry before the last one. The second one of a term follows the first at once."""
         self._last_at = -math.inf
 
     def keep_time(self, now: float) -> None:
-        """Propose a tick if one is due. Call this in each round, and before each write: the first tick of a term has to
-        precede it, so that the write finds no key that has ended in the gap."""
+        """Propose a clock entry if one is due. Call this in each round, and before each write: the first one of a term
+        has to precede it, so that the write finds no key that has ended in the gap."""
         machine, leader = self._machine, self._raft.role
-        needs_ticks = machine.leases.deadlines.count > 0 or machine.expects_deadline or machine.quotas.has_work
-        if not needs_ticks and machine.clock.origin_ms is None:
+        needs_entries = machine.leases.deadlines.count > 0 or machine.expects_deadline or machine.quotas.has_work
+        if not needs_entries and machine.clock.origin_ms is None:
             return
         if not isinstance(leader, Leader) or leader.transfer is not None or machine.cluster_version < DEADLINES_VERSION:
             return
-        if self._last.term != self._raft.current_term or (needs_ticks and self._is_due(leader, now)):
+        if self._last.term != self._raft.current_term or (needs_entries and self._is_due(leader, now)):
             machine.expects_deadline, self._term_before = False, self._last.term
             self._last, self._last_at = self._propose((), now), now
 
@@ -60,7 +60,7 @@ class Timekeeper:
         if self._last.term != self._term_before or self._machine.quotas.has_work:  # each entry does a step of that
             return True
         waited = now - self._last_at
-        # During the pause, only the keys count that the last tick has left.
+        # During the pause, only the keys count that the last clock entry has left.
         until = now if waited >= _PAUSE_S else self._last_at
         return waited >= _IDLE_S or needs_sweep(self._machine, leader.log_time(until))
 
@@ -79,7 +79,7 @@ class Timekeeper:
         return [self._propose(deadlines[begin : begin + _MOST_IN_ENTRY], now) for begin in begins][-1]
 
     def _propose(self, deadlines: Sequence[int], now: float) -> LogPosition:
-        return self._raft.propose(Proposal(EntryKind.SETTINGS, Tick(self._bounds(now), deadlines).encode()), now)
+        return self._raft.propose(Proposal(EntryKind.SETTINGS, ClockEntry(self._bounds(now), deadlines).encode()), now)
 
     def _bounds(self, now: float) -> tuple[int, int] | None:
         leader, voters = self._raft.role, self._raft.configuration.voters
@@ -94,7 +94,7 @@ class Timekeeper:
         return math.floor((now + earliest) * 1000) - time_ms, math.ceil((serves_at + latest) * 1000) - time_ms
 
 
-class ReadAfterTick:
+class ReadAfterExpiry:
     """Serves a query once the entry is applied that deletes its overdue keys (a `ReplicaCaller`)."""
 
     def __init__(self, query: Query, machine: StateMachine) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.protocol.queue_keys import IN_QUEUES, JOBS, TAKEN, split_key
 from raftkv.storage.durations import Durations
 
 _TTL_LIMITS_S: Final = tuple(2**n for n in range(24))
@@ -23,3 +24,12 @@ class Activity:
         self.revoked_leases = 0
         self.refused_for_space = 0
         """Writes that did not fit into MAX_STATE_BYTES."""
+        self.expired_keys = 0
+        self.expired_jobs = 0
+
+    def count_expired(self, key: bytes) -> None:
+        part = split_key(key)[1] if key.find(IN_QUEUES) >= 0 else b""
+        if part == JOBS:
+            self.expired_jobs += 1
+        elif part != TAKEN:  # a job's delay and priority are no data of their own
+            self.expired_keys += 1

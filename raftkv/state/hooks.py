@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from raftkv.protocol.operations import Result
+from raftkv.state.deadlines.clock import Clock
 
 
 class SessionObserver(Protocol):
@@ -33,6 +34,8 @@ class Hooks(NamedTuple):
     auth_changed: Callable[[], None] = lambda: None
     """Called after each change of users or roles, before the response to the request that has caused it."""
     session_observer: Callable[[], SessionObserver | None] = lambda: None
+    clock_advanced: Callable[[Clock, Clock], None] = lambda before, after: None
+    """Called with the deadlines' clock before and after a clock entry."""
 
 
 NO_HOOKS: Final = Hooks()

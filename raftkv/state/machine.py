@@ -35,8 +35,8 @@ from raftkv.protocol.versions import DEADLINES_VERSION, QUEUES_VERSION, STATE_VE
 from raftkv.raft.types import Entry, EntryKind
 from raftkv.state.auth.auth import Auth
 from raftkv.state.copy_on_write_dict import ShardedDict
-from raftkv.state.deadlines.clock import NEW_CLOCK, Clock, decode_tick
-from raftkv.state.deadlines.expiry import apply_tick, sweep
+from raftkv.state.deadlines.clock import NEW_CLOCK, Clock, decode_clock_entry
+from raftkv.state.deadlines.expiry import apply_clock_entry, sweep
 from raftkv.state.entries import UNCHECKED, decode_writes, parts_of
 from raftkv.state.etcd.leases import LeaseRecord, Leases, decode_renewals
 from raftkv.state.history import History
@@ -247,8 +247,8 @@ class StateMachine(Store):
     def _advance_clock(self, entry: Entry) -> None:
         if entry.kind is EntryKind.NO_OP:
             self.clock = self.clock.at_new_term(self.time_ms, self.revision)
-        elif self.cluster_version >= DEADLINES_VERSION and (tick := decode_tick(entry.payload)) is not None:
-            apply_tick(self, tick)
+        elif self.cluster_version >= DEADLINES_VERSION and (decoded := decode_clock_entry(entry.payload)) is not None:
+            apply_clock_entry(self, decoded)
 
     def _use_settings(self, settings: TermSettings) -> None:
         self._settings = settings
@@ -351,7 +351,7 @@ class StateMachine(Store):
 
     def _delete_overdue(self, operations: list[Fields]) -> None:
         if self.may_have_overdue:
-            sweep(self, len(operations))  # so keys are deleted as fast as they are written, however slow the ticks are
+            sweep(self, len(operations))  # so keys are deleted as fast as they are written, even between clock entries
             for operation in operations if self.may_have_overdue else ():
                 self.reap(operation[1])
 

@@ -1,8 +1,8 @@
 """Encodes and decodes snapshots, the whole state of the state machine. docs/maintaining/formats.md has the format.
 
 A member writes the lowest format that can hold the state, so that its format does not change without need. Format 1 has
-no HISTORY and LEASES frames, format 2 no AUTH frame, format 3 no times of leases, and format 4 no deadlines and
-quotas.
+no HISTORY and LEASES frames, format 2 no AUTH frame, format 3 no times of leases, format 4 no deadlines and
+quotas, and format 5 no settings of the wall clocks.
 
 `encode` yields the file in pieces of up to about 128 KiB. Encoding one takes about a millisecond, and the thread that
 saves a snapshot sleeps after each, so that other threads can run. A larger record is still one piece, and so is the
@@ -22,12 +22,12 @@ from typing import Any, Final
 from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.json_fields import MALFORMED, number
 from raftkv.protocol.operations import Result, Status
-from raftkv.protocol.versions import DEADLINES_VERSION
+from raftkv.protocol.versions import CORRECTIONS_VERSION, DEADLINES_VERSION
 from raftkv.raft.types import LogPosition, SnapshotMeta
 from raftkv.state.auth.auth import NO_AUTH
 from raftkv.state.auth.auth_format import decode_auth, encode_auth
 from raftkv.state.copy_on_write_dict import ShardedDict
-from raftkv.state.deadlines.clock import NEW_CLOCK, clock_from_json
+from raftkv.state.deadlines.clock import NEW_CLOCK, clock_from_json, clock_to_json
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED
 from raftkv.state.history_format import HistoryDecoder, decode_leases, encode_changes, encode_leases
@@ -41,7 +41,7 @@ from raftkv.state.term_starts import TermStart
 from raftkv.storage.interface import OtherVersion, SnapshotContent
 from raftkv.storage.segment_format import damaged
 
-FORMAT_VERSION: Final = 5
+FORMAT_VERSION: Final = 6
 _MAGIC: Final = b"RAFTSNAP"
 _START: Final = struct.Struct("<8sI")
 _CHECKSUM: Final = struct.Struct("<I")
@@ -99,8 +99,10 @@ def encode(state: FrozenState, configuration: bytes) -> Iterator[bytes]:
 
 
 def _version_for(state: FrozenState) -> int:
-    if state.cluster_version >= DEADLINES_VERSION:
+    if state.cluster_version >= CORRECTIONS_VERSION:
         return FORMAT_VERSION
+    if state.cluster_version >= DEADLINES_VERSION:
+        return 5
     if state.has_renewals:
         return 4
     return 3 if state.auth != NO_AUTH else 2 if state.settings.max_history_changes else 1
@@ -136,7 +138,7 @@ def _encode_header(state: FrozenState, configuration: bytes) -> bytes:
         **({"has_renewals": True} if state.has_renewals else {}),
         **({"profiles": profiles_to_json(state.profiles)} if state.profiles else {}),
         **({"schemes": sorted(state.schemes.items())} if state.schemes else {}),
-        **({"clock": state.clock} if state.clock != NEW_CLOCK else {}),
+        **({"clock": clock_to_json(state.clock)} if state.clock != NEW_CLOCK else {}),
         **({"quotas": quotas_to_json(state.quotas)} if state.quotas else {}),
         **({"revision_times": state.revision_times} if state.revision_times else {}),
     }

@@ -91,6 +91,7 @@ class Found(NamedTuple):
 class Store:
     def __init__(self, hooks: Hooks = NO_HOOKS) -> None:
         self.pause, self.before_compaction = hooks.pause, hooks.before_compaction
+        self.clock_advanced = hooks.clock_advanced
         self.revision = 0
         """Increases by 1 with each operation that changes a key. All changes by one request of etcd's API count as one
         operation. It also increases by 1 when the cluster begins to keep a history, if keys have changed before
@@ -105,8 +106,8 @@ class Store:
         """The log time (`Entry.time_ms`) of the latest entry."""
         self.clock = NEW_CLOCK
         self.expects_deadline = False
-        """Set before a write with a time to live is proposed, so that a tick precedes it. Not part of the replicated
-        state."""
+        """Set before a write with a time to live is proposed, so that a clock entry precedes it. Not part of the
+        replicated state."""
         self.cluster_version = 0
         """The highest version of the state machine that all members have supported; 0: none is recorded. Only the
         effects from version 9 on depend on it, since old logs do not record it."""
@@ -473,6 +474,7 @@ class Store:
         if record is not None and self.is_overdue(record):
             self.delete(key, record, self.revision + 1)
             self.revision += 1
+            self.activity.count_expired(key)
 
     def reap_lease(self, id: int) -> None:
         if (key := self.leases.deadlines.key_of(id)) is not None:

@@ -97,7 +97,22 @@ DEADLINES = [
     ),
     one_change(
         "deadlines: a late gap is lost",
-        *(_CLOCK, "Clock.at_tick", "if rest > _TOLERANCE_MS:"),
+        *(_CLOCK, "Clock._count", "if length_ms > TOLERANCE_MS:"),
         *("if False:", _TIME),
+    ),
+    one_change(
+        "deadlines: a corrected clock is an outage",
+        *(_CLOCK, "Clock._measure", "correction_ms(self.settings, origin_ms, reading)"),
+        *("0", _TIME),
+    ),
+    one_change(
+        "deadlines: an outage from before a correction ends newer keys",
+        *("state/deadlines/wall_settings.py", "correction_ms", " + min(nearest.uncounted_ms, step_ms)"),
+        *("", _TIME),
+    ),
+    one_change(
+        "deadlines: released clock entries have the new effect",
+        *("state/deadlines/expiry.py", "apply_clock_entry", "store.cluster_version >= CORRECTIONS_VERSION"),
+        *("True", _RELEASES),
     ),
 ]

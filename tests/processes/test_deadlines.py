@@ -1,6 +1,7 @@
 """Times to live in real nodes."""
 
 import time
+from urllib.request import urlopen
 
 import grpc
 import pytest
@@ -9,7 +10,7 @@ from raftkv import Put
 from raftkv.testing import RaftCluster
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
-from tests.support.processes import wait_until
+from tests.support.processes import Cluster, wait_until
 
 pytestmark = slow_test
 
@@ -92,3 +93,37 @@ def test_keys_end_and_jobs_become_due_while_a_cluster_with_tls_and_users_is_down
             node.start()
         assert client.get_many(["code", "other", "long"]) == [None, None, b"kept"]
         assert client.queue("mails").take(0).value == "reminder"
+
+
+DAY = 86400
+NODE_WITH_WRONG_CLOCK = """
+import sys, time
+seconds, nanoseconds, shift = time.time, time.time_ns, %d
+time.time, time.time_ns = lambda: seconds() + shift, lambda: nanoseconds() + shift * 10**9
+from raftkv.cli.node import main
+sys.exit(main())
+"""
+
+
+@pytest.mark.builtin_transport  # HTTP on the node's port
+@pytest.mark.parametrize("size", [1, 3])
+def test_corrected_clocks_end_nothing_and_a_later_outage_is_logged_and_counted(size, tmp_path):
+    with Cluster(tmp_path, size) as cluster, cluster.client(60) as client:
+
+        def boot(days):
+            cluster.kill()
+            cluster.program = ["-c", NODE_WITH_WRONG_CLOCK % (days * DAY)]
+            cluster.start()
+            return [client.exists(key) for key in ("session", "offers/.jobs/a", "closings/.taken/a")]
+
+        cluster.start()
+        client.set("session", "", ttl=14 * DAY)
+        client.queue("offers").put("", id="a", expires=3 * DAY)
+        client.queue("closings").put("", id="a", delay=7 * DAY)
+        assert boot(-400) == boot(0) == [True] * 3
+        assert boot(15) == [False] * 3
+        leader = cluster.leader()
+        wait_until(lambda: "the deadlines' clock steps ahead by 15 days" in leader.log, "the step is logged", 60)
+        with urlopen(f"http://{leader.address}/metrics", timeout=60) as page:
+            metrics = page.read().decode().splitlines()
+        assert {"raftkv_expired_keys_total 1", "raftkv_expired_jobs_total 1"} <= {*metrics}

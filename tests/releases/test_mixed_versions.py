@@ -39,7 +39,7 @@ def cluster(commit, release, tmp_path_factory):
         cluster.release = commit
         command = cluster[OLD].command()
         cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
-        cluster.has_settings = False  # a cluster with an old node records no new version
+        cluster.has_settings = False  # a cluster with an old node may record no version
         cluster.start()
         with cluster.client(60) as client:
             client.put("k", "")  # waits until the history has begun

@@ -17,7 +17,7 @@ import pytest
 from raftkv.protocol.operations import OPERATIONS, Code, Operation, encode_operations
 from raftkv.protocol.versions import DEADLINES_VERSION, GROUPS_VERSION
 from raftkv.raft.types import EntryKind
-from raftkv.state.deadlines.clock import Tick
+from raftkv.state.deadlines.clock import ClockEntry
 from raftkv.state.entries import UNCHECKED, can_join_group, group_of, proposal_of
 from raftkv.state.term_settings import encode_settings, encode_version
 from tests.releases import released_machine
@@ -41,12 +41,17 @@ def random_log(version, limit):
     draw, machine = random.Random(limit), Workplace(version, max_state_bytes=limit)
     yield EntryKind.SETTINGS, encode_settings(replace(SETTINGS, max_state_bytes=limit)).hex()
     yield EntryKind.SETTINGS, encode_version(version).hex()
+    wrong_ms = 0
     for step in range(1500):
         if version >= DEADLINES_VERSION and draw.random() < 0.1:
-            wall_ms = 10**12 + 150 * step
-            tick = Tick(draw.choice([None, (wall_ms, wall_ms + 20)])).encode()
-            machine.enter(EntryKind.SETTINGS, tick)
-            yield EntryKind.SETTINGS, tick.hex()
+            if draw.random() < 0.3:
+                wrong_ms = draw.choice([0, 0, -3000, -90_000, -(10**9), -(10**6) * step])
+                machine.enter(EntryKind.NO_OP, b"")
+                yield EntryKind.NO_OP, ""
+            wall_ms = 10**12 + 150 * step + wrong_ms
+            payload = ClockEntry(draw.choice([None, (wall_ms, wall_ms + 20), (wall_ms - 5000, wall_ms)])).encode()
+            machine.enter(EntryKind.SETTINGS, payload)
+            yield EntryKind.SETTINGS, payload.hex()
         batch = [draw_operation(draw, machine) for _ in range(draw.randint(1, 3))]
         if draw.random() < 0.4:
             values = draw.choices([b"", b"1", b"99", b"x", bytes(8)], k=2)

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE
-from tests.simulation.deadlines import ClockedCluster, DeadlineRun
+from tests.simulation.deadlines import ClockedCluster, CorrectionRun, DeadlineRun
 from tests.support.long_tests import LONG, slow_variants
 
 
@@ -12,6 +12,12 @@ from tests.support.long_tests import LONG, slow_variants
 @slow_variants
 def test_keys_with_deadlines_are_linearizable_and_end_on_time(seed):
     DeadlineRun(seed).run()
+
+
+@pytest.mark.parametrize("seed", range(60 if LONG else 4))
+@slow_variants
+def test_no_key_ends_early_while_majorities_of_clocks_go_back_and_return(seed):
+    CorrectionRun(seed).run()
 
 
 def ends_at(cluster, key, moment):

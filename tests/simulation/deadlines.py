@@ -13,7 +13,7 @@ from random import Random
 
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import Operation, Status, encode_arguments
-from raftkv.protocol.versions import DEADLINES_VERSION
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.types import EntryKind, Proposal
 from raftkv.replica.inputs import Applied, NotLeader, Query, Served
 from raftkv.state.term_settings import encode_settings, encode_version
@@ -33,10 +33,10 @@ _LATE_PER_TERM_S = 0.5
 class ClockedCluster(Cluster):
     """Its members have wall clocks, and a state machine with deadlines."""
 
-    def __init__(self, size: int = 3, **options) -> None:
+    def __init__(self, size: int = 3, version: int = STATE_VERSION, **options) -> None:
         self.wrong_by: dict[int, float] = {}
         super().__init__(size, **options)
-        payloads = encode_settings(SETTINGS), encode_version(DEADLINES_VERSION)
+        payloads = encode_settings(SETTINGS), encode_version(version)
         self.finish(self.propose(self.run_until_serving().id, *(Proposal(EntryKind.SETTINGS, p) for p in payloads)))
 
     def wall_clocks(self, id: int) -> dict[int, tuple[float, float]]:
@@ -122,7 +122,11 @@ class DeadlineRun:
         elif leader := cluster.serving():
             rng.choice([cluster.crash, cluster.isolate, cluster.pause, cluster.restart])(leader.id)
         if self._has_jumps:
-            cluster.wrong_by = {id: rng.choice([-3600, -4, 0, 4, 3600]) for id in rng.sample(ids, len(ids) // 2)}
+            self._set_clocks(ids)
+
+    def _set_clocks(self, ids: list[int]) -> None:
+        rng = self._rng
+        self._cluster.wrong_by = {id: rng.choice([-3600, -4, 0, 4, 3600]) for id in rng.sample(ids, len(ids) // 2)}
 
     def _call(self, id: int, key: bytes, value: bytes) -> None:
         cluster, ttl = self._cluster, self._rng.choice([1, 1, 2, 5, 20])
@@ -156,3 +160,22 @@ class DeadlineRun:
         elif isinstance(outcome, NotLeader):
             call = replace(call, outcome=Outcome.NOT_APPLIED)
         self._calls[position] = call
+
+
+class CorrectionRun(DeadlineRun):
+    """Any number of clocks go back and return, in outages and while a leader serves. None is ever ahead."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self._has_jumps = True
+        self._behind = self._rng.choice([600, 3600, 400 * 86400])
+        self._cluster.set(b"shows the cluster the right time", 1)
+
+    def _have_fault(self) -> None:
+        if self._rng.random() < 0.25:
+            self._set_clocks([*self._cluster.members])
+        else:
+            super()._have_fault()
+
+    def _set_clocks(self, ids: list[int]) -> None:
+        self._cluster.wrong_by = dict.fromkeys(self._rng.sample(ids, self._rng.randint(0, len(ids))), -self._behind)

@@ -10,8 +10,8 @@ from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE, Operation, Result, Status, encode_arguments
 from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, request_operation
 from raftkv.raft.types import EntryKind
-from raftkv.state.deadlines.clock import Tick
-from raftkv.state.deadlines.expiry import KEYS_PER_TICK
+from raftkv.state.deadlines.clock import ClockEntry
+from raftkv.state.deadlines.expiry import KEYS_PER_ENTRY
 from raftkv.state.deadlines.index import DeadlineIndex, deadline_of
 from raftkv.state.etcd.leases import encode_renewals
 from raftkv.state.store import DEADLINE_BYTES, NOT_DONE
@@ -26,8 +26,8 @@ def run(machine, *arguments):
     return machine.run(*[Operation(*encode_arguments(each)) for each in arguments])
 
 
-def tick(machine, time_ms):
-    machine.enter(EntryKind.SETTINGS, Tick(None).encode(), time_ms)
+def advance(machine, time_ms):
+    machine.enter(EntryKind.SETTINGS, ClockEntry(None).encode(), time_ms)
 
 
 def transact(machine, *success, compare=()):
@@ -66,11 +66,11 @@ def test_transaction_finds_no_overdue_key_and_the_history_has_its_deletion(machi
     assert [change.key for change in machine.history.changes(0)].count(b"k") == 3
 
 
-def test_tick_deletes_a_bounded_number_of_keys():
+def test_clock_entry_deletes_a_bounded_number_of_keys():
     machine = Workplace(9)
-    run(machine, *[ops.SetWithTtl(b"%d" % n, b"", 1) for n in range(KEYS_PER_TICK + 5)])
-    for time_ms, left in [(999, KEYS_PER_TICK + 5), (1000, 5), (1000, 0)]:
-        tick(machine, time_ms)
+    run(machine, *[ops.SetWithTtl(b"%d" % n, b"", 1) for n in range(KEYS_PER_ENTRY + 5)])
+    for time_ms, left in [(999, KEYS_PER_ENTRY + 5), (1000, 5), (1000, 0)]:
+        advance(machine, time_ms)
         assert len(machine) == left
     assert machine.state_bytes == 0
 
@@ -87,7 +87,7 @@ def test_upgrade_changes_neither_the_keys_nor_their_size():
     run(machine, ops.SetWithTtl(b"k", b"1", 1))
     size, lease = machine.state_bytes, record_of(machine, b"k").lease
     machine.enter(EntryKind.SETTINGS, encode_version(9))
-    tick(machine, 5000)
+    advance(machine, 5000)
     run(machine, ops.IncrementWithTtl(b"k", b"1", 1))
     assert (machine.get(b"k"), machine.restored().state_bytes, machine.leases[lease].keys) == (b"2", size, {b"k"})
 
@@ -122,7 +122,7 @@ def test_transaction_gives_deadlines_by_a_lease_that_ends_with_its_keys():
     transact(machine, *[{"request_put": {"key": key, "lease": 5}} for key in (b"a", b"b")])
     transact(machine, {"request_put": {"key": b"a", "ignore_lease": True}})
     assert (len(machine), len(machine.leases)) == (2, 0)
-    tick(machine, 2000)
+    advance(machine, 2000)
     assert len(machine) == 0
 
 
@@ -135,7 +135,7 @@ def test_deadline_becomes_a_lease_when_another_key_takes_it_over(machine):
 @pytest.mark.parametrize(("time_ms", "value"), [(9_999, b"7"), (10_000, None)])
 def test_renewal_saves_a_key_only_before_its_deadline(machine, time_ms, value):
     machine.enter(EntryKind.RENEWALS, encode_renewals([record_of(machine, b"k").lease]), time_ms)
-    tick(machine := machine.restored(), 15_000)
+    advance(machine := machine.restored(), 15_000)
     assert machine.get(b"k") == value
 
 
@@ -174,7 +174,7 @@ def test_batch_of_sets_has_the_outcome_of_their_effects(seed):
         assert run(looped, *sets) == run(single, *sets, ops.Delete(b"none"))[:-1]
         for each in (looped, single):
             each.enter(EntryKind.SETTINGS, encode_version(8 + (step > 3)))
-            tick(each, 300 * step)
+            advance(each, 300 * step)
         assert digest_of(looped) == digest_of(single) == digest_of(looped.restored())
         assert (looped.jobs.free(b"q"), looped.tickets.keys) == (single.jobs.free(b"q"), single.tickets.keys)
 
@@ -209,7 +209,7 @@ def grant_for_keys(machine, id, ttl):
 def test_mark_of_a_schedule_keeps_a_lease(machine):
     [held] = run(machine, ops.Lock(b"daily", b"", 5, ttl=60))
     assert run(machine, ops.Mark(b"daily", b"", 5, held.value, 2, b"tick")) == [DONE]
-    tick(machine, 5000)
+    advance(machine, 5000)
     assert [lease.keys for lease in machine.leases.values() if lease.ttl == 2] == [{b"daily/tick"}]
 
 

@@ -9,7 +9,7 @@ from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import Operation, Result, Status, encode_arguments, encode_operations
 from raftkv.protocol.requests import ENDS_WITH_KEYS, RequestKind, put_operation, request_operation
 from raftkv.raft.types import EntryKind
-from raftkv.state.deadlines.clock import Tick
+from raftkv.state.deadlines.clock import ClockEntry
 from raftkv.state.etcd.leases import encode_renewals
 from raftkv.state.record import create_revision_of, lease_of
 from raftkv.state.term_settings import encode_version
@@ -58,7 +58,7 @@ def draw_entry(rng, machine):
         [
             (EntryKind.NO_OP, b""),
             (EntryKind.SETTINGS, encode_version(9)),
-            (EntryKind.SETTINGS, Tick(bounds).encode()),
+            (EntryKind.SETTINGS, ClockEntry(bounds).encode()),
             (EntryKind.RENEWALS, encode_renewals([*machine.leases.deadlines][:1])),
         ]
     )

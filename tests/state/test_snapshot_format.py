@@ -149,7 +149,7 @@ def test_missing_repeated_or_exchanged_piece_is_refused():
 def test_later_format_is_refused(monkeypatch):
     known = snapshot_format.FORMAT_VERSION
     monkeypatch.setattr(snapshot_format, "FORMAT_VERSION", known + 1)
-    content = saved(replace(some_state(), has_renewals=True, cluster_version=9))  # else it has an earlier format
+    content = saved(replace(some_state(), has_renewals=True, cluster_version=10))  # else it has an earlier format
     monkeypatch.undo()
     what = rf"format {known + 1}, known here are formats 1 to {known}"
     assert_refused(content, rf"snapshot-7: written by another version \({what}\); run that version")

@@ -6,8 +6,8 @@ more of them in ../shared/released. make_sample.py makes one of the present form
 with padded segments, a commit mark, and votes that are bound to directories. `snapshot-4` is the first with the
 times of leases (version 6 of the log, format 4 of snapshots) and the members' names. `machine-8` is the first with the
 operations of times to live, locks and queues, and the times of revisions. `machine-9` is the first with deadlines and
-quotas (version 7 of the log, format 5 of snapshots). `identities` has the file
-`identity` of node 1 of `log-5` with each optional field.
+quotas (version 7 of the log, format 5 of snapshots). `machine-10` is the first with the settings of the wall clocks
+(format 6 of snapshots). `identities` has the file `identity` of node 1 of `log-5` with each optional field.
 
 The other samples are single directories of versions before the first release:
 
@@ -190,6 +190,15 @@ def test_sample_of_state_machine_9_has_deadlines_a_quota_and_a_group(tmp_path):
     assert EntryKind.GROUP in {entry.kind for entry in entries}
     assert (len(machine.quotas.all), machine.clock.origin_ms > 10**12) == (1, True)
     assert 10**11 - 60_000 < machine.left_ms(machine.find(b"before/ttl"), machine.time_ms) <= 10**11
+
+
+def test_sample_of_state_machine_10_has_the_setting_of_the_wall_clocks(tmp_path):
+    unpack(SAMPLES / "machine-10/data.tar.xz", tmp_path)
+    with closing(SnapshotFile.open(OS_DISK, str(tmp_path / "backup.raftkv"))) as file:
+        assert file.read(8, 4) == b"\6\0\0\0"
+        _, state = decode(file)
+    [setting] = state.clock.settings
+    assert (state.cluster_version, abs(setting.origin_ms - state.clock.origin_ms) < 1000) == (10, True)
 
 
 # ---- before the first release ----------------------------------------------------------------------------------------

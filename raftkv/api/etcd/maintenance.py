@@ -14,7 +14,6 @@ from google.protobuf.message import Message
 from raftkv.api.etcd.database.auth_buckets import auth_buckets
 from raftkv.api.etcd.database.bolt_file import MAX_KEY_BYTES, Buckets, encode_database
 from raftkv.api.etcd.database.contents import DatabaseContents, changes_in, copy_at, encode_revision, hash_of
-from raftkv.api.etcd.database.deadlines import BUCKET
 from raftkv.api.etcd.database.quotas import quota_buckets
 from raftkv.api.etcd_names import alarm_name
 from raftkv.protocol.requests import RequestKind, request_operation
@@ -186,7 +185,7 @@ def _buckets_of(contents: DatabaseContents) -> Buckets:
             (b"scheduledCompactRev", compacted),
         ],
         b"lease": leases,
-        **({BUCKET: deadlines.items()} if deadlines.ttls else {}),
+        **deadlines.buckets(),
         **quota_buckets(contents.quotas),
         **auth_buckets(contents.auth),
         **dict.fromkeys(_EMPTY_BUCKETS, ()),

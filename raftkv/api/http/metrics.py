@@ -144,6 +144,9 @@ class Metrics:
         )
         yield gauge("raftkv_leases", len(machine.leases), "The number of leases.")
         yield gauge("raftkv_deadlines", machine.leases.deadlines.count, "The number of keys with a time to live.")
+        applied = machine.activity
+        yield counter("raftkv_expired_keys_total", applied.expired_keys, "Keys that were deleted at their deadlines.")
+        yield counter("raftkv_expired_jobs_total", applied.expired_jobs, "Jobs that expired before a worker took them.")
         yield gauge(
             "raftkv_sessions", machine.session_count, "The number of client sessions. They outlive their clients."
         )

@@ -1,11 +1,12 @@
 """The clock of deadlines: the log's time, plus the gaps in which no leader has counted it.
 
-A leader records in *ticks* what the members' wall clocks say, as two bounds: a majority of them is at or after the
-first, and a majority at or before the second. A gap is measured from the later bound of the last tick before it to the
-earlier bound of the first tick after it. So a minority of wrong clocks can't lengthen it at either end.
+A leader records in *clock entries* what the members' wall clocks say, as two bounds: a majority of them is at or after
+the first, and a majority at or before the second. A gap is measured from the later bound of the last entry before it to
+the earlier bound of the first entry after it. So a minority of wrong clocks can't lengthen it at either end.
 
 They can shorten it while a member with a right clock is down. The gap then stays open until the clocks agree. By then
 there are newer keys, which must not end early, so the rest counts only for the keys from before the gap.
+A gap also stays open if a majority's clocks have gone back in it. wall_settings.py recognizes their return.
 """
 
 from __future__ import annotations
@@ -15,16 +16,16 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from raftkv.state.deadlines.index import deadline_of
+from raftkv.state.deadlines.wall_settings import TOLERANCE_MS, WallSetting, WallSettings, correction_ms, with_reading
 
 _PREFIX: Final = b"\0tick"
 _BOUNDS: Final = struct.Struct("<?qq")
-_TOLERANCE_MS: Final = 1000
-"""Clocks that differ by no more than this agree."""
+_MOST_OPEN_GAPS: Final = 8
 _MAX_SKIPPED_MS: Final = 1 << 42
 """139 years. Whatever wall clocks say, the longest time to live still fits into the id of a deadline."""
 
 
-class Tick(NamedTuple):
+class ClockEntry(NamedTuple):
     """The payload of a SETTINGS entry that advances the clock and deletes overdue keys."""
 
     bounds: tuple[int, int] | None
@@ -37,14 +38,14 @@ class Tick(NamedTuple):
         return _PREFIX + bounds + struct.pack(f"<{len(self.deadlines)}q", *self.deadlines)
 
 
-def decode_tick(payload: bytes) -> Tick | None:
+def decode_clock_entry(payload: bytes) -> ClockEntry | None:
     """Returns None for any other payload."""
     end = len(_PREFIX) + _BOUNDS.size
     if not payload.startswith(_PREFIX) or len(payload) < end:
         return None
     has_bounds, earliest, latest = _BOUNDS.unpack_from(payload, len(_PREFIX))
     deadlines = struct.unpack_from(f"<{(len(payload) - end) // 8}q", payload, end)
-    return Tick((earliest, latest) if has_bounds else None, deadlines)
+    return ClockEntry((earliest, latest) if has_bounds else None, deadlines)
 
 
 class Gap(NamedTuple):
@@ -52,6 +53,16 @@ class Gap(NamedTuple):
     """`Clock.origin_ms` before the gap."""
     began_ms: int
     revision: int
+
+
+class OpenGap(NamedTuple):
+    """A `Gap` that may have been longer than it was counted."""
+
+    origin_ms: int
+    began_ms: int
+    revision: int
+    uncounted_ms: int
+    """By how much, at most. Clocks that show more have been set ahead since."""
 
 
 class LateGap(NamedTuple):
@@ -70,11 +81,16 @@ class Clock(NamedTuple):
     skipped_ms: int = 0
     """The clock's time minus the log's."""
     origin_ms: int | None = None
-    """The wall clock's time minus this clock's, at most; None before the first tick."""
+    """The wall clock's time minus this clock's, at most; None before the first clock entry."""
     unmeasured: Gap | None = None
-    """The gap before the current term, until a tick has measured it."""
+    """The gap before the current term, until a clock entry has measured it."""
     disputed: Gap | None = None
+    """The only open gap of version 9."""
     late: tuple[LateGap, ...] = ()
+    settings: WallSettings = ()
+    """Empty until the first clock entry of version 10."""
+    open_gaps: tuple[OpenGap, ...] = ()
+    """The newest first."""
 
     def at_new_term(self, log_time_ms: int, revision: int) -> Clock:
         if self.origin_ms is None or self.unmeasured is not None:
@@ -83,8 +99,67 @@ class Clock(NamedTuple):
         gap = Gap(self.origin_ms, log_time_ms + self.skipped_ms, revision)
         return self._replace(skipped_ms=self.skipped_ms + 1, unmeasured=gap)
 
-    def at_tick(self, earliest: int, latest: int, revision: int, last_id: int) -> Clock:
-        """`last_id` is the highest id of a deadline, or 0."""
+    def at_entry(self, earliest: int, latest: int, revision: int, last_id: int) -> Clock:
+        """The clock after a clock entry with these bounds. `last_id` is the highest id of a deadline, or 0."""
+        clock, uncounted = self if self.settings else self._from_version_9(), 0
+        still_open = []
+        if (new := self.unmeasured) is not None:
+            length, is_corrected = clock._measure(new.origin_ms, earliest)
+            clock = clock._count(length, new, revision, last_id)
+            origin = new.origin_ms + clock._late_since(self)
+            uncounted = max(abs(bound - clock.skipped_ms - origin) for bound in (earliest, latest))
+            # Even if the clocks agree: the first entry of a term may be from before the leader serves.
+            if not is_corrected:
+                still_open.append(OpenGap(*new, uncounted))
+        for gap in clock.open_gaps:
+            length, is_corrected = clock._measure(gap.origin_ms + clock._late_since(self), earliest)
+            if length > gap.uncounted_ms + uncounted + TOLERANCE_MS:
+                continue
+            before, clock = clock, clock._count(length, gap, revision, last_id)
+            if not is_corrected and (length < -TOLERANCE_MS or latest - earliest > TOLERANCE_MS):
+                still_open.append(gap._replace(uncounted_ms=gap.uncounted_ms + uncounted - clock.counted_since(before)))
+        del still_open[_MOST_OPEN_GAPS - 1 : -1]
+        # The oldest keys are from before all gaps, so time that one gap has counted must not count in another.
+        still_open = [gap._replace(origin_ms=gap.origin_ms + clock._late_since(self)) for gap in still_open]
+        return clock._replace(
+            origin_ms=latest - clock.skipped_ms,
+            unmeasured=None,
+            settings=with_reading(clock.settings, earliest - clock.skipped_ms, uncounted),
+            open_gaps=tuple(still_open) if last_id else (),
+        )
+
+    def _measure(self, origin_ms: int, earliest: int) -> tuple[int, bool]:
+        """The uncounted length of a gap with this origin, and whether the clocks have returned to a former setting."""
+        reading = earliest - self.skipped_ms
+        correction = correction_ms(self.settings, origin_ms, reading)
+        return reading - origin_ms - correction, correction > 0
+
+    def _count(self, length_ms: int, gap: Gap | OpenGap, revision: int, last_id: int) -> Clock:
+        if length_ms > 0 and gap.revision == revision:  # all keys are from before the gap
+            return self._replace(skipped_ms=max(self.skipped_ms, min(self.skipped_ms + length_ms, _MAX_SKIPPED_MS)))
+        if length_ms > TOLERANCE_MS:
+            return self._replace(late=(*self.late, LateGap(gap.began_ms, length_ms, last_id)))
+        return self
+
+    def counted_since(self, before: Clock) -> int:
+        """How far the oldest keys have come closer to their ends. No late gap may have been swept in between."""
+        return self.skipped_ms - before.skipped_ms + self._late_since(before)
+
+    def _late_since(self, before: Clock) -> int:
+        return sum(gap.length_ms for gap in self.late[len(before.late) :])
+
+    def _from_version_9(self) -> Clock:
+        """If the clocks are behind during the upgrade, the disputed gap still has their former setting."""
+        if self.origin_ms is None:
+            return self
+        if (gap := self.disputed) is None:
+            return self._replace(settings=(WallSetting(self.origin_ms),))
+        uncounted = abs(gap.origin_ms - self.origin_ms)
+        settings = with_reading((WallSetting(gap.origin_ms),), self.origin_ms, uncounted)
+        return self._replace(disputed=None, settings=settings, open_gaps=(OpenGap(*gap, uncounted),))
+
+    def at_entry_of_version_9(self, earliest: int, latest: int, revision: int, last_id: int) -> Clock:
+        """As released. It takes the correction of a majority's clocks for an outage."""
         skipped, late = self.skipped_ms, self.late
         gaps = [gap for gap in (self.disputed, self.unmeasured) if gap is not None]
         for each in gaps:
@@ -93,11 +168,11 @@ class Clock(NamedTuple):
         gap = min(gaps, default=None)  # the longer one
         if gap is not None:
             rest = earliest - gap.origin_ms - skipped
-            if rest > _TOLERANCE_MS:
+            if rest > TOLERANCE_MS:
                 late += (LateGap(gap.began_ms, rest, last_id),)
                 gap = gap._replace(origin_ms=gap.origin_ms + rest)
-            # The first tick of a term may be from before the leader serves, so the second one closes the gap.
-            clocks_agree = rest >= -_TOLERANCE_MS and latest - earliest <= _TOLERANCE_MS
+            # The first entry of a term may be from before the leader serves, so the second one closes the gap.
+            clocks_agree = rest >= -TOLERANCE_MS and latest - earliest <= TOLERANCE_MS
             if not last_id or (clocks_agree and self.unmeasured is None):
                 gap = None
         return Clock(skipped, latest - skipped, None, gap, late)
@@ -113,12 +188,29 @@ class Clock(NamedTuple):
         return sum(gap.length_ms for gap in self.late if written_ms <= gap.began_ms)
 
 
+FIELDS_OF_VERSION_9: Final = 5
+
+
+def clock_to_json(clock: Clock) -> list[Any]:
+    """Members of version 9 must be able to read it until the cluster has left that version."""
+    return list(clock if clock.settings else clock[:FIELDS_OF_VERSION_9])
+
+
 def clock_from_json(fields: Any) -> Clock:
     """Raises one of MALFORMED."""
-    skipped, origin, unmeasured, disputed, late = fields
+    skipped, origin, unmeasured, disputed, late, *of_version_10 = fields
+    settings, open_gaps = of_version_10 or ((), ())
     gaps = [None if gap is None else Gap(*map(int, gap)) for gap in (unmeasured, disputed)]
     late_gaps = tuple(LateGap(*map(int, gap)) for gap in late)
-    return Clock(int(skipped), None if origin is None else int(origin), gaps[0], gaps[1], late_gaps)
+    return Clock(
+        int(skipped),
+        None if origin is None else int(origin),
+        gaps[0],
+        gaps[1],
+        late_gaps,
+        tuple(WallSetting(*map(int, each)) for each in settings),
+        tuple(OpenGap(*map(int, gap)) for gap in open_gaps),
+    )
 
 
 NEW_CLOCK: Final = Clock()

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.state.deadlines.clock import LateGap, Tick
+from raftkv.protocol.versions import CORRECTIONS_VERSION
+from raftkv.state.deadlines.clock import ClockEntry, LateGap
 from raftkv.state.deadlines.index import last_id_at
 from raftkv.state.store import Store
 
-KEYS_PER_TICK: Final = 1000
+KEYS_PER_ENTRY: Final = 1000
 """They take about 5 ms. All members must use the same number."""
 
 
-def apply_tick(store: Store, tick: Tick) -> None:
-    if tick.bounds is not None:
-        store.clock = store.clock.at_tick(*tick.bounds, store.revision, store.leases.deadlines.last)
-    for id in tick.deadlines:
+def apply_clock_entry(store: Store, entry: ClockEntry) -> None:
+    if entry.bounds is not None:
+        before = store.clock
+        advance = before.at_entry if store.cluster_version >= CORRECTIONS_VERSION else before.at_entry_of_version_9
+        store.clock = advance(*entry.bounds, store.revision, store.leases.deadlines.last)
+        store.clock_advanced(before, store.clock)
+    for id in entry.deadlines:
         store.reap_lease(id)
-    if not tick.deadlines:
-        sweep(store, KEYS_PER_TICK)
+    if not entry.deadlines:
+        sweep(store, KEYS_PER_ENTRY)
         late = (_sweep_before(store, gap) for gap in store.clock.late)
         store.clock = store.clock._replace(late=tuple(filter(None, late)))
 
@@ -30,7 +34,7 @@ def sweep(store: Store, count: int) -> None:
 
 
 def needs_sweep(store: Store, log_time_ms: int) -> bool:
-    """Whether a tick at this time would find work."""
+    """Whether a clock entry at this time would find work."""
     if store.leases.deadlines.first <= last_id_at(log_time_ms + store.clock.skipped_ms):
         return True
     return any(_due_before(store, gap, log_time_ms, 1) for gap in store.clock.late)
@@ -38,7 +42,7 @@ def needs_sweep(store: Store, log_time_ms: int) -> bool:
 
 def _sweep_before(store: Store, gap: LateGap) -> LateGap | None:
     """In the index, the keys from before the gap lie among newer ones. Returns the gap unless none of them is left."""
-    for id, key in _due_before(store, gap, store.time_ms, KEYS_PER_TICK):
+    for id, key in _due_before(store, gap, store.time_ms, KEYS_PER_ENTRY):
         store.reap(key)
         gap = gap._replace(swept_id=id)
     return gap if store.leases.deadlines.between(gap.swept_id, gap.last_id, 1) else None

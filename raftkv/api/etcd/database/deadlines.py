@@ -1,4 +1,4 @@
-"""Keeps deadlines in etcd's database. etcd sees leases with the time that was left, and ignores the bucket of this
+"""Keeps deadlines in etcd's database. etcd sees leases with the time that was left, and ignores the buckets of this
 module, from which raftkv restores the deadlines."""
 
 from __future__ import annotations
@@ -8,11 +8,13 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from raftkv.api.etcd.database.bolt_file import Database
+from raftkv.api.etcd.database.bolt_file import Buckets, Database
 from raftkv.protocol.json_fields import MALFORMED, number
-from raftkv.state.deadlines.clock import Clock, clock_from_json
+from raftkv.state.deadlines.clock import FIELDS_OF_VERSION_9, Clock, clock_from_json
 
 BUCKET: Final = b"raftkv_deadlines"
+_WALL_CLOCKS: Final = b"raftkv_wall_clocks"
+"""The fields that the clock has from version 10 on. Release 1.2.0 would take them for damage in `BUCKET`."""
 _CLOCK: Final = b"\0clock"
 """Sorts before all ids."""
 _NUMBER: Final = struct.Struct(">q")
@@ -24,8 +26,14 @@ class Deadlines(NamedTuple):
     time_ms: int
     clock: Clock
 
-    def items(self) -> Iterator[tuple[bytes, bytes]]:
-        yield _CLOCK, json.dumps([self.time_ms, self.clock]).encode()
+    def buckets(self) -> Buckets:
+        if not self.ttls:
+            return {}
+        later_fields = [(_CLOCK, json.dumps(self.clock[FIELDS_OF_VERSION_9:]).encode())]
+        return {BUCKET: self._items(), _WALL_CLOCKS: later_fields}
+
+    def _items(self) -> Iterator[tuple[bytes, bytes]]:
+        yield _CLOCK, json.dumps([self.time_ms, self.clock[:FIELDS_OF_VERSION_9]]).encode()
         for id in sorted(self.ttls):
             yield _NUMBER.pack(id), _NUMBER.pack(self.ttls[id])
 
@@ -38,6 +46,8 @@ def read_deadlines(database: Database) -> Deadlines | None:
     try:
         items = dict(database.items(BUCKET))
         time_ms, clock = json.loads(items.pop(_CLOCK))
+        if _WALL_CLOCKS in database.buckets:
+            clock += json.loads(dict(database.items(_WALL_CLOCKS))[_CLOCK])
         ttls = {_NUMBER.unpack(id)[0]: _NUMBER.unpack(ttl)[0] for id, ttl in items.items()}
         return Deadlines(ttls, number(time_ms), clock_from_json(clock))
     except (struct.error, *MALFORMED):

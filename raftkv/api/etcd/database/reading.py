@@ -20,7 +20,7 @@ from raftkv.api.etcd.database.deadlines import read_deadlines
 from raftkv.api.etcd.database.quotas import read_quotas
 from raftkv.protocol.operations import MAX_TTL_S
 from raftkv.protocol.revisions import from_etcd, to_etcd
-from raftkv.protocol.versions import DEADLINES_VERSION, QUOTAS_VERSION
+from raftkv.protocol.versions import CORRECTIONS_VERSION, DEADLINES_VERSION, QUOTAS_VERSION
 from raftkv.state.copy_on_write_dict import SLOT_SHIFT, ShardedDict
 from raftkv.state.etcd.leases import LeaseRecord
 from raftkv.state.history import NOTHING_COMPACTED, History
@@ -98,6 +98,8 @@ def read_database(file: SnapshotContent, settings: TermSettings, token_key: byte
         state = replace(state, time_ms=deadlines.time_ms, state_bytes=size + count_index_bytes(records.values()))
     if quotas:
         state = replace(state, cluster_version=QUOTAS_VERSION, has_renewals=True, quotas=quotas)
+    if state.clock.settings:
+        state = replace(state, cluster_version=CORRECTIONS_VERSION)
     return Converted(state, warnings)
 
 

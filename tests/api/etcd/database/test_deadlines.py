@@ -8,17 +8,17 @@ from raftkv.api.etcd.database.reading import read_database
 from raftkv.api.etcd.maintenance import _buckets_of
 from raftkv.protocol.operations import Code
 from raftkv.raft.types import EntryKind
-from raftkv.state.deadlines.clock import Tick
+from raftkv.state.deadlines.clock import ClockEntry
 from tests.support.request_machine import SETTINGS
 from tests.support.snapshots import BytesSource
 from tests.support.workers import Workplace
 
 
-def restored(**buckets):
+def restored(version=9, **buckets):
     """The snapshot is made when the key has 40 of its 100 seconds left."""
-    machine = Workplace(9)
+    machine = Workplace(version)
     machine.do(Code.SET_WITH_TTL, b"v", name=b"k", ttl=100)
-    machine.enter(EntryKind.SETTINGS, Tick((0, 0)).encode(), 60_000)
+    machine.enter(EntryKind.SETTINGS, ClockEntry((0, 0)).encode(), 60_000)
     contents, others = copy_at(machine, machine.revision), {name.encode(): items for name, items in buckets.items()}
     file = BytesSource(b"".join(encode_database(lambda: {**_buckets_of(contents), **others})[1]))
     machine.restore(read_database(file, SETTINGS, b"key", lambda *_: None).state)
@@ -26,10 +26,12 @@ def restored(**buckets):
 
 
 @pytest.mark.parametrize(("gap_ms", "value"), [(39_999, b"v"), (40_000, None)])
-def test_time_since_the_snapshot_counts(gap_ms, value):
-    machine = restored()
+@pytest.mark.parametrize("version", [9, 10])
+def test_time_since_the_snapshot_counts(version, gap_ms, value):
+    machine = restored(version)
+    assert machine.cluster_version == version
     machine.enter(EntryKind.NO_OP, b"")
-    machine.enter(EntryKind.SETTINGS, Tick((gap_ms, gap_ms)).encode())
+    machine.enter(EntryKind.SETTINGS, ClockEntry((gap_ms, gap_ms)).encode())
     assert machine.get(b"k") == value
 
 
