@@ -26,6 +26,7 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_files,
     space_checks.check_state_size,
     space_checks.check_quotas,
+    space_checks.check_task_data,
     member_checks.check_disk_space,
     member_checks.check_certificates,
     cluster_checks.check_progress,

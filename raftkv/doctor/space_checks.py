@@ -1,4 +1,4 @@
-"""Checks whether the store or a quota is nearly full, and names the prefixes that take the space."""
+"""Checks whether the store or a quota is nearly full and what takes the space, and whether a quota may evict tasks."""
 
 from __future__ import annotations
 
@@ -11,12 +11,15 @@ from raftkv.client.errors import Error
 from raftkv.doctor.report import CRITICAL, WARNING, Finding
 from raftkv.doctor.view import ExaminedCluster
 from raftkv.protocol.key_ranges import quoted
+from raftkv.protocol.spared_keys import CELERY_PREFIX, DJANGO_TASKS_PREFIX, overlaps
 from raftkv.protocol.units import show_bytes
 
 _FULL: Final = 0.8
 _NAMED: Final = 3
 _DEPTH: Final = 3
 """The most scans of the keys. It takes so many to get from `django/` to one of its caches."""
+_TASK_DATA: Final = b"results/", b"pieces/", b"bindings/"
+"""What the adapters for Celery and Django keep beside `queues/`."""
 
 
 def check_state_size(view: ExaminedCluster) -> Iterator[Finding]:
@@ -44,6 +47,27 @@ def check_quotas(view: ExaminedCluster) -> Iterator[Finding]:
                     f"{_name_of(view, found[2])} takes {100 * kept / limit:.0f}% of its quota of "
                     f"{show_bytes(limit)}, and at 100% writes to it are refused",
                     "USAGE shows what takes the space. Delete keys, or raise the limit with QUOTA prefix size.",
+                )
+
+
+def check_task_data(view: ExaminedCluster) -> Iterator[Finding]:
+    """An adapter with a prefix of its own can be recognized only by the names of its queues, while they have jobs."""
+    if view.client is None or view.leader is None or not view.newest.metric("raftkv_quotas"):
+        return
+    with suppress(Error):  # other checks report a cluster that does not serve
+        evicting = [quota.prefix for quota in view.client.quotas() if quota.evict]
+        names = [name.partition(b"queues/") for name in view.client.queues()] if evicting else []
+        prefixes = {CELERY_PREFIX, DJANGO_TASKS_PREFIX, *(prefix for prefix, found, _ in names if found)}
+        places = [prefix + part for prefix in sorted(prefixes) for part in _TASK_DATA]
+        for quota in evicting:
+            covered = (max(quota, place, key=len) for place in places if overlaps(quota, place))
+            if used := next((place for place in covered if view.client.range(prefix=place, limit=1)), None):
+                yield Finding(
+                    WARNING,
+                    "task_data_evictable",
+                    f"the evicting quota of {quoted(quota)} covers data of tasks in {quoted(used)}, so tasks or their "
+                    "results may be lost when it is full",
+                    "Set that QUOTA again without --evict, or replace it by one for the prefix of the cache alone.",
                 )
 
 

@@ -1,6 +1,7 @@
 """Quotas, usage and the deletion of a prefix, on real nodes and through every API."""
 
 import asyncio
+import re
 from urllib.request import urlopen
 
 import grpc
@@ -172,3 +173,24 @@ def test_full_store_and_full_quota_are_logged_once_and_doctor_names_them(monkeyp
             metrics = page.read().decode()
         assert 'raftkv_quota_evicted_keys_total{prefix="evicting/"} 3\n' in metrics
         assert 'raftkv_quota_refused_writes_total{prefix="results/"} 2\n' in metrics
+
+
+@slow_test
+def test_doctor_warns_of_task_data_under_evicting_quotas(monkeypatch):
+    monkeypatch.setattr("raftkv.doctor.view.PAUSE_S", 0.01)
+    with RaftCluster(1) as cluster, cluster.client(60) as client:
+
+        def warned_of():
+            return re.findall(r"evicting quota of '(.*?)'", " ".join(diagnose(client).text().split()))
+
+        for prefix in "django/", "celery/results/", "shop/", "plain/":
+            client.set_quota(prefix, "1 MiB", evict=True)
+        client.set("django/cache/page", "")
+        client.queue("plain/queues/mails").put("has no data outside its queue")
+        assert warned_of() == []
+        client.queue("shop/tasks/queues/default").put("")
+        for prefix in "django/tasks/", "celery/", "shop/tasks/":
+            client.set(f"{prefix}results/1", "")
+        assert warned_of() == ["celery/results/", "django/", "shop/"]
+        client.set_quota("django/", "1 MiB")
+        assert warned_of() == ["celery/results/", "shop/"]
