@@ -174,7 +174,7 @@ def _line(operation: Operation, full: bool) -> str:
     is_rest_of_line = [*layout.kinds.values()] == ["key", "value"]
     if layout.kinds:
         words.append(_quoted(printable(operation.key), _is_odd_word))
-    for name in layout.names("expected") + layout.names("value"):
+    for name in layout.names("expected") + layout.names("value", "other"):
         words.append(_value(arguments[name], _has_odd_ends if is_rest_of_line else _is_odd_word, full))
     return " ".join(words)
 

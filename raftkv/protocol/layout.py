@@ -1,7 +1,7 @@
 """The types of an operation's arguments, and their places in the three fields that the log has for them.
 
-The arguments come in this order, and each part is optional: a `Key`, a `Value`, numbers, and a `Tail` or `Expected`.
-The third field of the log holds the numbers, each an i64, and then the last argument.
+The arguments come in this order, and each part is optional: a `Key`, a `Value` or `OtherKey`, numbers, and a `Tail` or
+`Expected`. The third field of the log holds the numbers, each an i64, and then the last argument.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ Key = Annotated[bytes, "key"]
 """A key, or the name of a lock or a queue."""
 Value = Annotated[bytes, "value"]
 """MAX_VALUE_BYTES limits it."""
+OtherKey = Annotated[bytes, "other"]
+"""A second key, in place of the value. MAX_KEY_BYTES limits it, which an effect could not check."""
 Number = Annotated[int, "number"]
 Seconds = Annotated[int, "seconds"]
 """A duration from 0 to MAX_TTL_S."""
@@ -25,7 +27,7 @@ Tail = Annotated[bytes, "tail"]
 Expected = Annotated[bytes, "expected"]
 """A second value."""
 
-_ORDER = re.compile("(key (value )?((number|seconds|lease) )*(tail |expected )?)?")
+_ORDER = re.compile("(key (value |other )?((number|seconds|lease) )*(tail |expected )?)?")
 
 
 class Layout:
@@ -38,7 +40,7 @@ class Layout:
         assert _ORDER.fullmatch("".join(f"{kind} " for kind in self.kinds.values())), f"wrong order in {signature}"
         self.numbers = self.names("number", "seconds", "lease")
         self._packed = struct.Struct(f"<{len(self.numbers)}q")
-        self._has_value, self._has_tail = bool(self.names("value")), bool(self.names("tail", "expected"))
+        self._has_value, self._has_tail = bool(self.names("value", "other")), bool(self.names("tail", "expected"))
         self.decode = self._decoder(signature)
         """Takes the three fields, and returns the arguments. Raises struct.error if numbers are missing."""
 

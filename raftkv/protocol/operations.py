@@ -91,7 +91,7 @@ class Needs(Enum):
     NOTHING = 0
     WRITE = 1
     READ_WRITE = 2
-    """For an operation whose result reveals something about the key's value."""
+    """For an operation that reveals something about a key's value, in its result or in another key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +158,7 @@ OPERATIONS: Final[dict[int, Row]] = {
     Code.COUNT_IN_WINDOW: Row("COUNT-IN-WINDOW", ops.CountInWindow, Returns.NUMBER, Needs.READ_WRITE, version=9),
 }
 _BY_SIGNATURE: Final = {row.signature: (Code(code), Layout(row.signature)) for code, row in OPERATIONS.items()}
+_HAS_OTHER_KEY: Final = {int(code): bool(row.layout.names("other")) for code, row in OPERATIONS.items()}
 
 
 def encode_arguments(arguments: tuple[Any, ...]) -> tuple[Code, bytes, bytes, bytes]:
@@ -402,7 +403,8 @@ def find_refused(data: bytes, limits: SizeLimits, is_forwarded: bool = False) ->
     refused: dict[int, str] = {}
     max_key, max_value = limits.max_key_bytes, limits.max_value_bytes
     for position, (code, _, key_length, value_length, expected_length) in enumerate(headers):
-        if not 0 < key_length <= max_key or value_length > max_value or expected_length > max_value:
+        is_usual = 0 < key_length <= max_key and value_length <= max_value and expected_length <= max_value
+        if not is_usual or _HAS_OTHER_KEY[code]:
             is_checked = is_forwarded and code in ETCD_WRITES
             reason = "" if is_checked else _reason_to_refuse(code, key_length, value_length, expected_length, limits)
             if reason:
@@ -418,13 +420,16 @@ def _reason_to_refuse(code: int, key_length: int, value_length: int, expected_le
         longest = limits.max_value_bytes + _REQUEST_BYTES
         is_too_long = value_length > longest
         return f"the transaction has {value_length} bytes; at most {longest} are allowed" if is_too_long else ""
+    shortest_key = key_length
+    if _HAS_OTHER_KEY[code]:
+        shortest_key, key_length, value_length = min(key_length, value_length), max(key_length, value_length), 0
     if code not in GUARDED or expected_length > _REQUEST_BYTES:  # numbers and a tail are no value
         value_length = max(value_length, expected_length)
     if value_length > limits.max_value_bytes:
         return f"the value has {value_length} bytes; at most {limits.max_value_bytes} are allowed"
     if not row.layout.kinds:
         return ""
-    if not key_length:
+    if not shortest_key:
         return "a key must not be empty"
     is_too_long = row.limits_key and key_length > limits.max_key_bytes
     return f"the key has {key_length} bytes; at most {limits.max_key_bytes} are allowed" if is_too_long else ""

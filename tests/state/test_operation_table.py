@@ -32,7 +32,7 @@ from tests.state.test_increments import Content
 from tests.support.processes import ROOT
 from tests.support.state_driver import Driver, set_
 
-WORDS = {"key": b"k", "expected": b"7", "value": b"1"}
+WORDS = {"key": b"k", "other": b"m", "expected": b"7", "value": b"1"}
 
 ON_KEYS = [Code(code) for code, row in OPERATIONS.items() if "key" in row.layout.kinds]
 ON_KEYS = [code for code in ON_KEYS if not OPERATIONS[code].layout.numbers and code is not Code.PUT]
@@ -43,7 +43,8 @@ each_on_keys = pytest.mark.parametrize("code", ON_KEYS, ids=lambda code: code.na
 
 
 def sample(code):
-    return Operation(code, **{name: WORDS[name] for name in WORDS if OPERATIONS[code].layout.names(name)})
+    kinds = filter(OPERATIONS[code].layout.names, WORDS)
+    return Operation(code, **{"value" if kind == "other" else kind: WORDS[kind] for kind in kinds})
 
 
 def command_line(code):
