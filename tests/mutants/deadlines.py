@@ -113,6 +113,6 @@ DEADLINES = [
     one_change(
         "deadlines: released clock entries have the new effect",
         *("state/deadlines/expiry.py", "apply_clock_entry", "store.cluster_version >= CORRECTIONS_VERSION"),
-        *("True", _RELEASES),
+        *("True", "tests/state/test_clock.py"),
     ),
 ]
