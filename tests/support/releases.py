@@ -13,7 +13,7 @@ BEFORE_QUEUES = "41fb915f8c18"
 """1.0.0, which lacks the operations for times to live, locks and queues."""
 PEER_RELEASES = ["9add7d6282dd", BEFORE_QUEUES, BEFORE_DEADLINES, LAST_RELEASE]
 """The releases whose nodes work with those of this version."""
-FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d"}
+FROZEN_MACHINES = {8: "bc5b2ae89efc", 9: "9ffadf2e1d0d", 10: "69e10ffb7c1d"}
 """For each version of the state machine, the commit since which its operations must not change."""
 OLDER_RELEASES = ["1323f259ac87", "bc0742b1ed42"]
 
