@@ -150,17 +150,20 @@ def test_memory_of_an_ended_call_does_not_wait_for_the_garbage_collector(rpc: Se
     method = methods.find("/Test/Echo")
     assert method is not None
     rpc.methods["Echo"] = method.begin
+
+    def calls():
+        # `isinstance` would evaluate the lazy objects of other tests, such as Django's.
+        return {id(each) for each in gc.get_objects() if issubclass(type(each), Call)}
+
     gc.collect()
     gc.disable()
-    earlier = {id(each) for each in gc.get_objects() if isinstance(each, Call)}
+    earlier = calls()
     try:
         with rpc.connect() as client:
             for stream in (1, 3):
                 client.begin(stream, "/Test/Echo")
                 client.say(message(stream, b"", END_STREAM))
                 client.read_response(stream)
-        wait_until(
-            lambda: all(id(each) in earlier for each in gc.get_objects() if isinstance(each, Call)), "no call is left"
-        )
+        wait_until(lambda: calls() <= earlier, "no call is left")
     finally:
         gc.enable()

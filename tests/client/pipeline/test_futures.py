@@ -369,9 +369,9 @@ def test_interrupted_wait_does_not_affect_other_futures(cluster: FakeCluster) ->
 
 def test_waiter_is_told_though_no_thread_can_be_started(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with Client(cluster.addresses) as client:
-        client.set("key", "")  # starts the client's own thread
-        monkeypatch.setattr("_thread.start_new_thread", Mock(side_effect=RuntimeError))
+        client.set("key", "")
         with in_one_message(client):
-            future = client.set_async("key", "")
+            future = client.set_async("key", "")  # starts the client's own thread, unless it runs
+            monkeypatch.setattr("_thread.start_new_thread", Mock(side_effect=RuntimeError))
             assert not wait([future], 0).done
         assert wait([future], LONG).done

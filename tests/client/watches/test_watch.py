@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import weakref
 
 import pytest
 
@@ -198,17 +197,16 @@ def test_invalid_timeout_is_an_error_of_the_client(client, addresses):
         asyncio.run(wait())
 
 
-def test_forgotten_client_that_has_used_watches_is_closed(addresses, monkeypatch):
+def test_forgotten_client_that_has_used_watches_is_closed(addresses, monkeypatch, recwarn):
     def is_closed():
         gc.collect()
-        return remaining() is None
+        return any(id(each.source) == identity and "unclosed" in str(each.message) for each in recwarn)
 
     monkeypatch.setattr(hub, "_IDLE_S", 0.0)
     monkeypatch.setattr(hub, "_CHECK_S", 0.01)
     client = Client(addresses)
     with client.watch("forgotten"):
         client.set("forgotten", "")
-    remaining = weakref.ref(client)
+    identity = id(client)  # from Python 3.15 on, the recorded warning would keep a weak reference alive
     del client
-    with pytest.warns(ResourceWarning, match="unclosed"):
-        wait_until(is_closed, "it is closed")
+    wait_until(is_closed, "it is closed")
