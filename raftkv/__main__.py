@@ -17,7 +17,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     match [word.lower() for word in words[:2]]:
         case ["help"]:
             words = ["--help"]
-        case ["help", "serve" | "playground" | "restore" | "cert" as name]:
+        case ["help", "serve" | "playground" | "restore" | "recover" | "cert" as name]:
             words = [name, "--help"]
     match [word.lower() for word in words[:1]]:
         case ["serve"]:
@@ -35,6 +35,11 @@ def main(argv: Sequence[str] | None = None) -> int:
             from raftkv.cli.admin import main as admin
 
             return admin(["restore", *words[1:]], "raftkv")
+        case ["recover"]:
+            startup.require_packages_of_node()
+            from raftkv.cli.recover import main as recover
+
+            return recover(words[1:])
         case ["cert"]:
             from raftkv.cli.cert import main as cert
 

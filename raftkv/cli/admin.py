@@ -37,6 +37,7 @@ from raftkv.cli.etcd.members import initial_cluster
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.cli.responses import TransientLine, shown_keys
 from raftkv.cli.restore import (
+    IS_COPY,
     Backup,
     Survivor,
     bumped,
@@ -48,7 +49,7 @@ from raftkv.cli.restore import (
     read_backup,
     read_survivor,
 )
-from raftkv.peers.belonging.succession import former_peers
+from raftkv.peers.belonging.lineage import Lineage, lineage_of
 from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.protocol.revisions import to_etcd
 from raftkv.raft.log import configurations_of
@@ -113,6 +114,7 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     force.add_argument(CONFIRMATION, dest="is_confirmed", action="store_true", help="nothing is done without this")
     force.set_defaults(run=_force_new_cluster)
     for command in (restore, force):
+        add_replaces_original(command)
         command.add_argument(
             "--bump-revision",
             type=whole_number(0, _MAX_BUMP),
@@ -128,6 +130,22 @@ def _parser(program: str, is_named: bool) -> argparse.ArgumentParser:
     move.add_argument("--cluster-id", type=_cluster_id, help="as printed for the first member")
     move.set_defaults(run=_set_addresses)
     return parser
+
+
+def add_replaces_original(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--replaces-original",
+        action="store_true",
+        help="a cluster at new addresses is no copy: it does not begin while the original serves, and reports it later",
+    )
+
+
+def notes_on(lineage: Lineage) -> list[str]:
+    if lineage.is_copy:
+        return [f"{IS_COPY}; if it is to take the original's place, make it with --replaces-original instead"]
+    if lineage.replaces_original and not lineage.former_peers:
+        return ["--replaces-original has no effect: these data name no other address of the original"]
+    return [f"it watches for the original at {', '.join(lineage.former_peers)}"] if lineage.replaces_original else []
 
 
 def _cluster_id(text: str) -> bytes:
@@ -159,6 +177,7 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
     lines = [
         f"restored {_describe(found, state)}, into {directory}",
         f"it belongs to member {member} of the new cluster {cluster_id.hex()}",
+        *notes_on(lineage_of(found.configuration, members, None, arguments.replaces_original)),
     ]
     others = [other for other in sorted(members) if other != member]
     is_first = others and arguments.cluster_id is None and not arguments.together
@@ -171,6 +190,8 @@ def _restore(arguments: argparse.Namespace) -> list[str]:
             words = [str(arguments.backup), str(other), *arguments.addresses, "--cluster-id", cluster_id.hex()]
             if arguments.bump_revision:
                 words += ["--bump-revision", str(arguments.bump_revision)]
+            if arguments.replaces_original:
+                words += ["--replaces-original"]
             if arguments.data_dir:
                 words += ["--data-dir", _directory_of(other, member, arguments.data_dir)]
             lines.append(f"  {arguments.program} restore {shlex.join(words)}")
@@ -213,17 +234,18 @@ def _make_member(
         found = read_backup(str(arguments.backup), progress)
         # All members need the same bump. It is part of the checksum in the cluster's id, so another one is refused.
         fingerprint = found.fingerprint + (b"+%d " % bump if bump else b"")
-        state, former = bumped(found.state, bump), former_peers(found.configuration, members)
+        state = bumped(found.state, bump)
+        lineage = lineage_of(found.configuration, members, None, arguments.replaces_original)
 
         def write(cluster_id: bytes) -> None:
             check_cluster_id(cluster_id, fingerprint, members)
-            make_directory(directory, state, state.applied_term, member, members, cluster_id, former, progress)
+            make_directory(directory, state, state.applied_term, member, members, cluster_id, lineage, progress)
 
         if arguments.together and member != first:
             say(f"waits until you run this command for member {first} too, at {members[first]}")
             cluster_id = id_exchange.fetch(members[first], member, write)
         else:
-            new_id = new_cluster_id(fingerprint, members, state.cluster_id, found.configuration)
+            new_id = new_cluster_id(fingerprint, members, state.cluster_id, lineage.is_copy)
             write(cluster_id := arguments.cluster_id or new_id)
         for warning in found.warnings:
             say(f"warning: {warning}")
@@ -275,13 +297,15 @@ def _force_new_cluster(arguments: argparse.Namespace) -> list[str]:
     members = parse_members([f"{member}={address}"])
     if not arguments.is_confirmed:
         raise Failed(f"{_what_may_be_lost(old, survivor)}. To go ahead, add {CONFIRMATION}")
-    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, survivor.configuration)
+    lineage = lineage_of(survivor.configuration, members, survivor.identity, arguments.replaces_original)
+    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, lineage.is_copy)
     state = bumped(survivor.state, arguments.bump_revision)
-    make_directory(new, state, survivor.term, member, members, cluster_id, survivor.former_peers(members))
+    make_directory(new, state, survivor.term, member, members, cluster_id, lineage)
     keys = shown_keys(len(survivor.state.records))
     return [
         f"made a new cluster {cluster_id.hex()} of member {member} alone, with {keys}, in {new}",
         f"{old} is unchanged; do not start a node on it, or any other member of the old cluster",
+        *notes_on(lineage),
         "start the new one with",
         f"  {_start(member, [f'{member}={address}'], new)}",
         'then restart your programs, and add the other members, as "Loss of a majority" in the manual says',

@@ -44,6 +44,7 @@ start a server:
   serve                 one node on this machine, at {address}; --nodes 3: a cluster of three
   playground            a cluster, and a web page in which you can break it
   restore               make a member of a new cluster out of a backup, or a snapshot of etcd
+  recover               after the loss of a majority: make a new cluster in the directory of a stopped node
   cert                  make certificates for TLS
 
 A first value: run `{program} serve`, and in another terminal `{program} SET colour blue` and `{program} GET colour`.

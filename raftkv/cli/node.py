@@ -34,11 +34,13 @@ from raftkv.cli.daemon.service_manager import ServiceManager
 from raftkv.cli.etcd.flags import etcd_variables
 from raftkv.cli.startup import STOP_SIGNALS, missing_package, require_packages_of_node
 from raftkv.config import ConfigError, NodeConfig, load_config, unusual
-from raftkv.node.discovery import find_id
+from raftkv.node.discovery import find_address, find_id
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import Start, build_node, locate
 from raftkv.node.tls import check_members_can_connect, missing_tls, server_tls
-from raftkv.peers.belonging.types import CannotJoin, Misplaced, State
+from raftkv.peers.belonging.start import is_former_list
+from raftkv.peers.belonging.types import CannotJoin, Misplaced, NotAMember, State
+from raftkv.peers.membership import digest_of
 from raftkv.protocol.addresses import (
     AddressError,
     are_same,
@@ -52,6 +54,7 @@ from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.storage.data_directory import files_of, read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.interface import Identity, StorageError
+from raftkv.storage.replacement import complete_replacement
 
 log = logging.getLogger("raftkv")
 
@@ -112,6 +115,8 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         if is_auto := arguments.id == AUTO:
             arguments.id = find_id(socket.gethostname(), words, parse_members(words))
         directory = Path(files_of(str(arguments.data_dir or default_directory(arguments.id))))
+        if not (arguments.health or arguments.live):
+            complete_replacement(directory)
         found = read_identity(directory)
         known = found if found and found.member_id == arguments.id else None  # `locate` refuses another member's
         if arguments.health or arguments.live:
@@ -123,9 +128,9 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         members = _members_given(arguments, known)
         if members is None or len(members) > 1:
             check_members_can_connect(config, tls)
-    except (AddressError, ConfigError, WrongUsage) as error:
+    except (AddressError, ConfigError, WrongUsage, StorageError) as error:
         print(f"{program.name}: {program.reword(error)}", file=sys.stderr)
-        return 2
+        return 1 if isinstance(error, StorageError) else 2
     require_packages_of_node(has_tls=tls is not None)
     node_log = program.json_log(arguments.id) if config.log_format == "json" else TextLog(arguments.id)
     signals = _StopSignals()
@@ -150,6 +155,12 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
         is_elsewhere = getattr(error.__cause__, "errno", 0) == errno.EADDRNOTAVAIL and not config.listen
         advice = _if_elsewhere(place.address, arguments.id, known) if is_elsewhere else ""
         node_log.refuse(program.name, f"{error}{advice}")
+        return _exit_status(1, node_log)
+    except NotAMember as error:
+        # In any other list after --join, the position of an address says nothing about its member.
+        is_listed = arguments.id in given and (members or digest_of(given) in error.status.former_lists)
+        address = find_address(arguments.id, words, given) if is_auto or is_listed else ""
+        node_log.refuse(program.name, program.reword(NotAMember(arguments.id, error.status, address)))
         return _exit_status(1, node_log)
     except (ConfigError, CannotJoin, StorageError) as error:
         node_log.refuse(program.name, program.reword(error))
@@ -224,7 +235,7 @@ def _members_given(arguments: argparse.Namespace, known: Identity | None) -> dic
 def _as_known(members: dict[int, str], known: Identity | None, directory: Path) -> dict[int, str]:
     """Return the founding members, with their addresses spelled as in the directory. Raises StorageError if the
     directory has other members or addresses."""
-    if known is None or not known.members:
+    if known is None or not known.members or is_former_list(known, members):
         return members
     if are_same(members, known.members):
         return dict(known.members)
@@ -243,7 +254,7 @@ def _if_elsewhere(address: str, member: int, known: Identity | None) -> str:
     advice = f"; if others reach this node there through NAT or a container's port mapping, add --listen :{port}"
     if known is not None:
         advice += (
-            f"; if this machine has a new address, run ADD {member}=<address> in the client and start this node with "
+            f"; if this machine has a new address, run MOVE {member}=<address> in the client and start this node with "
             f"--join, or run {SET_ADDRESSES} if all members have moved"
         )
     return advice

@@ -21,7 +21,7 @@ import fcntl
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
@@ -33,23 +33,37 @@ from raftkv.api.etcd.database.restored import has_later_writes
 from raftkv.cli.program import Failed
 from raftkv.config import NodeConfig
 from raftkv.node.settings import full_settings
-from raftkv.peers.belonging.succession import former_peers, is_copy
+from raftkv.peers.belonging.lineage import Lineage
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.cluster_ids import is_made_for, successor_id
 from raftkv.raft.configuration import Configurations, encode_configuration
 from raftkv.raft.log import configuration_of
-from raftkv.raft.types import NO_MEMBERS, Configuration, HardState, LogPosition
+from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, HardState, LogPosition
 from raftkv.state.history import History
 from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode, meta_of
 from raftkv.state.sorting import replay
 from raftkv.storage import Storage
-from raftkv.storage.data_directory import IDENTITY, METADATA, NoStoppedNode, stopped_node, without_system_files
-from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors
-from raftkv.storage.interface import Identity, OtherVersion, StorageError
+from raftkv.storage.data_directory import (
+    IDENTITY,
+    METADATA,
+    DataDirectory,
+    NoStoppedNode,
+    stopped_node,
+    without_system_files,
+)
+from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors, read_file
+from raftkv.storage.interface import Damaged, Identity, OtherVersion, StorageError
+from raftkv.storage.metadata import Metadata
+from raftkv.storage.segment_format import decode_segment_header
+from raftkv.storage.segmented_log import SegmentedLog
 from raftkv.storage.snapshot_file import SnapshotFile
 
 UNFINISHED: Final = "unfinished-restore"
+IS_COPY: Final = (
+    "the new cluster has none of the original's addresses, so it is a copy: nothing will report it if both serve"
+)
+_NO_LINEAGE: Final = Lineage()
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +94,8 @@ class Survivor:
     last: LogPosition
     commit_index: int
     """The last entry that this member knew to be committed. Later ones may be committed too."""
-
-    def former_peers(self, members: Mapping[int, str]) -> tuple[str, ...]:
-        """For a new cluster of `members`."""
-        return former_peers(self.configuration, members, self.identity.former_peers)
+    damage: str = ""
+    """Why the log can't be read beyond `last`; empty if it is intact."""
 
 
 # ---- reading ---------------------------------------------------------------------------------------------------------
@@ -166,29 +178,63 @@ def _above_default_limits(state: FrozenState) -> Iterator[str]:
 def read_survivor(directory: str) -> Survivor:
     """Read a member's directory without changing it. Raises Failed."""
     with _advising("try the directory of another member"), stopped_node(directory) as node:
-        identity, metadata = node.read_identity(), node.read_metadata()
-        machine, base = StateMachine(), Configuration(frozenset(identity.members), addresses=identity.members)
-        if metadata.snapshot is not None:
-            base = configuration_of(metadata.snapshot, base)
-            with closing(node.open_snapshot(metadata.snapshot)) as file:
-                machine.restore(decode(file)[1])
-        with closing(node.open_log(identity)) as log:
-            log.recover(metadata.segments, metadata.first_segment, metadata.previous, metadata.padded_segment)
-            last, committed = log.index.last_index, log.commit_index
-            configurations = Configurations(base, machine.applied_index)
+        survivor = read_until_damage(node)
+        if survivor.damage:
+            raise StorageError(f"{survivor.damage}; `raftkv recover` offers what precedes the damage")
+    if not survivor.last.index:
+        raise Failed(f"{directory}: its log is empty; name the directory of another member")
+    return survivor
+
+
+def read_until_damage(node: DataDirectory) -> Survivor:
+    """The caller holds the directory's lock. Raises StorageError if another file than the log is damaged."""
+    identity, metadata = node.read_identity(), node.read_metadata()
+    machine, base = StateMachine(), Configuration(frozenset(identity.members), addresses=identity.members)
+    if metadata.snapshot is not None:
+        base = configuration_of(metadata.snapshot, base)
+        with closing(node.open_snapshot(metadata.snapshot)) as file:
+            machine.restore(decode(file)[1])
+    log, damage = _readable_log(node, identity, metadata)
+    with closing(log):
+        commit_index = max(log.commit_index, machine.applied_index, node.read_commit_mark(identity).index)
+        configurations = Configurations(base, machine.applied_index)
+        if _continues(log, metadata):
             for index in log.index.configurations:
                 configurations.append(log.read(index, index) if index > machine.applied_index else ())
-            if last > machine.applied_index:
-                for _ in replay(machine, log.read(machine.applied_index + 1, last)):
+            if log.index.last_index > machine.applied_index:
+                for _ in replay(machine, log.read(machine.applied_index + 1, log.index.last_index)):
                     pass
-        if not machine.applied_index:
-            raise Failed(f"{directory}: its log is empty; name the directory of another member")
-        snapshot_index = metadata.snapshot.last.index if metadata.snapshot else 0
-        commit_index = max(committed, snapshot_index, node.read_commit_mark(identity).index)
-    position = LogPosition(machine.applied_term, machine.applied_index)
-    term = max(metadata.hard_state.term, position.term)
+    last = LogPosition(machine.applied_term, machine.applied_index)
+    term = max(metadata.hard_state.term, last.term)
     address = identity.address or identity.members.get(identity.member_id, "")
-    return Survivor(machine.freeze(), identity, configurations.latest, address, term, position, commit_index)
+    return Survivor(machine.freeze(), identity, configurations.latest, address, term, last, commit_index, damage)
+
+
+def _readable_log(node: DataDirectory, identity: Identity, metadata: Metadata) -> tuple[SegmentedLog, str]:
+    """Return the log up to its damage, and what that is. Damage in a segment that the snapshot covers is skipped."""
+
+    def read_from(first: int, previous: LogPosition) -> tuple[SegmentedLog, str]:
+        log = node.open_log(identity)
+        try:
+            log.recover(metadata.segments, first, previous, metadata.padded_segment)
+        except Damaged as error:
+            return log, error.problem
+        return log, ""
+
+    log, damage = read_from(metadata.first_segment, metadata.previous)
+    for number in range(metadata.first_segment + 1, metadata.segments + 1):
+        if damage and not _continues(log, metadata):
+            with suppress(Damaged):
+                header = decode_segment_header(read_file(OS_DISK, log.path(number)), log.path(number))
+                if _continues((later := read_from(number, header.previous))[0], metadata):
+                    return later
+    return log, damage
+
+
+def _continues(log: SegmentedLog, metadata: Metadata) -> bool:
+    """Whether the log goes on from the snapshot. Its beginning alone may have entries that were replaced later."""
+    last, index = metadata.snapshot.last if metadata.snapshot else ORIGIN, log.index
+    return index.previous.index <= last.index <= index.last_index and index.term(last.index) == last.term
 
 
 @contextmanager
@@ -225,13 +271,13 @@ def bumped(state: FrozenState, bump: int) -> FrozenState:
 
 
 def new_cluster_id(
-    fingerprint: bytes, members: Mapping[int, str], former_id: bytes = b"", former: Configuration = NO_MEMBERS
+    fingerprint: bytes, members: Mapping[int, str], former_id: bytes = b"", is_copy: bool = False
 ) -> bytes:
     """Return a new id for a cluster of these members. `fingerprint` identifies the state that they begin with: it
     consists of the backup's fingerprint and the number given with --bump-revision. b"": there is no backup.
-    `former_id` and `former` are those of the cluster whose data they get, if they are known."""
+    `former_id` is that of the cluster whose data they get, if it is known."""
     contents = _contents(fingerprint, members)
-    return successor_id(former_id, os.urandom(16), int(time.time()), contents, is_copy(former, members))
+    return successor_id(former_id, os.urandom(16), int(time.time()), contents, is_copy)
 
 
 def check_cluster_id(cluster_id: bytes, fingerprint: bytes, members: Mapping[int, str]) -> None:
@@ -280,35 +326,47 @@ def make_directory(
     member_id: int,
     members: Mapping[int, str],
     cluster_id: bytes,
-    former: tuple[str, ...] = (),
+    lineage: Lineage = _NO_LINEAGE,
     progress: Progress = lambda step, done, total: None,
 ) -> None:
-    """Create the data directory of a member of a new cluster that begins with `state`. `former` is for
-    `Identity.former_peers`. Raises Failed."""
+    """Create the data directory of a member of a new cluster that begins with `state`. Raises Failed."""
     directory = os.path.abspath(directory)
     check_directory(directory)
+    unfinished = os.path.join(directory, UNFINISHED)
+    with _advising("empty the directory, then run this command again"), disk_errors(directory):
+        write_member(unfinished, state, term, member_id, members, cluster_id, lineage, progress)
+        for name in sorted(OS_DISK.names(unfinished), key=lambda name: name == IDENTITY):
+            if name == IDENTITY:
+                OS_DISK.sync_directory(directory)
+            OS_DISK.replace(os.path.join(unfinished, name), os.path.join(directory, name))
+        OS_DISK.remove_directory(unfinished)
+        OS_DISK.sync_directory(directory)
+
+
+def write_member(
+    folder: str,
+    state: FrozenState,
+    term: int,
+    member_id: int,
+    members: Mapping[int, str],
+    cluster_id: bytes,
+    lineage: Lineage,
+    progress: Progress,
+) -> None:
+    """Like `make_directory`, in a folder in which no node starts. Raises StorageError."""
+    lineage = lineage.descending_from(*state.ancestors, state.cluster_id)
     settings = replace(state.settings, cluster_id=cluster_id)
     # The old cluster may have acknowledged renewals that this state lacks.
     leases = {id: replace(lease, renewed_ms=state.time_ms) for id, lease in state.leases.items()}
-    state = replace(state, profiles={}, schemes={})
+    state = replace(state, profiles={}, schemes={}, ancestors=lineage.ancestors)
     state = replace(state, cluster_id=cluster_id, settings=settings, sessions=[], leases=leases)
-    unfinished = os.path.join(directory, UNFINISHED)
     meta = meta_of(state, encode_configuration(Configuration(frozenset(members), addresses=members)))
-    with _advising("empty the directory, then run this command again"):
-        with closing(Storage(unfinished, member_id=member_id, members=members)) as storage:
-            storage.persist(HardState(term), [], 0)
-            writer = storage.begin_snapshot()
-            for piece in encode(state, meta.configuration):
-                progress("writing", writer.size, state.state_bytes + state.history.size)
-                writer.write(piece)
-            writer.finish()
-            storage.install_snapshot(meta, writer)
-            identity = replace(storage.identity, cluster_id=cluster_id, former_peers=former)
-            storage.change_identity(replace(identity, is_restored=len(members) > 1))
-        with disk_errors(directory):
-            for name in sorted(OS_DISK.names(unfinished), key=lambda name: name == IDENTITY):
-                if name == IDENTITY:
-                    OS_DISK.sync_directory(directory)
-                OS_DISK.replace(os.path.join(unfinished, name), os.path.join(directory, name))
-            OS_DISK.remove_directory(unfinished)
-            OS_DISK.sync_directory(directory)
+    with closing(Storage(folder, member_id=member_id, members=members)) as storage:
+        storage.persist(HardState(term), [], 0)
+        writer = storage.begin_snapshot()
+        for piece in encode(state, meta.configuration):
+            progress("writing", writer.size, state.state_bytes + state.history.size)
+            writer.write(piece)
+        writer.finish()
+        storage.install_snapshot(meta, writer)
+        storage.change_identity(lineage.recorded_in(replace(storage.identity, cluster_id=cluster_id)))

@@ -1,6 +1,6 @@
 """Serves the operations of times to live, locks and queues in a cluster whose state machine lacks them.
 
-A cluster records a version only when all members have reported it. So nodes of 1.1.0 and later refuse these operations
+A cluster records a version only when all members have reported it. So one that 1.1.0 or 1.2.0 has founded refuses them
 while a founding member has never run. Each function builds one of them from requests of etcd's API, with the same keys
 and the same result. They are slower, and the workers of a queue race for its jobs.
 """

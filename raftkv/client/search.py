@@ -166,7 +166,8 @@ class Search:
     def learn(self, members: Iterable[wire.Member]) -> None:
         """Add the members whose addresses are not known yet: they are new, or have moved."""
         addresses = {known.address for known in self.members}
-        self.members += tuple(KnownMember(m.address, m.id) for m in members if m.address not in addresses)
+        named = {address: m.id for m in members for address in (m.address, *m.former_addresses)}
+        self.members += tuple(KnownMember(address, id) for address, id in named.items() if address not in addresses)
 
     def is_refused(self) -> bool:
         """Whether a search is pointless: the members that can be reached do not accept this client, or it does not

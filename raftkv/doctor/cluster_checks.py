@@ -92,7 +92,7 @@ def _last_resort(view: ExaminedCluster) -> str:
     holders = [m.name for m in view.responding if m not in view.wiped and m.reply.last_log_index]
     if not holders:
         return "restore a backup"
-    return f'keep the data of {" or ".join(holders)} with force-new-cluster, as "Loss of a majority" in the manual says'
+    return f'keep the data of {" or ".join(holders)} with `raftkv recover`, as "Loss of a majority" in the manual says'
 
 
 def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str:
@@ -103,7 +103,7 @@ def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str
     if errors == {CONNECTION_REFUSED}:
         return f"Start the node (a new member with --join); the last line of its log says why it has stopped.{if_gone}"
     if any(member.error == UNRESOLVED.format(host=member.address.rpartition(":")[0]) for member in silent):
-        return "Correct the name in DNS or /etc/hosts, or give the member another address (ADD id=address)."
+        return "Correct the name in DNS or /etc/hosts, or give the member another address (MOVE id=address)."
     if OTHER_CLUSTER in errors:
         return 'A node of another cluster listens there. Before you stop it, see "Two clusters" in the manual.'
     return "Check whether the node runs, what its log says, and whether the network or a firewall is in the way."

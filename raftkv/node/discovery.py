@@ -35,6 +35,13 @@ def find_id(host_name: str, words: Sequence[str], founders: Mapping[int, str]) -
     )
 
 
+def find_address(member: int, words: Sequence[str], founders: Mapping[int, str]) -> str:
+    """The address of the member that `find_id` has returned for the same words."""
+    if member in founders:
+        return founders[member]
+    return RANGE.sub(lambda numbers: str(int(numbers[1]) + member - 1), words[0], count=1)
+
+
 def _first_label(host: str) -> str:
     """`kv-0` of `kv-0.kv.default.svc`. An IP address stays whole."""
     return host if re.fullmatch(r"[0-9.]+|\[.*", host) else host.partition(".")[0].lower()

@@ -28,6 +28,7 @@ from raftkv.protocol.addresses import canonical, check_reachable, parse_members
 from raftkv.rpc.sockets.listening import CannotListen
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.interface import StorageError
+from raftkv.storage.replacement import complete_replacement
 
 if TYPE_CHECKING:
     from raftkv.client.client import Client  # raft_node.py imports this module, and needs no client
@@ -99,6 +100,10 @@ class RaftNode:
         self._process = os.getpid()
         self._reporter: threading.Thread | None = None
         self._restarting = threading.Lock()
+        try:
+            complete_replacement(Path(directory))
+        except StorageError as error:
+            raise OSError(str(error)) from error
         start = Start(id, Path(directory), read_identity(Path(directory)), members, [*members.values()], config, tls)
         if join is None:
             self._start(start)

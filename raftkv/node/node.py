@@ -152,7 +152,7 @@ class NodeRuntime:
             self._clock_advanced,
         )
         machine = recover(storage, progress, hooks)
-        self._was_empty = not storage.last_index()
+        self._was_empty, self._saw_founding = not storage.last_index(), False
         self._snapshot_thread = SnapshotThread(storage, self.submit, self._fail)
         self._replica: Replica = Replica(
             configuration=Configuration(frozenset(storage.identity.members), addresses=storage.identity.members),
@@ -351,7 +351,7 @@ class NodeRuntime:
 
     def propose_settings(self) -> None:
         if self._replica.raft.is_serving:
-            self._settings.propose(self._peers.reported_versions())
+            self._settings.propose(self._peers.reported_versions, self._saw_founding)
 
     @property
     def member_id(self) -> int:
@@ -455,7 +455,9 @@ class NodeRuntime:
     def _learn_cluster(self) -> None:
         cluster_id = self._replica.machine.cluster_id
         if cluster_id and not self._peers.membership.cluster_id:
+            self._saw_founding = self._was_empty  # a member that comes later gets the id before its first entry
             self._peers.learn_cluster(cluster_id)
+        self._peers.learn_ancestors(self._replica.machine.ancestors)
 
     def step(self, inputs: list[Input], now: float) -> None:
         self._replica.step(filter(self._peers.accepts, inputs), now)

@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 from raftkv.api.listener import Listener
@@ -20,15 +21,17 @@ from raftkv.node.ports import plan_ports
 from raftkv.node.settings import listener_limits
 from raftkv.node.tls import check_own_certificate
 from raftkv.peers.belonging.start import decide_repair, decide_start, identity_at
-from raftkv.peers.belonging.types import Action, CannotJoin, CommandLine, Place, State
+from raftkv.peers.belonging.types import Action, CannotJoin, CommandLine, Place, State, Superseded
 from raftkv.rpc.tls.server import ServerTls
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import DataDirectory, check_owner
 from raftkv.storage.diverged import refuse_diverged
 from raftkv.storage.interface import Damaged, Identity
-from raftkv.storage.superseded import refuse_superseded
+from raftkv.storage.replacement import locked, was_replaced
+from raftkv.storage.superseded import mark_superseded, refuse_superseded
 
 _ALONE: Final = "start the node with --join and the addresses of other members, or restore a backup"
+_SET_ASIDE: Final = "starts no new cluster while its directory has a folder replaced-* with data that were set aside"
 _BY_HAND: Final = "switch it on, or REMOVE and ADD the member, and start it with --join and a new directory"
 
 
@@ -72,7 +75,18 @@ def locate(start: Start) -> Place:
     is_empty = start.known is None or DataDirectory(path).is_empty()
     if not is_empty or start.founders is not None:
         check_owner(path, start.known, start.id)  # first, since the members' advice would be for the wrong id
-    return decide_start(start.known, is_empty, start.command, start.peers)
+    with storing_refusal(Path(path)):
+        return decide_start(start.known, is_empty, start.command, start.peers)
+
+
+@contextmanager
+def storing_refusal(directory: Path) -> Iterator[None]:
+    """Mark the directory if its member gives way before it has opened it. Raises StorageError in that case."""
+    try:
+        yield
+    except Superseded as reason:
+        with locked(directory):  # a node that runs there decides for itself
+            raise mark_superseded(str(directory), str(reason)) from None
 
 
 def build_node(
@@ -84,6 +98,8 @@ def build_node(
     if len(place.founders or ()) != 1:
         check_own_certificate(tls, place.address)
 
+    is_set_aside = was_replaced(start.directory)
+
     def create(storage: Storage) -> NodeRuntime:
         return start.node_type(
             config,
@@ -94,7 +110,7 @@ def build_node(
             is_placed=place.is_current,
             is_new=start.known is None and place.founders is not None,
             others=place.others,
-            state=State.JOIN if start.founders is None else start.state,
+            state=State.JOIN if start.founders is None or is_set_aside else start.state,
             listens=True,
             ignored_force=start.ignored_force,
         )
@@ -106,6 +122,8 @@ def build_node(
         undo.pop_all()
     if start.known is None and place.joined and place.founders is not None:
         storage.notes.append("has an empty data directory, though it has run before; the leader repairs it")
+    if is_set_aside and place.action is Action.FOUND:
+        storage.notes.append(f"{_SET_ASIDE}: it waits for ADD {start.id}={place.address} in the recovered one")
     return node, listener, [*filter(None, [place.warning]), *storage.notes]
 
 

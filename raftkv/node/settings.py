@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -11,8 +12,8 @@ from raftkv.peers.sender import SendingLimits
 from raftkv.protocol.addresses import canonical
 from raftkv.protocol.endpoints import parse_endpoints
 from raftkv.protocol.versions import DEADLINES_VERSION, STATE_VERSION
-from raftkv.raft.types import Config, EntryKind, Proposal
-from raftkv.replica.inputs import Write
+from raftkv.raft.types import NO_INCARNATION, Config, EntryKind, Proposal
+from raftkv.replica.inputs import Outcome, Write
 from raftkv.replica.snapshots import SnapshotPolicy
 from raftkv.server.host import BlockingCaller, Host
 from raftkv.server.limits import ServiceLimits
@@ -37,29 +38,51 @@ def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
     )
 
 
+class _ConditionalCaller:
+    """Withdraws a write that was held back for the founders, if its condition has ended meanwhile."""
+
+    def __init__(self, caller: BlockingCaller, condition: Callable[[], bool]) -> None:
+        self._caller, self._condition = caller, condition
+
+    def is_waiting(self) -> bool:
+        return self._condition() and self._caller.is_waiting()
+
+    def respond(self, outcome: Outcome) -> None:
+        self._caller.respond(outcome)
+
+
 class SettingsProposer:
     def __init__(self, host: Host, config: NodeConfig, cluster_id: bytes) -> None:
         self._host = host
         self._settings = full_settings(config, cluster_id or bytes(16))
         self._last_proposal: BlockingCaller | None = None
 
-    def propose(self, peer_versions: dict[int, int]) -> None:
-        """On the leader: propose the limits of the history, which etcd's API needs. Record the latest version of
-        the state machine that all members have reported, from that of 1.2.0 on."""
+    def propose(self, peer_versions: Callable[[], dict[int, int]], saw_founding: bool) -> None:
+        """On the leader: propose the limits of the history, which etcd's API needs, and the version of the state
+        machine that the members have reported, from that of 1.2.0 on. `saw_founding`: this process has helped to found
+        the cluster."""
         if self._last_proposal is not None and self._last_proposal.wait(0) is None:
             return
         self._last_proposal = None
-        machine, membership, settings = self._host.state, self._host.membership, self._settings
-        peers = membership.addresses.keys() - {membership.me}
-        common = min([STATE_VERSION, *(peer_versions.get(peer, 0) for peer in peers)])
-        if common > machine.cluster_version and common >= DEADLINES_VERSION:
-            self._submit(encode_version(common))
+        machine, settings = self._host.state, self._settings
+        is_new = not machine.cluster_version and (saw_founding or not machine.revision)
+        version = self._common_version(peer_versions(), is_new)
+        if version > machine.cluster_version and version >= DEADLINES_VERSION:
+            self._submit(encode_version(version), lambda: self._common_version(peer_versions(), is_new) >= version)
         if machine.history_limits != (settings.max_history_changes, settings.max_history_bytes):
-            self._submit(encode_settings(settings))
+            self._submit(encode_settings(settings), lambda: True)
 
-    def _submit(self, payload: bytes) -> None:
-        self._last_proposal = BlockingCaller()
-        self._host.submit(Write(Proposal(EntryKind.SETTINGS, payload), self._last_proposal))
+    def _common_version(self, reported: dict[int, int], is_new: bool) -> int:
+        """A new cluster does not wait for a founder that has never responded: that one has neither data nor a vote,
+        and is like a member that joins later."""
+        membership = self._host.membership
+        absent = {id for id, named in membership.incarnations.items() if is_new and named == NO_INCARNATION}
+        peers = membership.addresses.keys() - {membership.me} - (absent - reported.keys())
+        return min([STATE_VERSION, *(reported.get(peer, 0) for peer in peers)])
+
+    def _submit(self, payload: bytes, condition: Callable[[], bool]) -> None:
+        self._last_proposal = caller = BlockingCaller()
+        self._host.submit(Write(Proposal(EntryKind.SETTINGS, payload), _ConditionalCaller(caller, condition)))
 
 
 def core_config(config: NodeConfig, nonce: bytes) -> Config:

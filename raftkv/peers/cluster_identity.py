@@ -213,7 +213,8 @@ class ClusterIdentity:
         self._log_warning()
 
     def _take_status(self, peer: int, status: wire.StatusReply | None) -> None:
-        if self._former_peers and self._raft.leader_id and len(self._raft.log.committed_configuration[1].voters) > 1:
+        has_grown = self._raft.leader_id and len(self._raft.log.committed_configuration[1].voters) > 1
+        if self._former_peers and has_grown and not self._storage.identity.replaces_original:
             self._former_peers = {}
             self._peers.change_identity(replace(self._storage.identity, former_peers=()))
         membership = self._peers.membership

@@ -83,7 +83,12 @@ class Membership:
     is_restored: bool = False
     former_peers: tuple[str, ...] = ()
     rivals: tuple[bytes, ...] = ()
-    """All three as in the stored `Identity`."""
+    ancestors: tuple[bytes, ...] = ()
+    former_lists: tuple[bytes, ...] = ()
+    replaces_original: bool = False
+    """All six as in the stored `Identity`."""
+    reached_at: Mapping[int, str] = field(default_factory=dict)
+    """Member that has moved -> the address at which it has responded last."""
     digest: bytes = field(init=False)
     """A hash of `founders`, which distinguishes clusters that have no id yet. Empty if there are no founders."""
 
@@ -102,6 +107,11 @@ class Membership:
         if member not in self.addresses:
             return []
         return list(dict.fromkeys((self.addresses[member], *self.former_addresses.get(member, ()))))
+
+    def fallback_addresses_of(self, member: int) -> list[str]:
+        """The earlier addresses of a peer that has not responded at its present one yet."""
+        has_arrived = member == self.me or self.reached_at.get(member) == self.address_of(member)
+        return [] if has_arrived else self.all_addresses_of(member)[1:]
 
     def identity_for(self, recipient: int) -> wire.Identity:
         """Return the identity for a request from this member to `recipient`."""
@@ -286,6 +296,7 @@ def members_to_wire(
             is_wiped=id in wiped,
             joined=configuration.joined.get(id, 0),
             disk=configuration.incarnation_of(id),
+            former_addresses=membership.fallback_addresses_of(id),
         )
         for id, address in sorted(membership.addresses.items())
     ]

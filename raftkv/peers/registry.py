@@ -77,6 +77,9 @@ class PeerRegistry:
             is_restored=identity.is_restored,
             former_peers=identity.former_peers,
             rivals=identity.rivals,
+            ancestors=identity.ancestors,
+            former_lists=identity.former_lists,
+            replaces_original=identity.replaces_original,
         )
         self.senders: dict[int, PeerSender] = {}
         self._old_senders: dict[int, PeerSender] = {}
@@ -114,6 +117,12 @@ class PeerRegistry:
             self._raft.round_trips[peer] = sender.link.round_trip or 0.0
             if peer in self._old_senders and not sender.is_connected:
                 self._try_new_address(peer)
+            if peer in self.membership.former_addresses and sender.is_connected:
+                self._note_reached(peer, sender.address)
+
+    def _note_reached(self, peer: int, address: str) -> None:
+        if self.membership.reached_at.get(peer) != address:
+            self.membership = replace(self.membership, reached_at={**self.membership.reached_at, peer: address})
 
     def _try_new_address(self, peer: int) -> None:
         """A follower sends no requests, so only pings show it that a member listens at its new address by now."""
@@ -124,6 +133,11 @@ class PeerRegistry:
     def learn_cluster(self, cluster_id: bytes) -> None:
         """Store the cluster's id, from the log. From now on other clusters are refused."""
         self.change_identity(replace(self._storage.identity, cluster_id=cluster_id, founders_with_data=frozenset()))
+
+    def learn_ancestors(self, ancestors: tuple[bytes, ...]) -> None:
+        """Store those of a snapshot: a start needs them before it has loaded one."""
+        if ancestors and not self.membership.ancestors:
+            self.change_identity(replace(self._storage.identity, ancestors=ancestors))
 
     def change_identity(self, identity: Identity) -> None:
         """Store it, and use it in requests from now on."""
@@ -137,6 +151,7 @@ class PeerRegistry:
             token=identity.token,
             former_peers=identity.former_peers,
             rivals=identity.rivals,
+            ancestors=identity.ancestors,
         )
         for sender in self._all_senders():
             sender.update_identity(self.membership)

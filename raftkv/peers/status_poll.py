@@ -42,6 +42,8 @@ def status_for_peers(membership: Membership, status: ReplicaStatus) -> wire.Stat
         token=membership.token,
         former_peers=membership.former_peers,
         rivals=membership.rivals,
+        ancestors=membership.ancestors,
+        former_lists=membership.former_lists,
     )
 
 

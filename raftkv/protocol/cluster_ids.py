@@ -5,9 +5,9 @@ four of them, its *origin*, and has a *generation*, which is higher than that of
 
     checksum (3) | random (1) | origin (4) | generation (4) | is a copy (1) | mark (3)
 
-The generation is the time of the restore in seconds. It gives two restores of one backup different ids, but orders
-nothing, since a clock may be wrong; only members of version 1.1.0 compare it. The mark is a hash of the bytes before
-it, and tells a generation from random bytes. The checksum is for cli/restore.py.
+The generation is the time of the restore in seconds plus 24 random bits, so that two restores of one backup get
+different ids. It orders nothing; only members of version 1.1.0 compare it. The mark is a hash of the bytes before it,
+and tells a generation from random bytes. The checksum is for cli/restore.py.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Final
 
 _ORIGIN: Final = slice(4, 8)
 _GENERATION: Final = slice(8, 12)
+_RANDOM_GENERATIONS: Final = 2**24
 _IS_COPY: Final = 12
 _HASH_BYTES: Final = 3
 TWO_CLUSTERS_ADVICE: Final = (
@@ -45,7 +46,8 @@ def successor_id(former_id: bytes, random_bytes: bytes, seconds: int, contents: 
     """The id of a cluster that is made of the data of `former_id`, which may be unknown. It takes 16 random bytes, and
     the time since 1970. `contents` says what the cluster begins with. `is_copy`: it has none of the former
     one's addresses."""
-    generation = min(max(seconds, generation_of(former_id) + 1), 0xFFFFFFFF)
+    lowest = min(max(seconds, generation_of(former_id) + 1), 2**32 - _RANDOM_GENERATIONS)
+    generation = lowest + int.from_bytes(random_bytes[_GENERATION], "big") % _RANDOM_GENERATIONS
     drawn = with_origin(random_bytes, former_id)
     middle = generation.to_bytes(4, "big") + bytes([is_copy])
     return _sealed(drawn[: _GENERATION.start] + middle + drawn[-_HASH_BYTES:], contents)

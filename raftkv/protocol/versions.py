@@ -10,6 +10,7 @@ A new operation raises the version by its row in operations.py.
 
 Each follower reports its version to the leader. Once all have reported a new version, the leader records it in the
 log, and only then uses its features. A program that finds a later version there stops before it applies any of them.
+A new cluster records the version of the founders that respond (node/settings.py).
 """
 
 from __future__ import annotations

@@ -54,21 +54,22 @@ class Directory:
             return self._own
         return self._host.state.profiles.get(member) or self._received.get(member)
 
-    def endpoints_of(self, member: int) -> list[Endpoint]:
-        """Where the member serves clients; empty if that is its member's address, or is not known."""
+    def endpoints_of(self, member: int, at: str = "") -> list[Endpoint]:
+        """Where the member serves clients; empty if that is its member's address, or is not known. `at` is a former
+        address of the member, in place of the present one."""
         profile, membership = self.profile_of(member), self._host.membership
         if profile is None or not profile.client_urls or member not in membership.addresses:
             return []
         if member != membership.me and profile.address not in membership.all_addresses_of(member):
             return []
-        host = membership.address_of(member).rpartition(":")[0]
+        host = (at or membership.address_of(member)).rpartition(":")[0]
         return [each.at(host) if each.lacks_host else each for each in map(split_url, profile.client_urls)]
 
-    def client_address(self, member: int) -> str:
+    def client_address(self, member: int, at: str = "") -> str:
         """The `host:port` that raftkv's clients are told; empty if there is no such member."""
-        endpoints = self.endpoints_of(member)
+        endpoints = self.endpoints_of(member, at)
         if not endpoints:
-            return self._host.membership.address_of(member)
+            return at or self._host.membership.address_of(member)
         return next((each.address for each in endpoints if not each.is_unix), str(endpoints[0]))
 
     def client_addresses(self) -> dict[int, str]:
@@ -78,6 +79,7 @@ class Directory:
         """Replace the members' addresses by those for clients."""
         for member in members:
             member.address = self.client_address(member.id) or member.address
+            member.former_addresses[:] = [self.client_address(member.id, each) for each in member.former_addresses]
         return members
 
     # ---- announcing --------------------------------------------------------------------------------------------------

@@ -100,6 +100,8 @@ class FrozenState:
     revision_times: RevisionTimes = ()
     clock: Clock = NEW_CLOCK
     quotas: tuple[QuotaRecord, ...] = ()
+    ancestors: tuple[bytes, ...] = ()
+    """As in `Identity`. No entry changes them: snapshots carry them to later members and into backups."""
 
 
 def require_known_version(version: int, where: str) -> None:
@@ -117,6 +119,7 @@ class StateMachine(Store):
         self.applied_index = 0
         self.applied_term = 0
         self.term_starts: TermStarts = ()
+        self.ancestors: tuple[bytes, ...] = ()
         self.cluster_id = b""
         """The cluster's id, from the first settings in the log; b"" until then."""
         self.profiles: Profiles = {}
@@ -193,6 +196,7 @@ class StateMachine(Store):
             self.revision_times,
             self.clock,
             self.quotas.records(),
+            self.ancestors,
         )
 
     def thaw(self) -> None:
@@ -214,7 +218,7 @@ class StateMachine(Store):
         self._sessions = OrderedDict(state.sessions)
         self.time_ms, self.clock, self.cluster_id = state.time_ms, state.clock, state.cluster_id
         self._use_settings(state.settings)
-        self.term_starts = state.term_starts
+        self.term_starts, self.ancestors = state.term_starts, state.ancestors
         self.applied_term = state.applied_term
         self.applied_index = state.applied_index
         if (observer := self._session_observer()) is not None:

@@ -7,6 +7,7 @@
     log-<n>     the log in segments (segmented_log.py)
     committed   the last entry that is known to be committed (commit_mark.py)
     damaged-<n>/        files that a repair has moved aside (quarantine.py)
+    replaced-<n>/       files that a recovery has moved aside (replacement.py)
 
 The first start writes the identity last. So a missing identity usually means that the first start was interrupted, and
 the next start writes all files again. But if another file shows that the member has run, the identity was lost, and the
@@ -18,6 +19,7 @@ from __future__ import annotations
 import dataclasses
 import errno
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
@@ -36,6 +38,7 @@ LOCK: Final = "lock"
 IDENTITY: Final = "identity"
 METADATA: Final = "metadata"
 COMMITTED: Final = "committed"
+RECOVERY: Final = "decided-recovery"
 NESTED: Final = "member/raftkv"
 """Where `raftkv-etcd` keeps these files, within the directory that its user names."""
 _OF_VOLUMES: Final = ("lost+found", "@eaDir", "#recycle", "#snapshot", "$RECYCLE.BIN", "System Volume Information")
@@ -128,7 +131,7 @@ class DataDirectory:
         """Called if the identity is missing. Raises if there is a file that an interrupted first start does not leave:
         it belongs to another program, or to a member that has lost its identity."""
         found = [n for n in names if n.removesuffix(TEMPORARY_SUFFIX) not in _BEFORE_IDENTITY and not is_quarantine(n)]
-        found = without_system_files(found)
+        found = [name for name in without_system_files(found) if not is_replaced(name)]
         for name in found:
             if not is_data(name):
                 raise StorageError(f"{self.path}: holds {name!r}, but no identity of a node", "name an empty directory")
@@ -139,6 +142,7 @@ class DataDirectory:
         """Check that the directory belongs to `member`, or write its files if it is new. Returns its identity. `joins`:
         `member` joins a running cluster, and so lists no founding members to compare. The caller holds the lock."""
         names = self.names()
+        _refuse_interrupted_recovery(self.path, names)
         if IDENTITY not in names:
             self._create(member, names)
         identity = self.read_identity()
@@ -216,6 +220,15 @@ def is_data(name: str) -> bool:
     return name in (IDENTITY, METADATA, COMMITTED) or is_snapshot(name) or bool(segment_numbers([name]))
 
 
+def is_replaced(name: str) -> bool:
+    return re.fullmatch(r"replaced-[1-9][0-9]*", name) is not None
+
+
+def _refuse_interrupted_recovery(path: str, names: Sequence[str]) -> None:
+    if RECOVERY in names:
+        raise NoStoppedNode(f"{path}: a recovery was interrupted; start the node, which completes it")
+
+
 def without_system_files(names: Iterable[str]) -> list[str]:
     """Leave out what file systems, file servers and desktops put into an empty volume, such as .snapshot or .DS_Store.
     No file of a node or of etcd is hidden."""
@@ -257,6 +270,7 @@ def stopped_node(directory: str) -> Iterator[DataDirectory]:
         with disk_errors(directory):
             try:
                 names = OS_DISK.names(directory)
+                _refuse_interrupted_recovery(directory, names)
                 if IDENTITY not in names:
                     raise NoStoppedNode(f"{directory}: holds no identity of a node; name a node's data directory")
                 if LOCK in names:  # a copy may lack this file; then nothing is locked

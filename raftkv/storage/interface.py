@@ -16,6 +16,7 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
+from raftkv.protocol.cluster_ids import is_derived, share_origin
 from raftkv.raft.log import LogStore
 from raftkv.raft.types import Entry, HardState, LogPosition, SnapshotMeta
 from raftkv.storage.durations import Durations
@@ -90,6 +91,19 @@ class Identity:
     """The ids of other clusters of the same origin that this member has met while its own had a leader."""
     is_restored: bool = False
     """Whether a restore of several members has made this directory."""
+    ancestors: tuple[bytes, ...] = ()
+    """The ids of the clusters from which this one descends by force, restore or recovery."""
+    former_lists: tuple[bytes, ...] = ()
+    """The digests of the lists of members that this member had in those clusters. An empty one fits any list: the
+    member had joined."""
+    replaces_original: bool = False
+    """Whether the operator has said that no cluster may run at `former_peers`. They are then kept for ever."""
+
+    def may_give_way_to(self, cluster_id: bytes) -> bool:
+        """Releases up to 1.2.0 recorded no ancestors, but the founded cluster of an origin is always one."""
+        ours = self.cluster_id
+        is_first = share_origin(ours, cluster_id) and is_derived(ours) and not is_derived(cluster_id)
+        return not is_first and cluster_id not in (ours, *self.ancestors, *self.rivals)
 
     @property
     def own_address(self) -> str:
@@ -99,7 +113,9 @@ class Identity:
         """Return the identity after all members have moved to these addresses."""
         members = {member: addresses.get(member, address) for member, address in self.members.items()}
         address = addresses.get(self.member_id, self.address)
-        return replace(self, members=members, address=address, new_addresses=addresses, former_peers=())
+        return replace(
+            self, members=members, address=address, new_addresses=addresses, former_peers=(), former_lists=()
+        )
 
 
 class SnapshotContent(Protocol):

@@ -121,6 +121,9 @@ def encode_identity(identity: Identity) -> bytes:
         "former_peers": identity.former_peers,
         "rivals": [rival.hex() for rival in identity.rivals],
         "is_restored": identity.is_restored,
+        "ancestors": [ancestor.hex() for ancestor in identity.ancestors],
+        "former_lists": [digest.hex() for digest in identity.former_lists],
+        "replaces_original": identity.replaces_original,
     }
     return _encode("identity", fields | {name: value for name, value in later.items() if value})
 
@@ -151,6 +154,9 @@ def _identity(fields: dict[str, Any]) -> Identity:
         former_peers=tuple(map(text, fields.get("former_peers", ()))),
         rivals=tuple(map(bytes.fromhex, fields.get("rivals", ()))),
         is_restored=bool(fields.get("is_restored")),
+        ancestors=tuple(map(bytes.fromhex, fields.get("ancestors", ()))),
+        former_lists=tuple(map(bytes.fromhex, fields.get("former_lists", ()))),
+        replaces_original=bool(fields.get("replaces_original")),
     )
 
 

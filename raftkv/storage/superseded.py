@@ -24,23 +24,27 @@ class SupersededDirectory(StorageError):
         super().__init__(
             f"{directory}: {reason}",
             "keep this directory, since it may have writes that the other cluster lacks. To join the other cluster, "
-            "move the directory aside, ADD this member unless MEMBERS lists it, and start it with --join (or "
-            "--initial-cluster-state=existing). To use this directory's cluster instead, stop the other one for good, "
+            "move the directory aside (or use `raftkv recover --set-aside`), ADD this member unless MEMBERS lists it, "
+            "and start it with --join (or --initial-cluster-state=existing). "
+            "To use this directory's cluster instead, stop the other one for good, "
             f"and delete {shlex.quote(os.path.join(directory, SUPERSEDED))}",
         )
 
 
 def mark_superseded(directory: str, reason: str, disk: Disk = OS_DISK) -> SupersededDirectory:
     """Write the file, and return the error with which the node has to stop, even if the disk fails."""
+    path = os.path.join(directory, SUPERSEDED)
     with suppress(StorageError, OSError):
-        replace_file(disk, os.path.join(directory, SUPERSEDED), f"{reason}\n".encode()).close()
+        disk.create(path).close()  # a full disk still takes an empty file
+        disk.sync_directory(directory)
+        replace_file(disk, path, f"{reason}\n".encode()).close()
     return SupersededDirectory(directory, reason)
 
 
 def refuse_superseded(directory: str, disk: Disk = OS_DISK) -> None:
     """Raise SupersededDirectory if the directory is marked. Changes nothing."""
     try:
-        reason = read_file(disk, os.path.join(directory, SUPERSEDED)).decode(errors="replace")
+        reason = read_file(disk, os.path.join(directory, SUPERSEDED)).decode(errors="replace") or "it gives way"
     except (StorageError, OSError):
         return  # there is no such file, or opening the directory will report the error
     raise SupersededDirectory(

@@ -120,10 +120,16 @@ def test_contended_counter_that_expires_during_the_call_gets_a_new_ttl(client, k
 def test_idle_client_uses_the_new_operations_once_all_members_have_them(tmp_path, monkeypatch):
     monkeypatch.setattr("raftkv.client.pipeline.session._NEW_STATUS_S", 60)
     with Cluster(tmp_path, 3, is_forked=True) as cluster:
-        for node in cluster.nodes[:2]:
-            node.start()
+        present, cluster.program = cluster.program, [str(program_of(BEFORE_DEADLINES, tmp_path / "released"))]
+        cluster.start(cluster.nodes[:2])
+        with cluster.client(60) as client:
+            client.put("founded", "")
+        cluster.kill()
+        cluster.program = present
+        cluster.start(cluster.nodes[:2])
         with cluster.client(timeout=30) as idle:
             idle.set("before", "", ttl=600)
+            assert not cluster.leader().status(60).state_version, "only a new cluster leaves a founder out"
             cluster.nodes[2].start()
             wait_until(lambda: cluster.leader().status().state_version, "the version is recorded", 60)
             idle.set_async("after", "", ttl=600).result()

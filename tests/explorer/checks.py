@@ -195,7 +195,7 @@ def _begin_anew(site: Site, founders: list[Machine]) -> None:
     """Without any data, the founders form a cluster, unless they are told to join one or wait for a later member."""
     identities = [machine.directory and machine.directory.storage.identity for machine in founders]
     are_founders = all(each and each.members == site.founders and not each.later_members for each in identities)
-    if not (are_founders and site.is_etcd):
+    if not (are_founders and site.is_etcd) or any(machine.old_directory for machine in founders):
         for machine in site.machines:
             site.move_aside(machine)
         for machine in founders:

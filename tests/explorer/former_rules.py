@@ -6,9 +6,9 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any
 
-from raftkv.peers.belonging import empty_member, member_ids, start, succession
+from raftkv.peers.belonging import empty_member, lineage, member_ids, start, succession
 from raftkv.peers.belonging.empty_member import EmptyMember
-from raftkv.peers.belonging.types import Action, State, Superseded
+from raftkv.peers.belonging.types import Action, CannotJoin, State, Superseded
 from raftkv.peers.cluster_identity import ClusterIdentity
 from raftkv.peers.membership import Membership
 from raftkv.protocol.cluster_ids import generation_of, share_origin
@@ -71,12 +71,25 @@ def _force_if_alone(self, machine, peers):
         self.force(machine)
 
 
-_NO_INCUMBENT = succession, "_find_incumbent", _nothing
-_NO_SUCCESSOR = succession, "_find_successors", lambda *_: []
-_LATER_ID_WINS = _NO_SUCCESSOR, _NO_INCUMBENT, (ClusterIdentity, "_check_rival", _give_way_to_later_id)
+def _refuse_once(stored, address, status):
+    if status.cluster_id != stored.cluster_id and start.awaited_learner(stored.own_address, status):
+        raise CannotJoin("the data directory belongs to another cluster")
+
+
+_NO_INCUMBENT = succession, "find_incumbent", _nothing
+_NO_CHECK = lineage, "find_incumbent", _nothing
+_NO_SUCCESSOR = succession, "find_successors", lambda *_: []
+_LATER_ID_WINS = _NO_SUCCESSOR, _NO_INCUMBENT, _NO_CHECK, (ClusterIdentity, "_check_rival", _give_way_to_later_id)
 FORMER_RULES = {
     "no-successor": Rule((_NO_SUCCESSOR,), 1, ("etcd", "forced", 1), ("start",)),
-    "new-cluster-always-begins": Rule((_NO_INCUMBENT,), 1, ("etcd", "running", 1), ("force",)),
+    "new-cluster-always-begins": Rule((_NO_INCUMBENT, _NO_CHECK), 1, ("etcd", "running", 1), ("force",)),
+    "no-ancestors": Rule(
+        ((lineage.Lineage, "descending_from", lambda self, *_: self),), 5, ("node", "third-generation", 1), ("start",)
+    ),
+    "refusal-is-forgotten": Rule(
+        ((member_ids, "check_not_replaced", _refuse_once),), 5, ("etcd", "forced", 3), ("add", "flag-existing", "start")
+    ),
+    "only-its-own-list": Rule(((start, "is_former_list", _nothing),), 5, ("node", "stopped", 1), ("recover",)),
     "first-write-before-votes": Rule(
         ((founders, "note_reply", _nothing), (founders, "are_awaited", _nothing)),
         5,

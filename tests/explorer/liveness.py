@@ -5,8 +5,9 @@ So such members start, keep running and elect a leader. These are the exceptions
 * A directory is intact only once it has its vote. A founder that has run from the start has it at the first write.
 * A forced or restored member does not begin while a cluster of the same origin runs.
 * A member that has known no leader since its start gives way to a later cluster that serves, unless the two have
-  served side by side.
+  served side by side. An ancestor is never the later one.
 * A member does not start if it was removed, or if another cluster has added a member at its address and waits for it.
+  It stores the latter.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 from itertools import combinations
 from typing import TYPE_CHECKING
 
-from raftkv.peers.belonging.types import CannotJoin
+from raftkv.peers.belonging.types import CannotJoin, Superseded
 from raftkv.protocol.cluster_ids import share_origin
 from raftkv.raft.tracker.quorum import quorum_size
 from tests.simulation.world import Violation
@@ -35,12 +36,12 @@ def check_giving_way(site: Site, member: Process) -> None:
     later = {
         each.machine.cluster for each in others if each.raft.leader_id and each.machine.directory.made_at > began_at
     }
-    if not later - directory.met:
+    if not later - directory.met - site.ancestors.get(machine.cluster, set()):
         raise Violation(f"5: {machine.name} gives way, although no cluster serves in the place of its own")
 
 
 def check_refusal(site: Site, machine: Machine, error: Exception) -> None:
-    if not (machine.cluster and isinstance(error, CannotJoin)):
+    if not (machine.cluster and isinstance(error, CannotJoin | Superseded)):
         return
     for leader in site.leaders:
         configuration = leader.raft.configuration
@@ -48,7 +49,11 @@ def check_refusal(site: Site, machine: Machine, error: Exception) -> None:
             leader.machine.cluster == machine.cluster
             and machine.directory.storage.identity.member_id not in configuration.members
         )
-        if is_removed or any(configuration.addresses[id] == machine.address for id in configuration.learners):
+        is_awaited = any(configuration.addresses[id] == machine.address for id in configuration.learners)
+        if leader.machine.cluster != machine.cluster:
+            is_ancestor = leader.machine.cluster in site.ancestors.get(machine.cluster, ())
+            is_awaited = (is_awaited or machine.has_force_flag) and isinstance(error, Superseded) and not is_ancestor
+        if is_removed or is_awaited:
             return
     raise Violation(f"5: {machine.name} has its data, and does not start: {error}")
 

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
 from itertools import combinations
 
-from raftkv.peers.belonging import succession
+from raftkv.peers.belonging import lineage
+from raftkv.peers.belonging.succession import is_new_cluster
+from raftkv.peers.belonging.types import Stop
 from raftkv.protocol.cluster_ids import origin_of
 from raftkv.raft.configuration import Add, Change, Promote, Remove
 from raftkv.raft.types import is_another_incarnation
 from raftkv.replica.inputs import ConfigurationChange, TransferRequest
 from tests.explorer.process import Process
-from tests.explorer.site import FOUNDERS, Machine, Site
+from tests.explorer.site import FOUNDERS, Machine, Site, SitePeers
+from tests.simulation.world import Violation
 from tests.support.raft_member import Response
 
 ASKS_THE_CLUSTER = ("add", "add-learner", "promote", "remove", "transfer", "leave", "join-twice")
@@ -43,6 +48,8 @@ def _verbs(site: Site, machine: Machine) -> dict[str, object]:
     is_founder, leader = machine.id <= FOUNDERS, next(iter(site.leaders), None)
     id = leader and id_at(leader, machine)
     follows = id and leader.machine is not machine
+    is_stopped = not (machine.process or machine.has_force_flag)
+    old = machine.old_directory
     return {
         "stop": machine.process,
         "wipe": machine.directory,
@@ -54,6 +61,11 @@ def _verbs(site: Site, machine: Machine) -> dict[str, object]:
         "restore": site.backup and is_founder,
         "restore-alone": site.backup and is_founder,
         "stranger": site.backup and not machine.process,
+        "recover": is_stopped and machine.cluster and not machine.directory.superseded,
+        "recover-backup": is_stopped and site.backup and is_founder and not machine.directory,
+        "set-aside": is_stopped and machine.cluster,
+        "put-back": is_stopped and old and old.cluster != machine.cluster,
+        "replace-original": is_stopped and site.backup and not (is_founder or machine.directory),
         "add": leader and not id,
         "add-learner": leader and not id and site.is_etcd,
         "promote": id and id in leader.raft.configuration.held,
@@ -97,7 +109,21 @@ def _at_machine(site: Site, verb: str, machine: Machine) -> None:
         case "stop":
             machine.process = None
         case "wipe":
-            machine.process = machine.directory = None
+            machine.process = machine.directory = machine.old_directory = None
+        case "recover" | "recover-backup":
+            _recover(site, machine)
+        case "set-aside":
+            with suppress(Stop):
+                _set_aside(site, machine)
+        case "put-back":
+            old = machine.old_directory
+            site.move_aside(machine)
+            machine.directory, machine.keeps_command = old, False
+        case "replace-original":
+            (state, configuration), members = site.backup, {machine.id: machine.address}
+            descent = lineage.lineage_of(configuration, members, replaces_original=True)
+            site.make_directory(machine, state, members, site.new_cluster_id(state.cluster_id), descent)
+            site.start(machine)
         case "drop-force-flag":
             machine.has_force_flag = False
         case "flag-existing" | "flag-new":
@@ -110,7 +136,8 @@ def _at_machine(site: Site, verb: str, machine: Machine) -> None:
             _restore(site, machine, verb == "restore-alone")
         case "stranger":
             members, cluster_id = {machine.id: machine.address}, site.rng.randbytes(16)
-            site.make_directory(machine, site.backup[0], members, cluster_id, ())
+            state = replace(site.backup[0], cluster_id=b"", ancestors=())
+            site.make_directory(machine, state, members, cluster_id, lineage.Lineage())
             site.strangers.add(origin_of(cluster_id))
         case _:
             assert verb == "start", f"there is no move {verb}"
@@ -118,6 +145,36 @@ def _at_machine(site: Site, verb: str, machine: Machine) -> None:
         machine.is_existing = False  # the command prints the command line
     if verb in ("start", "force", "restore", "restore-alone", "stranger"):
         site.start(machine)
+
+
+def _recover(site: Site, machine: Machine) -> None:
+    """As cli/recover.py. The node then starts with the command that it had."""
+    old = machine.directory
+    members = {old.storage.identity.member_id if old else machine.id: machine.address}
+    state, configuration = site.backup
+    if old:
+        state = old.state()
+        configuration = replace(old.configuration, addresses={**old.configuration.addresses, **members})
+    source = lineage.lineage_of(configuration, members, old and old.storage.identity)
+    descent = lineage.lineage_in_place([source], members, site.founders)
+    try:
+        lineage.check_recovery(machine.address, descent.descending_from(state.cluster_id), SitePeers(site, machine))
+    except Stop as error:
+        if not any(each.machine.cluster for each in site.running):
+            raise Violation(f"5: {machine.name} is not recovered, although no member with data runs") from error
+        return
+    site.make_directory(machine, state, members, site.new_cluster_id(state.cluster_id), descent)
+    machine.old_directory, machine.keeps_command = old, machine.id <= FOUNDERS and not site.is_etcd
+    site.start(machine)
+
+
+def _set_aside(site: Site, machine: Machine) -> None:
+    old = machine.directory
+    if not old.superseded:
+        is_new = is_new_cluster(old.storage.identity, old.configuration, old.storage.hard_state.voted_for)
+        lineage.check_setting_aside(old.storage.identity, is_new, machine.listed, SitePeers(site, machine))
+    site.move_aside(machine)
+    machine.old_directory = old
 
 
 def _restore(site: Site, machine: Machine, is_alone: bool) -> None:
@@ -128,9 +185,7 @@ def _restore(site: Site, machine: Machine, is_alone: bool) -> None:
     else:
         cluster_id = site.restored_id = site.restored_id or site.new_cluster_id(state.cluster_id)
         site.restored_ids.add(cluster_id)
-    directory = site.make_directory(
-        machine, state, members, cluster_id, succession.former_peers(configuration, members)
-    )
+    directory = site.make_directory(machine, state, members, cluster_id, lineage.lineage_of(configuration, members))
     # A member that is restored late joins those of the same restore, which have never known another directory of it.
     others = [each.directory for each in site.machines if each.cluster == cluster_id]
     same = [each for each in others if not is_another_incarnation(each.configuration.incarnation_of(machine.id), b"")]

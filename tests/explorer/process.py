@@ -123,6 +123,7 @@ class Process:
     def _learn_cluster(self) -> None:
         if self.replica.machine.cluster_id and not self.peers.membership.cluster_id:
             self.peers.learn_cluster(self.replica.machine.cluster_id)
+        self.peers.learn_ancestors(self.replica.machine.ancestors)
 
     def _poll(self) -> None:
         membership = self.peers.membership

@@ -23,6 +23,8 @@ from tests.simulation.world import Violation, replaced
 PROGRAMS = ("etcd", "node", "etcd-tls", "node-tls")
 """`raftkv-etcd` and `raftkv-node`, each also with TLS that refuses the hosts that have no member."""
 _RESTORED = ("start a b c", "stop a b c", "restore a", "restore b", "restore c")
+_RECOVERED = ("stop a b c", "set-aside a", "set-aside c", "recover b", "add a", "start a", "add c", "start c")
+_THIRD_GENERATION = (*_RESTORED, *_RECOVERED, "stop a b c", "put-back a", "put-back c")
 BEGINNINGS = {
     "new": (3, ()),
     "unmet": (3, ("start a", "stop a", "start b", "stop b", "start c", "stop c")),
@@ -34,6 +36,9 @@ BEGINNINGS = {
     "forced-and-grown": (3, ("start a b c", "wipe b", "wipe c", "force a", "add b", "start b", "add c", "start c")),
     "restored-twice": (3, (*_RESTORED, "stop a b c", "new-restore", "restore a", "restore b")),
     "grown": (5, ("start a b c", "add d", "start d", "add e", "start e")),
+    "recovered": (3, ("start a b c", "stop a b c", "wipe a", "set-aside c", "recover b")),
+    "third-generation": (3, _THIRD_GENERATION),
+    "replaced-elsewhere": (4, ("start a b c", "stop a b c", "replace-original d")),
 }
 """Name -> the number of machines, and the moves after which a search begins."""
 
@@ -169,7 +174,12 @@ def situation(site: Site) -> str:
 
 def _describe(site: Site, machine: Machine, ranked: list[bytes]) -> tuple[str, list[str]]:
     """What holds of the machine itself, and what of its relation to others, whose names are in capitals."""
-    own: list[object] = [machine.is_existing, machine.has_force_flag]
+    own: list[object] = [
+        machine.is_existing,
+        machine.has_force_flag,
+        machine.keeps_command,
+        bool(machine.old_directory),
+    ]
     others = [f"cut {name.upper()}" for link in site.cut if machine.name in link for name in link]
     if process := machine.process:
         own += [process.raft.is_serving, bool(process.raft.leader_id), process.cluster.action, process.raft.is_removed]
@@ -180,7 +190,8 @@ def _describe(site: Site, machine: Machine, ranked: list[bytes]) -> tuple[str, l
         own += [ranked.index(identity.cluster_id), bool(identity.cluster_id), bool(directory.storage.last_index())]
         own += [written <= directory.writes(), len(identity.members), identity.is_restored, bool(identity.removed_by)]
         own += [directory.had_flag, bool(identity.rivals), bool(directory.superseded), bool(identity.later_members)]
-        own += [origin_of(identity.cluster_id) in site.strangers]
+        own += [origin_of(identity.cluster_id) in site.strangers, identity.replaces_original]
+        own += [[each in identity.ancestors for each in ranked]]
         others += [f"former {address[0].upper()}" for address in identity.former_peers]
         others += [f"data {identity.members[id][0].upper()}" for id in identity.founders_with_data]
         for id, address in configuration.addresses.items():

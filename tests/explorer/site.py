@@ -11,7 +11,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from raftkv.peers.belonging import member_ids, start, succession
+from raftkv.peers.belonging import member_ids, start
+from raftkv.peers.belonging.lineage import Lineage, check_force, lineage_of
 from raftkv.peers.belonging.member_ids import MemberArguments
 from raftkv.peers.belonging.types import REMOVED, CommandLine, Misplaced, NoLeader, Search, State, Stop, Superseded
 from raftkv.protocol.cluster_ids import successor_id
@@ -93,7 +94,11 @@ class Machine:
     is_existing: bool
     """--initial-cluster-state=existing, or --join."""
     has_force_flag: bool = False
+    keeps_command: bool = False
+    """It has the list of all founders, and not the one that force-new-cluster or a restore has printed."""
     directory: Directory | None = None
+    old_directory: Directory | None = None
+    """What `raftkv recover` has last moved into a folder of its volume."""
     process: Process | None = None
     log: set[str] = field(default_factory=set)
     """The errors since its last start."""
@@ -135,6 +140,8 @@ class Site:
         """The origins of the clusters that have nothing to do with the operator's."""
         self.began_at: dict[bytes, float] = {}
         """Cluster -> when it was forced or restored, by the true time."""
+        self.ancestors: dict[bytes, set[bytes]] = {}
+        """Cluster -> those whose data it has, as the operator knows it."""
         self.first_write: Response | None = None
         """If set, the first leader gets a write at once, and crashes when it has acknowledged it."""
         self.last_id = size
@@ -197,8 +204,7 @@ class Site:
             process.wake() if inputs is None else process.round(*inputs)
         except Superseded as error:
             liveness.check_giving_way(self, process)
-            machine.process, machine.directory.superseded = None, str(error)
-            machine.log.add(str(SupersededDirectory(machine.name, str(error))))
+            self._give_way(machine, error)
         except Misplaced:
             self.start(machine, pause_s=INTERVAL_S)
         except (InvariantBroken, Diverged) as error:
@@ -209,6 +215,10 @@ class Site:
             if process.raft.is_removal_committed:
                 machine.log.add(REMOVED)
                 machine.process = None if self.is_etcd else process
+
+    def _give_way(self, machine: Machine, error: Superseded) -> None:
+        machine.process, machine.directory.superseded = None, str(error)
+        machine.log.add(str(SupersededDirectory(machine.name, str(error))))
 
     def _crash(self, leader: Process) -> None:
         """Its messages that are on their way are lost."""
@@ -238,14 +248,14 @@ class Site:
         """If the member refuses to start, its log says why."""
         machine.process, machine.log = None, set()
         try:
-            machine.process = self._open(machine, _Peers(self, machine))
+            machine.process = self._open(machine, SitePeers(self, machine))
         except (Stop, SupersededDirectory) as error:
             liveness.check_refusal(self, machine, error)
-            machine.log.add(str(error))
+            self._give_way(machine, error) if isinstance(error, Superseded) else machine.log.add(str(error))
         else:
             machine.process.poll_at += pause_s
 
-    def _open(self, machine: Machine, peers: _Peers) -> Process:
+    def _open(self, machine: Machine, peers: SitePeers) -> Process:
         if machine.has_force_flag and (before := machine.directory):
             is_left_in = before.had_flag
             self._obey_force_flag(machine, peers)
@@ -261,6 +271,10 @@ class Site:
             if directory.superseded:
                 raise SupersededDirectory(machine.name, directory.superseded)
         founders = None if join else dict(stored.members if stored else enumerate(addresses, 1))
+        if founders and machine.cluster and machine.keeps_command and founders != self.founders:
+            founders = self.founders
+            if not start.is_former_list(stored, founders):
+                raise Violation(f"5: {machine.name} refuses the command that it has had before its recovery")
         command = CommandLine(member, founders, join or founders.values())
         place = start.decide_start(stored, is_empty, command, peers)
         if directory is None:
@@ -272,10 +286,10 @@ class Site:
             identity = start.identity_at(place, command, directory.storage.identity)
             directory.storage.identity = replace(identity, cluster_id=identity.cluster_id or place.cluster_id)
         is_new = stored is None and place.founders is not None
-        return Process(self, machine, State.JOIN if join else state, is_new, place.others)
+        return Process(self, machine, State.JOIN if join or machine.old_directory else state, is_new, place.others)
 
     def _arguments(
-        self, machine: Machine, stored: Identity | None, is_empty: bool, state: State, peers: _Peers
+        self, machine: Machine, stored: Identity | None, is_empty: bool, state: State, peers: SitePeers
     ) -> MemberArguments:
         if not self.is_etcd:
             joins = machine.is_existing or (not stored.members if stored else machine.id > FOUNDERS)
@@ -288,7 +302,7 @@ class Site:
             return member_ids.identify_new(machine.address, machine.listed, state, b"", peers)
         return member_ids.identify_again(stored, is_empty, machine.listed, state, b"", peers)
 
-    def _obey_force_flag(self, machine: Machine, peers: _Peers) -> None:
+    def _obey_force_flag(self, machine: Machine, peers: SitePeers) -> None:
         directory = machine.directory
         if directory.had_flag:
             machine.log.add("ignores --force-new-cluster")
@@ -296,44 +310,47 @@ class Site:
         if not directory.storage.last_index():
             raise Stop("its log is empty; name the directory of another member")
         directory.had_flag = True
-        succession.check_force(directory.storage.identity, directory.configuration, peers)
+        check_force(directory.storage.identity, directory.configuration, peers)
         self.force(machine)
 
     def force(self, machine: Machine) -> None:
         old = machine.directory
         state, identity = old.state(), old.storage.identity
         members = {identity.member_id: machine.address}
-        former = succession.former_peers(old.configuration, members, identity.former_peers)
-        self.make_directory(machine, state, members, self.new_cluster_id(state.cluster_id), former)
+        lineage = lineage_of(old.configuration, members, identity)
+        self.make_directory(machine, state, members, self.new_cluster_id(state.cluster_id), lineage)
 
     def new_cluster_id(self, former_id: bytes) -> bytes:
         """The clocks are as wrong as they can be: each shows an earlier time than the one before."""
         self.now += 1  # the operator is no faster
-        return successor_id(former_id, self.rng.randbytes(16), 1_000_000 - int(self.now), b"")
+        return successor_id(former_id, self.rng.randbytes(16)[:8] + bytes(8), 1_000_000 - int(self.now), b"")
 
     def make_directory(
-        self, machine: Machine, state: FrozenState, members: dict[int, str], cluster_id: bytes, former: tuple[str, ...]
+        self, machine: Machine, state: FrozenState, members: dict[int, str], cluster_id: bytes, lineage: Lineage
     ) -> Directory:
         """As in cli/restore.py."""
         self.move_aside(machine)
+        machine.keeps_command = False
+        self.ancestors[cluster_id] = {state.cluster_id, *self.ancestors.get(state.cluster_id, ())}
+        lineage = lineage.descending_from(*state.ancestors, state.cluster_id)
+        state = replace(state, ancestors=lineage.ancestors)
         state = replace(state, cluster_id=cluster_id, settings=replace(state.settings, cluster_id=cluster_id))
         meta = meta_of(state, encode_configuration(Configuration(frozenset(members), addresses=members)))
         storage = MemoryStorage()
         storage.persist(HardState(state.applied_term), [], 0)
         storage.install_snapshot(meta, file_with(storage, b"".join(encode(state, meta.configuration))))
         member = next(id for id, address in members.items() if address == machine.address)
-        identity = Identity(member, members, self.rng.randbytes(16), cluster_id, former_peers=former)
-        storage.identity = replace(identity, is_restored=len(members) > 1)
+        storage.identity = lineage.recorded_in(Identity(member, members, self.rng.randbytes(16), cluster_id))
         machine.directory = Directory(storage, made_at=self.now)
         self.began_at.setdefault(cluster_id, self.now)
         return machine.directory
 
     def move_aside(self, machine: Machine) -> None:
         self.aside |= machine.directory.writes() if machine.directory else set()
-        machine.process = machine.directory = None
+        machine.process = machine.directory = machine.old_directory = None
 
 
-class _Peers:
+class SitePeers:
     """Implements `belonging.Peers`. Like the client, it also asks the members that the responses name."""
 
     def __init__(self, site: Site, caller: Machine) -> None:

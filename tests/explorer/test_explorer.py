@@ -226,3 +226,50 @@ def test_no_second_cluster_begins_beside_a_successor_that_has_grown(program, mov
 
 def test_successor_without_a_majority_only_delays_the_old_members():
     assert leading(play("node", "stop a b c, force a, add d, start d, stop d, start b c", size=4)) in ("b", "c")
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_third_generation_outlasts_its_ancestor_and_both_say_which_is_older(program):
+    site = Setting(program, 3).play([*BEGINNINGS["third-generation"][1], "start a b c"])
+    assert len(site.running) == 3
+    assert all(f"{site['a'].cluster.hex()[:8]} is the older one" in each.cluster.errors[0] for each in site.running)
+
+
+def test_member_that_was_added_later_knows_all_ancestors():
+    site = play("node", "stop a b c, recover a, stop a, recover a, set-aside b, add b, start b")
+    assert len(site.ancestors[site["b"].cluster]) == 2
+    assert {*site["b"].directory.storage.identity.ancestors} == site.ancestors[site["b"].cluster]
+
+
+@pytest.mark.parametrize("program", ["etcd", "node"])
+def test_old_members_that_were_added_to_their_successor_stay_stopped_without_it(program):
+    moves = "stop a b c, force a, add b, add c, flag-existing b, flag-existing c, start b c, stop a, start b c"
+    assert not play(program, moves).running
+
+
+def test_old_members_whose_force_flag_has_met_their_successor_stay_stopped_without_it():
+    assert not play("etcd", "stop a b c, force a, force b, force c, stop a, start b c").running
+
+
+def test_members_that_were_set_aside_found_no_cluster_and_name_their_add():
+    site = play("node", "stop a b c, set-aside a, set-aside c, start a c")
+    assert not site.leaders
+    checks.step(site, "recover b")
+    assert any("ADD 3=c:1" in line for line in site["c"].process.cluster.warnings)
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_replacement_does_not_begin_beside_the_original(program):
+    site = play(program, "replace-original d", size=4)
+    assert [each.machine.name for each in site.running] == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("program", ["node", "node-tls"])
+def test_replacement_that_has_grown_reports_the_original_and_stops_nobody(program):
+    site = play(program, "stop a b c, replace-original d, add e", size=5)
+    site["e"].listed = ("d:1",)
+    for move in "start e", "start a b c":
+        checks.step(site, move)
+    assert len(site.running) == 5
+    assert len(site["d"].process.raft.configuration.voters) == 2
+    assert "two clusters" in site["d"].process.cluster.errors[0]

@@ -1,5 +1,7 @@
 """A cluster's id shows its origin, and whether it was forced or restored."""
 
+import random
+
 from raftkv.protocol.cluster_ids import generation_of, is_derived, is_made_for, share_origin, successor_id
 
 FOUNDED, FOREIGN = b"a founded one...", b"any other one..."
@@ -34,3 +36,9 @@ def test_id_that_an_earlier_version_has_made_counts_as_founded():
 def test_id_fits_only_its_contents():
     assert is_made_for(made(FOUNDED, 1, b"backup"), b"backup")
     assert not is_made_for(made(FOUNDED, 1, b"backup"), b"another")
+
+
+def test_restores_within_one_second_get_different_ids_even_if_the_clock_is_far_ahead():
+    rng = random.Random(0)
+    for seconds in 2000, 2**40:
+        assert len({successor_id(FOUNDED, rng.randbytes(16), seconds, b"") for _ in range(1000)}) == 1000

@@ -155,3 +155,18 @@ def test_member_that_was_removed_while_it_was_down_learns_of_it_from_a_follower_
     removed.start()
     wait_until(lambda: f"{REMOVED}: node {other.id} has committed" in removed.log, "it has learned of its removal")
     assert read_identity(removed.data_dir).removed_by
+
+
+@slow_test
+def test_two_of_three_founders_have_all_features_and_the_third_comes_later(make_cluster):
+    cluster = make_cluster()
+    cluster.start(cluster.nodes[:2])
+    with cluster.client(60) as client:
+        queue = client.queue("mails")
+        queue.put("login code", priority=5)
+        queue.put("alarm", priority=10)
+        with queue.take() as job:
+            assert job.value == "alarm"
+        client.set_quota("cache/", "1 MiB")
+    cluster[3].start()
+    cluster.wait_caught_up(60)

@@ -22,6 +22,8 @@ def test_directories_go_to_the_last_release_and_back(tmp_path):
         command = cluster[3].command()
         cluster[3].command = lambda: [command[0], *released, *command[1 + len(present) :]]
         cluster.has_settings = False
+        cluster.start(cluster.nodes[1:])  # two new nodes would found a cluster that the old one can't join
+        cluster.leader(60)
         for turn, program in enumerate((present, released, present)):
             cluster.program = program
             cluster.start()

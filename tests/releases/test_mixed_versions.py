@@ -40,6 +40,8 @@ def cluster(commit, release, tmp_path_factory):
         command = cluster[OLD].command()
         cluster[OLD].command = lambda: [command[0], str(release), *command[2:]]
         cluster.has_settings = False  # a cluster with an old node may record no version
+        cluster.start([cluster[OLD], cluster[NEW]])  # two new nodes would found a cluster that the old one can't join
+        cluster.leader(60)
         cluster.start()
         with cluster.client(60) as client:
             client.put("k", "")  # waits until the history has begun

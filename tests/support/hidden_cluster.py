@@ -23,6 +23,8 @@ class HiddenCluster:
             nodes.config, nodes.program = directory / f"{id}.ini", programs.get(id, current)
             nodes.configure({"ELECTION_TIMEOUT": 2, "BCRYPT_COST": 4, **own, **settings})
             nodes[id].launch()
+            if id == 2 and programs:  # two new nodes would found a cluster that an old one can't join
+                wait_until(lambda: "belongs to cluster" in nodes[1].log, "the first two have founded the cluster")
         for node in nodes.nodes:
             node.wait_ready()
         with self.inside() as client:

@@ -26,7 +26,12 @@ settings and their defaults (RAFTKV_MAX_SESSIONS=500 in the environment override
 
 def parse_arguments(program: str, argv: Sequence[str] | None, environment: Mapping[str, str]) -> argparse.Namespace:
     """Raises WrongUsage."""
-    arguments = _parser(program).parse_intermixed_args(argv)  # options may stand between id and addresses
+    # Options may stand between id and addresses.
+    return with_environment(_parser(program).parse_intermixed_args(argv), environment)
+
+
+def with_environment(arguments: argparse.Namespace, environment: Mapping[str, str]) -> argparse.Namespace:
+    """Fill in those of `add_node_arguments` that are missing. Raises WrongUsage."""
     for name, parse in ("id", _id), ("config", path), ("data_dir", path), ("log_level", _level):
         if getattr(arguments, name) is None:
             setattr(arguments, name, from_variable(name, parse, environment))
@@ -51,6 +56,24 @@ def _parser(program: str) -> Parser:
         epilog=_EPILOG + list_settings(),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    add_node_arguments(parser)
+    probes = parser.add_mutually_exclusive_group()
+    probes.add_argument(
+        "--health",
+        action="store_true",
+        help="do not start a node, but ask the one that was started here with the same arguments and settings whether "
+        "it serves (readiness); exit status 0: yes, 1: no",
+    )
+    probes.add_argument(
+        "--live",
+        action="store_true",
+        help="like --health, but ask only whether the node's process works, with or without a leader (liveness)",
+    )
+    parser.add_argument("--version", action="version", version=version())
+    return parser
+
+
+def add_node_arguments(parser: Parser) -> None:
     parser.add_argument(
         "id",
         nargs="?",
@@ -77,20 +100,6 @@ def _parser(program: str) -> Parser:
     parser.add_argument("--config", type=path, help="file with settings (default: config.ini, if there is one)")
     parser.add_argument("--data-dir", type=path, help="where this node keeps its data (default: data/node-<id>)")
     parser.add_argument("--log-level", choices=_LEVELS, help="(default: info)")
-    probes = parser.add_mutually_exclusive_group()
-    probes.add_argument(
-        "--health",
-        action="store_true",
-        help="do not start a node, but ask the one that was started here with the same arguments and settings whether "
-        "it serves (readiness); exit status 0: yes, 1: no",
-    )
-    probes.add_argument(
-        "--live",
-        action="store_true",
-        help="like --health, but ask only whether the node's process works, with or without a leader (liveness)",
-    )
-    parser.add_argument("--version", action="version", version=version())
-    return parser
 
 
 def _id(text: str) -> int:

@@ -27,6 +27,7 @@ from raftkv.cli.program import Failed, print_result
 from raftkv.config import ConfigError, NodeConfig
 from raftkv.node.joining import RemotePeers
 from raftkv.node.node import NodeRuntime
+from raftkv.node.opening import storing_refusal
 from raftkv.node.tls import server_tls
 from raftkv.peers.belonging.member_ids import MemberArguments, identify_again
 from raftkv.peers.belonging.types import REMOVED, State, Stop
@@ -35,6 +36,7 @@ from raftkv.protocol.addresses import AddressError, canonical
 from raftkv.storage.data_directory import DataDirectory, read_identity
 from raftkv.storage.disk import disk_errors
 from raftkv.storage.interface import Identity, StorageError
+from raftkv.storage.replacement import complete_replacement
 
 log = logging.getLogger("raftkv")
 
@@ -108,7 +110,8 @@ def _translate(flags: Flags) -> tuple[argparse.Namespace, NodeConfig]:
         raise WrongUsage(f"{flags.spelling(_ADVERTISED)} has several URLs, but a member has only one: keep one")
     peers = members.parse_peers(flags.get("initial-cluster"), flags.spelling("initial-cluster"))
     config = settings.node_config(flags, peers, os.environ)
-    with directory.locked():
+    with directory.locked(), storing_refusal(directory.files):
+        complete_replacement(directory.files)
         _recover(directory, flags, peers, config)
         if known := read_identity(directory.files):
             _check_address(known, flags, peers, directory.path)

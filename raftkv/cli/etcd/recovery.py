@@ -1,6 +1,7 @@
 """etcd's two ways to begin a new cluster with old data: `etcdutl snapshot restore`, and --force-new-cluster.
 
-`import_restored` and `force_new_cluster` return lines for the log, and raise Failed, StorageError or OSError.
+`import_restored` and `force_new_cluster` return lines for the log, and raise Failed, Superseded, StorageError or
+OSError.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ from raftkv.cli.etcd.directory import MemberDirectory
 from raftkv.cli.etcd.members import DEFAULT_NAME, initial_cluster
 from raftkv.cli.etcd.sources import Flags
 from raftkv.cli.program import Failed
-from raftkv.cli.restore import make_directory, new_cluster_id, read_backup, read_survivor
-from raftkv.peers.belonging.succession import check_force
-from raftkv.peers.belonging.types import Peers, Stop
+from raftkv.cli.restore import IS_COPY, make_directory, new_cluster_id, read_backup, read_survivor
+from raftkv.peers.belonging.lineage import Lineage, check_force, lineage_of
+from raftkv.peers.belonging.types import Peers, Stop, Superseded
 from raftkv.protocol.revisions import to_etcd
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
@@ -34,6 +35,7 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
         raise Failed(_how_to_move_in(directory, flags))
     listed = ",".join(f"{name}={url}" for name, urls in restored.peer_urls.items() for url in urls)
     cluster = initial_cluster(restored.name, listed, "")
+    lineage = Lineage()
     if cluster.others and not flags.is_set("force-new-cluster"):
         members = dict(enumerate(cluster.addresses, 1))
         # The members can't agree on a random id before they start. As in etcd, a new token makes another cluster.
@@ -44,10 +46,12 @@ def import_restored(directory: MemberDirectory, flags: Flags, own_address: str) 
         # etcd's snapshots do not say which cluster they are of.
         replaces = read_identity(directory.files)
         cluster_id = new_cluster_id(b"", members, replaces.cluster_id if replaces else b"")
+        if replaces:
+            lineage = lineage.descending_from(*replaces.ancestors, replaces.cluster_id)
     backup = read_backup(str(directory.database), lambda step, done, total: None, restored.fingerprint)
     state = backup.state
     replaced = directory.replace(
-        lambda path: make_directory(path, state, state.applied_term, cluster.own_id, members, cluster_id)
+        lambda path: make_directory(path, state, state.applied_term, cluster.own_id, members, cluster_id, lineage)
     )
     return [
         f"has imported etcdutl's restore at revision {to_etcd(state.revision)}; "
@@ -106,16 +110,18 @@ def force_new_cluster(directory: MemberDirectory, flags: Flags, own_address: str
     except Stop as reason:
         directory.mark(is_forced=True)  # a service manager would try again until the others once fail to respond
         advice = f"remove {flag}, which further starts ignore; to force a new cluster all the same"
-        raise Failed(f"{reason}; {advice}, {_how_to_confirm(directory)}") from None
+        refusal = Superseded if isinstance(reason, Superseded) else Failed
+        raise refusal(f"{reason}; {advice}, {_how_to_confirm(directory)}") from None
     member = survivor.identity.member_id
     members = {member: own_address or survivor.address}
-    former = survivor.former_peers(members)
-    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, survivor.configuration)
+    lineage = lineage_of(survivor.configuration, members, survivor.identity)
+    cluster_id = new_cluster_id(b"", members, survivor.state.cluster_id, lineage.is_copy)
     replaced = directory.replace(
-        lambda path: make_directory(path, survivor.state, survivor.term, member, members, cluster_id, former)
+        lambda path: make_directory(path, survivor.state, survivor.term, member, members, cluster_id, lineage)
     )
     return [
         f"is a new cluster of one member because of {flag}, and lacks all writes after revision "
         f"{to_etcd(survivor.state.revision)}; its earlier files are in {replaced}; remove the flag, and add the other "
-        "members with empty directories"
+        "members with empty directories",
+        *([IS_COPY] if lineage.is_copy else []),
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from raftkv.peers.belonging.start import ask_around, awaited_learner, newest_of
+from raftkv.peers.belonging.start import ask_around, awaited_learner, check_not_replaced, newest_of
 from raftkv.peers.belonging.types import (
     REMOVED,
     CannotJoin,
@@ -52,7 +52,7 @@ def identify_again(
     stored: Identity, is_empty: bool, listed: Sequence[str], state: State, token: bytes, peers: Peers
 ) -> MemberArguments:
     """As in etcd, a directory with data counts, whatever the flags say. They only name members to ask, for example
-    for a repair. A founding member needs them if the cluster has grown. Raises CannotJoin."""
+    for a repair. A founding member needs them if the cluster has grown. Raises CannotJoin or Superseded."""
     founders = {canonical(address) for address in stored.members.values()}
     own = stored.own_address
     others = [address for address in dict.fromkeys([*listed, *founders]) if canonical(address) != canonical(own)]
@@ -74,16 +74,15 @@ def _id_in_cluster(own: str, others: Collection[str], token: bytes, peers: Peers
 
 def _without_foreign_clusters(stored: Identity, addresses: Sequence[str], peers: Peers) -> list[str]:
     """Return those addresses at which no other cluster responds, as the old one may after a restore. Raises CannotJoin
-    if a leader waits for a new member in the place of this one."""
+    or Superseded if a leader waits for a new member in the place of this one."""
     own = stored.own_address
     others = [each for each in addresses if canonical(each) != canonical(own)]
     responses = peers.statuses(others) if others else {}
-    for status in responses.values():
-        if (entry := awaited_learner(own, status)) is None:
+    for address, status in responses.items():
+        check_not_replaced(stored, address, status)
+        if status.cluster_id != stored.cluster_id or (entry := awaited_learner(own, status)) is None:
             continue
         advice = f"to start the member that was added at {own}, move the folder `member` out of the data directory"
-        if status.cluster_id != stored.cluster_id:
-            raise CannotJoin(f"the data directory belongs to another cluster, perhaps an earlier one; {advice}")
         if entry_of(stored.member_id, status) is None and entry.joined > stored.joined:
             raise CannotJoin(f"{REMOVED}, but this is still its old data directory; {advice}")
     ids = {address: status.cluster_id for address, status in responses.items()}

@@ -28,7 +28,8 @@ def _is_rival(membership: Membership, peer: int, address: str, status: wire.Stat
         return False
     if peer not in membership.addresses:  # a former peer's machine is free for other uses, such as a test of a backup
         is_copy = is_marked_as_copy(theirs) and entry_at(membership.address_of(membership.me), status) is None
-        return share_origin(ours, theirs) and bool(status.leader_id) and not is_copy
+        is_original = membership.replaces_original and theirs in membership.ancestors
+        return share_origin(ours, theirs) and bool(status.leader_id) and (is_original or not is_copy)
     # A cluster that the founding members have begun anew lacks the members that were added later.
     return is_related(membership, status) or has_member(status, status.id, address)
 
@@ -37,6 +38,8 @@ def _is_older(membership: Membership, has_leader: bool, peer: int, status: wire.
     """Whether this member's cluster is older than the peer's; None: not known. No clock is needed: the older one has
     known an earlier directory of the other member. Of two with the same founders, the younger one has the majority."""
     ours, theirs = membership.cluster_id, status.cluster_id
+    if theirs in membership.ancestors or ours in status.ancestors:
+        return ours in status.ancestors
     if share_origin(ours, theirs) and is_derived(ours) != is_derived(theirs):
         return is_derived(theirs)
     own = entry_at(membership.address_of(membership.me), status)

@@ -19,6 +19,7 @@ from raftkv.peers.belonging.types import (
     Peers,
     Place,
     Search,
+    Superseded,
 )
 from raftkv.peers.membership import digest_of, entry_at, entry_of, has_member, tokens_differ
 from raftkv.protocol.addresses import canonical
@@ -29,13 +30,13 @@ from raftkv.wire import raft_pb2 as wire
 
 
 def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, peers: Peers) -> Place:
-    """`stored` is None if there is no directory; `is_empty`: it has no entries. Raises CannotJoin."""
+    """`stored` is None if there is no directory; `is_empty`: it has no entries. Raises CannotJoin or Superseded."""
     member, founders = command.member, command.founders
     if stored is None or stored.member_id != member:
         if founders is None:
             return _join(None, True, command, peers)
         return _place_of_founder(command, founders, _ask_founders(command, founders, peers), peers)
-    if founders is None or not stored.members:
+    if founders is None or not stored.members or is_former_list(stored, founders):
         return _join(stored, is_empty, command, peers)
     if is_empty:
         statuses = _ask_founders(command, founders, peers)
@@ -45,6 +46,12 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
                 return place
     action = Action.FOUND if is_empty and not stored.cluster_id else Action.SERVE
     return Place(stored.address or founders[member], founders=founders, action=action)
+
+
+def is_former_list(stored: Identity, founders: Mapping[int, str]) -> bool:
+    """Whether this is the command line of a cluster that the directory's has replaced. It only says whom to ask."""
+    digest = digest_of(founders)
+    return digest != digest_of(stored.members) and not {digest, b""}.isdisjoint(stored.former_lists)
 
 
 def identity_at(place: Place, command: CommandLine, stored: Identity) -> Identity:
@@ -142,11 +149,7 @@ def _join(stored: Identity | None, is_empty: bool, command: CommandLine, peers: 
         raise CannotJoin(f"cannot join the cluster: {error}; name members that are running") from None
     if stored is not None and not is_empty and stored.cluster_id not in (b"", status.cluster_id):
         problem = f"the cluster at {address}: this node's directory belongs to another cluster"
-        if awaited_learner(own, status):
-            raise CannotJoin(
-                f"cannot join {problem}; to start the member that was added at {own}, move the directory aside and "
-                "start again; to go on with this directory, name only members of its cluster"
-            )
+        check_not_replaced(stored, address, status)
         warning = f"does not join {problem}, in which the node stays; take that address out of the command line"
         return Place(own, stored.cluster_id, others=tuple(command.addresses), warning=warning)
     entry = entry_of(member, status)
@@ -181,6 +184,16 @@ def _find_leader(
             if status.role == "leader" and is_own(status):
                 return peers.leader([address], search, confirms)
     return first
+
+
+def check_not_replaced(stored: Identity, address: str, status: wire.StatusReply) -> None:
+    """Raise Superseded if another cluster leads at this address of the command line, and waits for a new member in the
+    place of this one. The ids need not show that it is a successor: those of etcdutl's restores have no origin."""
+    if stored.may_give_way_to(status.cluster_id) and awaited_learner(stored.own_address, status):
+        raise Superseded(
+            f"cluster {stored.cluster_id.hex()[:8]} gives way to cluster {status.cluster_id.hex()[:8]} at {address}, "
+            f"which has added a member at {stored.own_address}, while this directory belongs to another cluster"
+        )
 
 
 def awaited_learner(address: str, status: wire.StatusReply) -> wire.Member | None:

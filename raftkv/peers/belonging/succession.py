@@ -3,7 +3,7 @@
 A member with data asks its peers before it votes. Until its cluster has a leader, it gives way in two cases:
 
 * Its cluster is new, and one of the same origin still runs in its place.
-* A forced or restored cluster serves in the place of one of its voters.
+* A forced or restored cluster serves in the place of one of its voters, and is no ancestor of its own.
 
 Once it knows of a leader, nothing stops it: each cluster may have writes that the other lacks (rivals.py). No clock
 orders the clusters. A cluster is the later one if it has taken over a machine that the other has used.
@@ -12,18 +12,13 @@ orders the clusters. A cluster is the later one if it has taken over a machine t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from enum import Enum
 from typing import Final
 
-from raftkv.peers.belonging.types import (
-    Peers,
-    Stop,
-    Superseded,
-)
+from raftkv.peers.belonging.types import Superseded
 from raftkv.peers.membership import Membership, entry_at, has_member
-from raftkv.protocol.addresses import canonical
-from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, origin_of, share_origin
+from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
 from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import Configuration, is_another_incarnation
 from raftkv.storage.interface import Identity
@@ -84,18 +79,20 @@ class Succession:
             return
         # A copy may have run at a learner's address before that member was added.
         voters = {id: each for id, each in membership.addresses.items() if id not in {me, *membership.learners}}
-        rivals = {*membership.rivals, *(rival for status in peers for rival in status.rivals)}
+        exempt = {*membership.rivals, *(rival for status in peers for rival in status.rivals)}
+        if not self._is_new or any(map(has_begun, peers)):
+            exempt.update(membership.ancestors)
         others = {
             address: status
             for address, status in self._responses.items()
-            if share_origin(ours, status.cluster_id) and status.cluster_id not in rivals
+            if share_origin(ours, status.cluster_id) and status.cluster_id not in exempt
         }
         if self._is_new:
-            address = _find_incumbent(membership.address_of(me), others)
+            address = find_incumbent(membership.address_of(me), others, membership.replaces_original)
             why = "which is still running; this forced or restored member stops, so that there are not two clusters"
             is_in_doubt = any(map(self.awaits, [*voters.values(), *membership.former_peers]))
         else:
-            successors = _find_successors(ours, voters, membership.incarnations, others)
+            successors = find_successors(ours, voters, membership.incarnations, others)
             address = next((each for each in successors if others[each].leader_id), "")
             why = "which has replaced it by force-new-cluster or a restore, so this member stops"
             is_in_doubt = bool(successors)  # after a power cut, both clusters boot at the same time
@@ -120,28 +117,25 @@ def has_begun(status: wire.StatusReply) -> bool:
     return bool(status.leader_id) or any(member.disk for member in status.members)
 
 
-def _find_incumbent(own: str, responses: Responses) -> str:
+def find_incumbent(own: str, responses: Responses, replaces_original: bool = False) -> str:
     """An address of a cluster that has a leader or is about to elect one, and that has a member at `own` or has been
-    forced or restored in the same place."""
+    forced or restored in the same place. With `replaces_original`, any that is at home at its address counts."""
     for address, status in responses.items():
         entry = entry_at(own, status)
-        is_successor = (
-            is_derived(status.cluster_id)
-            and not is_marked_as_copy(status.cluster_id)
-            and has_member(status, status.id, address)
-        )
+        is_successor = is_derived(status.cluster_id) and not is_marked_as_copy(status.cluster_id)
+        is_in_place = (is_successor or replaces_original) and has_member(status, status.id, address)
         voters = [member.id for member in status.members if not member.is_learner]
         running = [
             each.id for each in responses.values() if each.cluster_id == status.cluster_id and each.last_log_index
         ]
-        if (entry is not None or is_successor) and (
+        if (entry is not None or is_in_place) and (
             status.leader_id not in (0, entry and entry.id) or is_quorum(voters, running)
         ):
             return address
     return ""
 
 
-def _find_successors(
+def find_successors(
     ours: bytes, voters: Mapping[int, str], incarnations: Mapping[int, bytes], others: Responses
 ) -> list[str]:
     """The addresses of voters at which a later cluster has begun. A founded cluster is the first one of its origin. Any
@@ -160,37 +154,3 @@ def _find_successors(
         ):
             found.append(address)
     return found
-
-
-# ---- making a new cluster --------------------------------------------------------------------------------------------
-
-
-def check_force(stored: Identity, configuration: Configuration, peers: Peers) -> None:
-    """Raise Stop if a new cluster of this member would be a second one. `Succession` would find that too, but only
-    after the member's directory has been replaced."""
-    ours, own = stored.cluster_id, stored.own_address
-    others = former_peers(configuration, {stored.member_id: own}, stored.former_peers)
-    responses = {
-        address: status
-        for address, status in (peers.statuses(others) if others else {}).items()
-        if origin_of(status.cluster_id) == origin_of(ours) and canonical(address) != canonical(own)
-    }
-    if not (address := _find_incumbent(own, responses)):
-        return
-    if responses[address].cluster_id == ours:
-        raise Stop(f"does not force a new cluster: the one at {address} still has a majority without this member")
-    raise Stop(f"does not force a new cluster: another cluster with this one's data already runs at {address}")
-
-
-def is_copy(former: Configuration, members: Mapping[int, str]) -> bool:
-    """Whether a cluster of `members` has none of the addresses of the configuration `former`, whose data it gets."""
-    addresses = {canonical(address) for address in former.addresses.values()}
-    return bool(addresses) and addresses.isdisjoint(map(canonical, members.values()))
-
-
-def former_peers(former: Configuration, members: Mapping[int, str], earlier: Iterable[str] = ()) -> tuple[str, ...]:
-    """`Identity.former_peers` for a cluster of `members` that is made of the data of one with the configuration
-    `former`. A cluster at other addresses is a copy, and has nothing to do with the original."""
-    own = {canonical(address) for address in members.values()}
-    addresses = {canonical(address): address for address in (*earlier, *former.addresses.values())}
-    return () if is_copy(former, members) else tuple(address for key, address in addresses.items() if key not in own)

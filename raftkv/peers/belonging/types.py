@@ -47,10 +47,12 @@ class CannotJoin(Stop):
 class NotAMember(CannotJoin):
     """The cluster has no member with this node's id."""
 
-    def __init__(self, member: int, status: wire.StatusReply) -> None:
+    def __init__(self, member: int, status: wire.StatusReply, address: str = "") -> None:
+        self.status = status
         members = ", ".join(f"{each.id}={each.address}" for each in status.members)
         self.problem = f"cannot join the cluster: node {member} is not one of its members ({members})"
-        super().__init__(f"{self.problem}; add it first, with the client's command ADD {member}=<address>")
+        command = f"ADD {member}={address or '<address>'}"
+        super().__init__(f"{self.problem}; add it first, with the client's command {command}")
 
 
 class Superseded(Stop):

@@ -143,7 +143,7 @@ def test_majority_without_data_is_told_which_member_has_them():
     seen[0].reply.role, seen[0].reply.serving = "follower", False
     seen[0].reply.members[1].is_wiped = seen[0].reply.members[2].is_wiped = True
     text = report_on(ExaminedCluster(seen)).text()
-    assert f"keep the data of {seen[0].name} with force-new-cluster" in text
+    assert f"keep the data of {seen[0].name} with `raftkv recover`" in text
     assert "a leader repairs it" not in text
 
 

@@ -1,0 +1,356 @@
+"""The command `raftkv recover`, which makes a new cluster of one member within the directory of a stopped node.
+
+It takes the node's own arguments and environment. Each run makes the same plan with the same checks. Without a token it
+reports the plan, and with the token of that report (recovery_token.py) it carries it out (storage/replacement.py).
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import socket
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from raftkv.cli.admin import add_replaces_original, notes_on
+from raftkv.cli.arguments import Parser, WrongUsage, default_directory, path
+from raftkv.cli.daemon.arguments import AUTO, add_node_arguments, with_environment
+from raftkv.cli.program import Failed, exit_status, print_result
+from raftkv.cli.recovery_token import name_directory, token_for, use_up
+from raftkv.cli.responses import shown_keys
+from raftkv.cli.restore import Backup, Survivor, bumped, new_cluster_id, read_backup, read_until_damage, write_member
+from raftkv.config import load_config
+from raftkv.node.discovery import find_address, find_id
+from raftkv.node.joining import RemotePeers
+from raftkv.node.tls import server_tls
+from raftkv.peers.belonging.lineage import (
+    Lineage,
+    check_recovery,
+    check_setting_aside,
+    lineage_in_place,
+    lineage_of,
+    overlap,
+)
+from raftkv.peers.belonging.succession import is_new_cluster
+from raftkv.peers.belonging.types import Peers, Stop
+from raftkv.protocol.addresses import parse_members
+from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, LogPosition
+from raftkv.state.machine import FrozenState
+from raftkv.storage.data_directory import (
+    RECOVERY,
+    DataDirectory,
+    NoStoppedNode,
+    files_of,
+    make_directories,
+    read_identity,
+)
+from raftkv.storage.disk import OS_DISK, disk_errors
+from raftkv.storage.diverged import DIVERGED
+from raftkv.storage.interface import Damaged, Identity, StorageError
+from raftkv.storage.replacement import locked, member_files, replace_files, share_access
+from raftkv.storage.superseded import SUPERSEDED
+
+PROGRAM: Final = "raftkv recover"
+_DESCRIPTION: Final = """\
+After the loss of a majority: makes a new cluster of this member alone, from its own data or from a backup. Run it with
+the arguments or the environment of the stopped node. It only reports, until you repeat it with the token of that
+report. Recover exactly one member, and run it with --set-aside for all others. The old files are kept."""
+_AGAIN: Final = "run the command without --confirm for a new report"
+_OWNED_BY_ROOT: Final = (
+    "the directory and its files belong to root; if the node has another user, give them to that one"
+)
+_MIN_BUMP: Final = 10**9
+_REVISION_EPOCH_S: Final = 1_767_225_600
+"""The beginning of 2026."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Node:
+    """What the node's settings say."""
+
+    id: int
+    directory: Path
+    listed: Mapping[int, str]
+    address: str
+    """Empty if they do not tell which of `listed` is its own."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Contents:
+    """What its directory has."""
+
+    report: Sequence[str]
+    identity: Identity | None = None
+    configuration: Configuration = NO_MEMBERS
+    last: LogPosition = ORIGIN
+    term: int = 0
+    revision: int = 0
+    state: FrozenState | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    report: Sequence[str]
+    details: object
+    """What the token confirms."""
+    write: Callable[[str], None]
+    result: Sequence[str]
+
+
+def main(argv: Sequence[str]) -> int:
+    """Returns the exit status: 0 reported or done, 1 refused or failed, 2 wrong arguments or settings."""
+    return exit_status(PROGRAM, lambda: print_result("\n".join(_run(argv)), f"{PROGRAM}: cannot write its result"))
+
+
+def _parser() -> Parser:
+    parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
+    parser.add_argument("--confirm", metavar="TOKEN", help="do what the report with this token has described")
+    source = parser.add_mutually_exclusive_group()
+    source.add_argument("--backup", type=path, metavar="FILE", help="take the data from this backup or snapshot")
+    source.add_argument("--set-aside", action="store_true", help="only move the old data aside, so that it can join")
+    parser.add_argument("--even-if-superseded", action="store_true", help="although its cluster has given way")
+    parser.add_argument("--address", help="host:port of the recovered member (default: as before)")
+    add_replaces_original(parser)
+    add_node_arguments(parser)
+    return parser
+
+
+def _run(argv: Sequence[str]) -> list[str]:
+    arguments = with_environment(_parser().parse_intermixed_args(argv), os.environ)
+    node = _node_in(arguments)
+    try:
+        with disk_errors(str(node.directory)):
+            name = "" if arguments.confirm is None else use_up(node.directory, arguments.confirm)
+            if arguments.confirm is not None and not name:
+                raise Failed(f"{node.directory}: the token is used up, or is that of another directory; {_AGAIN}")
+            _require_directory(node.directory, bool(arguments.backup))
+        with locked(node.directory):
+            return _report_or_act(arguments, node, name)
+    except NoStoppedNode as error:
+        raise Failed(str(error)) from None
+    except StorageError as error:
+        is_decided = os.path.exists(node.directory / RECOVERY)
+        advice = "start the node, which completes the recovery" if is_decided else _AGAIN
+        raise Failed(f"{error.problem}; no data is lost: correct that, and {advice}") from None
+
+
+def _node_in(arguments: argparse.Namespace) -> _Node:
+    if arguments.addresses and arguments.join:
+        raise WrongUsage("give either the addresses of all founding members, or --join and those of some members")
+    words = arguments.addresses or arguments.join
+    listed = parse_members(words)
+    if arguments.id == AUTO:
+        id = find_id(socket.gethostname(), words, listed)
+        address = find_address(id, words, listed)
+    else:
+        id, address = arguments.id, "" if arguments.join else listed.get(arguments.id, "")
+    return _Node(id, Path(files_of(str(arguments.data_dir or default_directory(id)))), listed, address)
+
+
+def _require_directory(directory: Path, may_create: bool) -> None:
+    if directory.exists():
+        return
+    if not may_create:
+        raise Failed(f"{directory}: there is no such directory; name the node's data directory, or give --backup")
+    missing = [each for each in (directory.absolute(), *directory.absolute().parents) if not each.exists()]
+    make_directories(OS_DISK, os.path.abspath(directory))
+    for each in missing:
+        share_access(missing[-1].parent.stat(), each)
+
+
+def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> list[str]:
+    """`name` is that of the directory in the token; empty for a report."""
+    config = load_config(arguments.config, os.environ)
+    tls = server_tls(config)
+    peers = RemotePeers(tls.members if tls else None, config.transport)
+    old, has_files = _read(node), bool(member_files(node.directory))
+    if arguments.set_aside and not has_files:
+        return [*old.report, "there is nothing to set aside"]
+    if arguments.backup:
+        old = replace(old, state=None)  # the node's memory need not hold both states
+    plan = _plan_setting_aside(node, old, peers) if arguments.set_aside else _plan_recovery(arguments, node, old, peers)
+    details = plan.details, old.identity and old.identity.incarnation
+    token = token_for(node.id, name or name_directory(node.directory), old.last, details)
+    if not name:
+        return [
+            *old.report,
+            *plan.report,
+            *_warn_of_founding(arguments, node),
+            f"no data has been changed; to go ahead, repeat this command with --confirm {token}",
+        ]
+    if token != arguments.confirm.strip():
+        raise Failed(f"{node.directory}: the token is for another end of the log, or for other options; {_AGAIN}")
+    kept = replace_files(node.directory, plan.write)
+    owner = kept.stat()
+    return [
+        *([f"the old files of member {node.id} are in {kept}"] if has_files else []),
+        *([] if owner.st_uid or owner.st_gid else [_OWNED_BY_ROOT]),
+        *plan.result,
+        *_warn_of_founding(arguments, node),
+    ]
+
+
+def _warn_of_founding(arguments: argparse.Namespace, node: _Node) -> Iterator[str]:
+    if arguments.addresses and len(node.listed) > 1:
+        yield (
+            "warning: with these settings, nodes that have lost their data can start a new, empty cluster; before you "
+            "start any, put --join before the addresses on all of them, or rename RAFTKV_MEMBERS to RAFTKV_JOIN"
+        )
+
+
+# ---- the directory ---------------------------------------------------------------------------------------------------
+
+
+def _read(node: _Node) -> _Contents:
+    member, identity = f"member {node.id} in {node.directory}", read_identity(node.directory)
+    if identity is not None and identity.member_id != node.id:
+        raise Failed(f"{node.directory}: belongs to node {identity.member_id}, not to node {node.id}; correct the id")
+    if not member_files(node.directory):
+        return _Contents([f"{member} has no data"])
+    try:
+        found = read_until_damage(DataDirectory(str(node.directory)))
+    except Damaged as error:
+        return _Contents([f"{member} can't be read: {error.problem}"], identity)
+    last, state = found.last, found.state
+    if not last.index:
+        return _Contents([f"{member} has no data{found.damage and f' before its damage: {found.damage}'}"], identity)
+    summary = (
+        f"{member} has {shown_keys(len(state.records))} of cluster {state.cluster_id.hex()[:8]}, and its log ends with "
+        f"entry {last.index} of term {last.term}"
+    )
+    report = [summary, *_doubts(found, node.directory)]
+    return _Contents(report, identity, found.configuration, last, found.term, state.revision, state)
+
+
+def _doubts(found: Survivor, directory: Path) -> Iterator[str]:
+    identity, last, committed = found.identity, found.last.index, found.commit_index
+    if found.state.ancestors:
+        ancestors = ", ".join(each.hex()[:8] for each in found.state.ancestors)
+        yield f"that cluster is later than {ancestors}, whatever their members' terms and entries are"
+    if found.damage:
+        yield f"warning: the rest of its log can't be read: {found.damage}"
+    if committed > last:
+        yield f"warning: it has lost the committed entries {last + 1} to {committed}, and any later ones"
+    configuration, member = found.configuration, identity.member_id
+    if member not in configuration.voters or not configuration.allows_incarnation(member, identity.incarnation):
+        yield "warning: it has no vote, so it may lack much of the data, even the users; prefer a voter or a backup"
+    if (directory / DIVERGED).exists():
+        yield "warning: its data have differed from those of the majority"
+
+
+# ---- the plans -------------------------------------------------------------------------------------------------------
+
+
+def _plan_setting_aside(node: _Node, old: _Contents, peers: Peers) -> _Plan:
+    stored, directory = old.identity, node.directory
+    if stored and old.last.index and not any((directory / mark).exists() for mark in (SUPERSEDED, DIVERGED)):
+        voted_for = DataDirectory(str(directory)).read_metadata().hard_state.voted_for
+        addresses = [*node.listed.values()]
+        if not _is_elsewhere(node, old):
+            addresses += old.configuration.addresses.values()
+        try:
+            is_new = is_new_cluster(stored, old.configuration, voted_for)
+            check_setting_aside(stored, is_new, dict.fromkeys(addresses), peers)
+        except Stop as reason:
+            raise Failed(f"{directory}: is not set aside, since {reason}") from None
+    address = stored.own_address if stored and not _is_elsewhere(node, old) else node.address or "<address>"
+    return _Plan(
+        ["its files would move into a folder of that directory; do this only if you recover another member"],
+        "set aside",
+        lambda folder: None,
+        [f"when the recovered member serves, run ADD {node.id}={address} in the client, and start this node"],
+    )
+
+
+def _plan_recovery(arguments: argparse.Namespace, node: _Node, old: _Contents, peers: Peers) -> _Plan:
+    if (node.directory / SUPERSEDED).exists() and not arguments.even_if_superseded:
+        raise Failed(
+            f"{old.report[0]}, but it is superseded: another cluster has taken its place, and may have newer writes; "
+            "recover a member of that one, or add --even-if-superseded"
+        )
+    backup = read_backup(str(arguments.backup), _no_progress) if arguments.backup else None
+    if (state := backup.state if backup else old.state) is None:
+        raise Failed(f"{old.report[0]}; recover another member, or give --backup")
+    members = parse_members([f"{node.id}={arguments.address or _own_address(node, old, backup)}"])
+    lineage = _lineage(arguments, node, old, backup, members).descending_from(*state.ancestors, state.cluster_id)
+    try:
+        check_recovery(members[node.id], lineage, peers)
+    except Stop as reason:
+        advice = "let this node join it (--set-aside empties its directory), or first stop all members of that cluster"
+        raise Failed(f"{old.report[0]}, and is not recovered, since {reason}; {advice}") from None
+    former_id = state.cluster_id or (old.identity.cluster_id if old.identity else b"")
+    cluster_id, term = new_cluster_id(b"", members, former_id, lineage.is_copy), max(old.term, state.applied_term)
+    new = bumped(state, _unused_revision(max(old.revision, state.revision)) - state.revision)
+    source = f"the backup of cluster {state.cluster_id.hex()[:8] or '(not known)'}" if backup else "its log"
+    made = f"member {node.id} alone at {members[node.id]}, with {shown_keys(len(state.records))} from {source}"
+    return _Plan(
+        [
+            f"a recovery would make a new cluster of {made}; every write after entry {state.applied_index} is lost",
+            *(f"warning: {warning}" for warning in (backup.warnings if backup else ())),
+            *notes_on(lineage),
+            "recover only one member" + ("" if backup else ": that with the highest term, and then the highest entry"),
+        ],
+        (members, backup and backup.fingerprint, lineage.replaces_original),
+        lambda folder: write_member(folder, new, term, node.id, members, cluster_id, lineage, _no_progress),
+        [
+            f"made the new cluster {cluster_id.hex()} of {made}",
+            *notes_on(lineage),
+            f"run `{PROGRAM} --set-aside` for each other member that has data, and start the nodes",
+            "then ADD the other members in the client, as their logs say, and restart your programs",
+        ],
+    )
+
+
+def _is_elsewhere(node: _Node, old: _Contents) -> bool:
+    """Whether the directory seems to be a copy of another site's, such as a volume in another namespace."""
+    if old.identity is None or not node.address:
+        return False
+    stored = old.identity
+    known = [stored.own_address, *stored.members.values(), *stored.former_peers, *old.configuration.addresses.values()]
+    return not overlap(known, node.listed.values())
+
+
+def _own_address(node: _Node, old: _Contents, backup: Backup | None) -> str:
+    if old.identity is not None:
+        if _is_elsewhere(node, old):
+            raise Failed(
+                f"{node.directory}: has the address {old.identity.own_address}, but the settings have {node.address}; "
+                "name the right one with --address"
+            )
+        return old.identity.own_address
+    former = backup.configuration.addresses if backup else {}
+    if address := node.address or (overlap(former.values(), node.listed.values()) and former.get(node.id)):
+        return address
+    raise WrongUsage(f"neither the settings nor the data have the address of member {node.id}; give --address")
+
+
+def _lineage(
+    arguments: argparse.Namespace, node: _Node, old: _Contents, backup: Backup | None, members: Mapping[int, str]
+) -> Lineage:
+    replaces, sources = arguments.replaces_original, []
+    originals = [*backup.configuration.addresses.values()] if backup else []
+    if backup:
+        sources.append(lineage_of(backup.configuration, members, None, replaces))
+    if stored := old.identity:
+        addresses = {**old.configuration.addresses, node.id: stored.own_address}
+        sources.append(lineage_of(replace(old.configuration, addresses=addresses), members, stored, replaces))
+        originals += addresses.values()
+    listed = node.listed
+    if all(source.is_copy for source in sources) and overlap(listed.values(), originals):
+        if overlap(listed.values(), members.values()):
+            # Only this member has a new address: its settings make it a peer of the original's members.
+            return replace(lineage_in_place(sources, members, listed), is_copy=False)
+        listed = {}  # these are the original's settings, and a copy never contacts it
+    return lineage_in_place(sources, members, listed)
+
+
+def _unused_revision(highest_known: int) -> int:
+    """A fixed step would give two recoveries from one backup the same revisions. No cluster uses a revision each
+    microsecond, so the clock stays ahead of them all. JSON's numbers are exact up to 2**53."""
+    return max(highest_known + _MIN_BUMP, min(int((time.time() - _REVISION_EPOCH_S) * 1e6), 2**52))
+
+
+def _no_progress(step: str, done: int, total: int) -> None: ...

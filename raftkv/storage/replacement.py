@@ -1,0 +1,130 @@
+"""Replaces a member's files within its directory, which may be the root of a volume, and keeps the old ones.
+
+    .unfinished-recovery/   the new files while they are written. A node ignores this folder
+    decided-recovery/       the same folder once it is complete. Its renaming decides the replacement
+    decided-recovery/old/   the old files while they are collected. Only then the new ones move up
+    replaced-<n>/           the same folder once it is complete: a data directory, which nothing deletes
+
+After the decision, files are only renamed. If that is interrupted, the next start completes it.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from raftkv.storage.data_directory import IDENTITY, LOCK, RECOVERY, NoStoppedNode, is_data, is_replaced
+from raftkv.storage.disk import OS_DISK, disk_errors
+from raftkv.storage.diverged import DIVERGED
+from raftkv.storage.superseded import SUPERSEDED
+
+_UNFINISHED: Final = ".unfinished-recovery"
+_OLD: Final = "old"
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Keep nodes out, and complete what a crash has interrupted. Raises StorageError."""
+    with disk_errors(str(directory)):
+        try:
+            lock = OS_DISK.lock(str(directory / LOCK))
+        except BlockingIOError:
+            raise NoStoppedNode(f"{directory}: in use by another process; stop its node first") from None
+        try:
+            share_access(_model(directory), directory / LOCK)
+            if (directory / RECOVERY).is_dir():
+                _complete(directory)
+            yield
+        finally:
+            lock.release()
+
+
+def complete_replacement(directory: Path) -> None:
+    """For a node that starts, before it reads its identity. Raises StorageError."""
+    if os.path.isdir(directory / RECOVERY):
+        with locked(directory):
+            pass
+
+
+def was_replaced(directory: str | os.PathLike[str]) -> bool:
+    with suppress(OSError):
+        return any(map(is_replaced, os.listdir(directory)))
+    return False
+
+
+def member_files(directory: Path) -> list[str]:
+    """The identity comes first. No release starts on the rest without it."""
+    marks = DIVERGED, SUPERSEDED
+    names = [name for name in os.listdir(directory) if is_data(name) or name.removesuffix(".tmp") in marks]
+    return sorted(names, key=lambda name: (name != IDENTITY, name))
+
+
+def replace_files(directory: Path, write: Callable[[str], None]) -> Path:
+    """Within `locked`: replace the member's files by those that `write` creates at the given path, if any. Returns the
+    folder of the old files."""
+    unfinished, model = directory / _UNFINISHED, _model(directory)
+    shutil.rmtree(unfinished, ignore_errors=True)
+    try:
+        OS_DISK.make_directory(str(unfinished))
+        share_access(model, unfinished)
+        write(str(unfinished))
+        (unfinished / LOCK).unlink(missing_ok=True)
+        OS_DISK.make_directory(str(unfinished / _OLD))
+        for path in unfinished.iterdir():
+            share_access(model, path)
+        OS_DISK.sync_directory(str(unfinished))
+        _move(unfinished, directory / RECOVERY)
+    finally:
+        shutil.rmtree(unfinished, ignore_errors=True)
+    return _complete(directory)
+
+
+def _complete(directory: Path) -> Path:
+    new = directory / RECOVERY
+    kept = next(path for number in count(1) if not (path := directory / f"replaced-{number}").exists())
+    for folder in directory, new:  # the process that has renamed last may have ended before its sync
+        OS_DISK.sync_directory(str(folder))
+    if (new / _OLD).exists():
+        for name in member_files(directory):
+            _move(directory / name, new / _OLD / name)
+        _move(new / _OLD, kept)
+    for name in reversed(member_files(new)):
+        _move(new / name, directory / name)
+    OS_DISK.remove_directory(str(new))
+    OS_DISK.sync_directory(str(directory))
+    return kept
+
+
+def _move(source: Path, target: Path) -> None:
+    OS_DISK.replace(str(source), str(target))
+    for folder in target.parent, source.parent:
+        OS_DISK.sync_directory(str(folder))
+
+
+def _model(directory: Path) -> os.stat_result:
+    """A file that the node has written shows its user. The root of a volume may show only its group."""
+    paths = [*(directory / name for name in member_files(directory)), directory / LOCK, directory]
+    return next((found for found in map(os.stat, paths) if found.st_uid), os.stat(directory))
+
+
+def share_access(model: os.stat_result, path: Path) -> None:
+    """Give a file or folder the owner and the group of `model`, as far as this user may, and durably. If that group
+    can write, as with Kubernetes' fsGroup, it gets the owner's rights."""
+    if os.geteuid() == model.st_uid != 0:
+        return
+    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
+    try:
+        with suppress(PermissionError):
+            if model.st_mode & stat.S_IWGRP:
+                mode = stat.S_IMODE(os.fstat(descriptor).st_mode)
+                os.fchmod(descriptor, mode | (mode & stat.S_IRWXU) >> 3)
+            os.fchown(descriptor, -1 if os.geteuid() else model.st_uid, model.st_gid)
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
