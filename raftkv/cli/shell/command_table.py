@@ -21,6 +21,7 @@ from raftkv.cli.commands.keys import get, read_range, watch
 from raftkv.cli.commands.leases import ACTIONS as LEASE_ACTIONS
 from raftkv.cli.commands.leases import lease, put
 from raftkv.cli.commands.locks import elect, lock, locks
+from raftkv.cli.commands.members import add_member, move_member, preview_addition, remove_member
 from raftkv.cli.commands.options import Options, lease_id, number, seconds, split_program, take_options
 from raftkv.cli.commands.programs import Held
 from raftkv.cli.commands.queues import FAILED_SHOWN, cancel, enqueue, failed, priority, queues, retry
@@ -63,7 +64,7 @@ class Command:
     """What to show on a terminal while the command waits for another client. If the cluster has no leader, the terminal
     shows that instead."""
     preview: Callable[..., str] | None = None
-    """Called like `run`, at the prompt only. It says what the command would delete, and the user has to confirm that.
+    """Called like `run`, at the prompt only. It says what the command would do, and the user has to confirm that.
     An empty text needs no confirmation."""
     takes_any_word: bool = False
     """A single word is the argument even if it begins with `--`, unless it is an option's full name."""
@@ -131,25 +132,6 @@ def _number(word: bytes, expected: str) -> int:
         return number(to_text(word))
     except ValueError:
         raise UsageError(f"{expected}, not {shown(to_text(word))}") from None
-
-
-def _add(client: Client, member: bytes) -> str:
-    id, separator, address = to_text(member).partition("=")
-    if not separator:
-        raise UsageError("expected ADD id=address")
-    client.add_member(_member_id(id), address)
-    return "OK"
-
-
-def _remove(client: Client, member: bytes) -> str:
-    client.remove_member(_member_id(to_text(member)))
-    return "OK"
-
-
-def _member_id(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) < 20):
-        raise UsageError(f"{shown(text)} is not a member's id: an id is a whole number from 1 on")
-    return int(text)
 
 
 _DELETE_SEVERAL: Final = "TXN DEL a AND DEL b deletes several keys, and DELPREFIX prefix all that begin with it"
@@ -311,13 +293,23 @@ COMMANDS: Final = {
         Command("MEMBERS", "who belongs to the cluster", Client.members, (0, 0)),
         Command(
             "ADD id=address",
-            "add a member, to be started with --join; or change a member's address",
-            _add,
+            "add a member, to be started with --join",
+            add_member,
             (1, 1),
             changes=True,
             example="4=10.0.0.4:50051",
+            details="If a member has this id already, ADD moves it, as MOVE does, and says so.",
+            preview=preview_addition,
         ),
-        Command("REMOVE id", "remove a member", _remove, (1, 1), changes=True, example="4"),
+        Command(
+            "MOVE id=address",
+            "change a member's address",
+            move_member,
+            (1, 1),
+            changes=True,
+            example="3=10.0.0.9:50051",
+        ),
+        Command("REMOVE id", "remove a member", remove_member, (1, 1), changes=True, example="4"),
         Command(
             "USER action",
             "users, and their passwords",

@@ -52,7 +52,7 @@ class CompletionWords(Completer):
                 keys = (row.key if isinstance(row, Entry) else row for row in value[:MAX_KEYS])
                 self._remember_keys([key for key in keys if isinstance(key, bytes)])
             self.remember_members(row for row in value if isinstance(row, NodeStatus | ClusterMember))
-        elif value is not None and request.command.name in ("ADD", "REMOVE"):
+        elif value is not None and request.command.name in ("ADD", "MOVE", "REMOVE"):
             id, _, address = to_text(request.words[0]).partition("=")
             self._members.pop(int(id), None)
             if address:

@@ -63,7 +63,7 @@ class Shell:
 
         `learn` gets the request and its response (None after a failure), if there is a single one. `program_input` is
         the standard input of a program that the command runs; None: that of this program. `confirm` asks the user
-        before a command deletes a prefix or a part of it."""
+        before a command deletes a prefix or a part of it, or ADD moves a member."""
         request: ParsedCommand | None = None
         value: Value | Iterator[Value] | Held | ObservedCluster = None
         try:

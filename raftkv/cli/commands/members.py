@@ -1,0 +1,62 @@
+"""The commands ADD, MOVE and REMOVE."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+
+from raftkv.cli.words import UsageError, shown, to_text
+from raftkv.client.administration import ClusterMember
+from raftkv.client.client import Client, NotApplied
+
+
+def add_member(client: Client, word: bytes) -> str:
+    id, address = _id_and_address("ADD", word)
+    try:
+        # Only the leader can tell a move from a repeated ADD: clients are shown the members' addresses for clients.
+        client._administration.add_member(id, address, is_new=True)
+    except NotApplied as error:
+        if error.code != "FAILED_PRECONDITION" or _find(client, id) is None:
+            raise
+        client.add_member(id, address)
+        note = f"{str(error).partition('; ')[0]}, so ADD has moved it to {address}"
+        with suppress(OSError):
+            print(f"({note}; if you meant a new member, MOVE it back, and ADD one with a free id)", file=sys.stderr)
+    return "OK"
+
+
+def preview_addition(client: Client, word: bytes) -> str:
+    id, address = _id_and_address("ADD", word)
+    if (member := _find(client, id)) is None or member.address == address:
+        return ""
+    return f"Member {id} exists already ({member.address}). This adds no member, but moves that one to {address}"
+
+
+def move_member(client: Client, word: bytes) -> str:
+    id, address = _id_and_address("MOVE", word)
+    if _find(client, id) is None:
+        raise NotApplied(f"there is no member {id}; nothing was done", "FAILED_PRECONDITION")
+    client.add_member(id, address)
+    return "OK"
+
+
+def remove_member(client: Client, word: bytes) -> str:
+    client.remove_member(_member_id(to_text(word)))
+    return "OK"
+
+
+def _find(client: Client, id: int) -> ClusterMember | None:
+    return next((member for member in client.members() if member.id == id), None)
+
+
+def _id_and_address(command: str, word: bytes) -> tuple[int, str]:
+    id, separator, address = to_text(word).partition("=")
+    if not separator:
+        raise UsageError(f"expected {command} id=address")
+    return _member_id(id), address
+
+
+def _member_id(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 20):
+        raise UsageError(f"{shown(text)} is not a member's id: an id is a whole number from 1 on")
+    return int(text)
