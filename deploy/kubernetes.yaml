@@ -1,4 +1,5 @@
-# Three nodes in the namespace "default". For another one, change RAFTKV_MEMBERS too.
+# Three nodes, in any namespace. Once they run, rename RAFTKV_MEMBERS to RAFTKV_JOIN, so that pods which have lost their
+# volumes never start a new, empty cluster.
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,12 +31,13 @@ kind: NetworkPolicy
 metadata:
   name: kv
 spec:
-  # Only members reach the members' port.
+  # Only members and the Job of kubernetes-recover.yaml reach the members' port.
   podSelector:
     matchLabels: { app: raftkv }
   ingress:
     - ports: [{ port: grpc }, { port: monitoring }]
     - from: [{ podSelector: { matchLabels: { app: raftkv } } }]
+    - from: [{ podSelector: { matchLabels: { app: raftkv-recover } } }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -80,7 +82,8 @@ spec:
         - name: node
           image: raftkv # your registry's name of the image
           env:
-            - { name: RAFTKV_MEMBERS, value: "kv-{0..2}.kv.default.svc.cluster.local:50051" }
+            - { name: NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: RAFTKV_MEMBERS, value: "kv-{0..2}.kv.$(NAMESPACE).svc.cluster.local:50051" }
             - { name: RAFTKV_CLIENT_LISTEN, value: ":2379" }
             - { name: RAFTKV_MONITORING_LISTEN, value: ":2381" }
             - { name: RAFTKV_ADDRESSES, value: "127.0.0.1:2379" } # for the client
@@ -90,10 +93,10 @@ spec:
             - { name: grpc, containerPort: 2379 }
             - { name: monitoring, containerPort: 2381 }
           resources:
-            # By docs/operating/sizing.md, a full node needs 1.5 times RAFTKV_MAX_STATE_BYTES, 576 MiB for the history
-            # and 100 MB for itself. Responses that clients do not read may take 1.1 GB more.
-            requests: { cpu: 500m, memory: 2304Mi }
-            limits: { memory: 3584Mi }
+            # By docs/operating/sizing.md, a full node needs 2.2 times the sum of RAFTKV_MAX_STATE_BYTES and 576 MiB of
+            # history, and 100 MB for itself. Responses that clients do not read may take 1.1 GB more.
+            requests: { cpu: 500m, memory: 3712Mi }
+            limits: { memory: 4864Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -14,11 +14,8 @@ from raftkv.node.discovery import find_id
 from raftkv.node.ports import plan_ports
 from raftkv.protocol.addresses import parse_members
 from raftkv.protocol.units import parse_bytes
+from tests.support.pods import DEPLOY, IMAGE, environment_of, pod_in
 from tests.support.processes import ROOT
-
-DEPLOY = ROOT / "deploy"
-IMAGE = dict(re.findall(r"^(?:ENV| )\s+(RAFTKV_\w+)=(\S+)", (DEPLOY / "Dockerfile").read_text(), re.MULTILINE))
-"""The environment that the image sets."""
 
 
 def check_nodes(environment, host_names):
@@ -79,9 +76,9 @@ def test_compose_file_builds_the_image_once_and_never_pulls_it():
 def test_pods_have_the_memory_that_the_manual_gives_a_full_node():
     pods = [*yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())][-1]
     [container] = pods["spec"]["template"]["spec"]["containers"]
-    config = load_config(None, {variable["name"]: variable["value"] for variable in container["env"]})
+    config = load_config(None, environment_of(container))
     request, limit = (parse_bytes(container["resources"][each]["memory"] + "B") for each in ("requests", "limits"))
-    assert request >= 1.5 * config.max_state_bytes + 1.125 * config.max_history_bytes + 100e6
+    assert request >= 2.2 * (config.max_state_bytes + 1.125 * config.max_history_bytes) + 100e6
     assert limit >= request + 1.1e9, "responses that clients do not read"
 
 
@@ -89,7 +86,7 @@ def test_stateful_set_starts_three_members():
     parts = {part["kind"]: part for part in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
     pods = parts["StatefulSet"]["spec"]
     [container] = pods["template"]["spec"]["containers"]
-    environment = IMAGE | {variable["name"]: variable["value"] for variable in container["env"]}
+    environment = environment_of(container)
     name = parts["StatefulSet"]["metadata"]["name"]
     ports = check_nodes(environment, [f"{name}-{number}" for number in range(pods["replicas"])])
     named = {port["name"]: port["containerPort"] for port in container["ports"]}
@@ -97,7 +94,7 @@ def test_stateful_set_starts_three_members():
     assert [port["targetPort"] for port in parts["Service"]["spec"]["ports"]] == ["grpc"]
     [for_anyone] = [rule for rule in parts["NetworkPolicy"]["spec"]["ingress"] if "from" not in rule]
     assert {port["port"] for port in for_anyone["ports"]} == {"grpc", "monitoring"}
-    assert f".{pods['serviceName']}." in environment["RAFTKV_MEMBERS"]
+    assert f".{pods['serviceName']}.staging." in environment["RAFTKV_MEMBERS"]
     assert [mount["mountPath"] for mount in container["volumeMounts"]] == ["/data"]
 
 
@@ -135,3 +132,10 @@ def test_only_the_readiness_probe_needs_a_leader():
     [container] = [*yaml.safe_load_all(text)][-1]["spec"]["template"]["spec"]["containers"]
     for name, page in {"startupProbe": "/livez", "livenessProbe": "/livez", "readinessProbe": "/readyz"}.items():
         assert container[name]["httpGet"] == {"path": page, "port": "monitoring"}
+
+
+def test_recovery_job_has_the_members_and_the_user_of_the_pods():
+    pod, job = (pod_in((DEPLOY / name).read_text()) for name in ("kubernetes.yaml", "kubernetes-recover.yaml"))
+    [node], [command] = pod["containers"], job["containers"]
+    assert environment_of(command)["RAFTKV_JOIN"] == environment_of(node)["RAFTKV_MEMBERS"]
+    assert (job["securityContext"], command["volumeMounts"]) == (pod["securityContext"], node["volumeMounts"])
