@@ -8,10 +8,12 @@ import stat
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import wait
 from contextlib import closing, suppress
 from functools import partial
 from io import UnsupportedOperation
 from pathlib import Path
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.arguments import ADMIN
@@ -19,6 +21,7 @@ from raftkv.cli.responses import TransientLine, shown_keys
 from raftkv.cli.words import UsageError
 from raftkv.client.client import Client
 from raftkv.client.errors import NotApplied, OutcomeUnknown
+from raftkv.client.threads import start
 
 if TYPE_CHECKING:
     from raftkv.client.backup_file import BackupInfo, Progress
@@ -30,6 +33,8 @@ If the path is a directory, the file gets a name with the time. Once the new bac
 --stdout, in place of the path, writes the backup to a pipe; it is complete only if the exit status is 0.
 {RESTORE}"""
 METRIC: Final = "raftkv_backup_timestamp_seconds"
+_BACKLOG_PIECES: Final = 1024
+"""A piece has up to 256 KiB."""
 
 
 def backup(
@@ -48,13 +53,39 @@ def _to_stdout(client: Client) -> str:
     if sys.__stdout__ is None or sys.stdout.isatty():
         raise UsageError("--stdout needs a pipe or a file, as in: raftkv BACKUP --stdout | gzip > backup.gz")
     try:
-        made = _with_progress(partial(stream_backup, client._cluster, _write_unbuffered))
+        with closing(_Backlog()) as backlog:
+            made = _with_progress(partial(stream_backup, client._cluster, backlog.add))
+        backlog.written.result()
         with suppress(UnsupportedOperation):
             if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
                 os.fsync(sys.stdout.fileno())
     except OSError as error:
         raise NotApplied(f"standard output: {error.strerror}; no backup was made", "FAILED_PRECONDITION") from None
     return _summary(made)
+
+
+class _Backlog:
+    """Writes to standard output on a thread of its own. A node closes a connection that is not read for 20 s, and the
+    pipe's reader may pause for longer, to ask for a passphrase or to upload a chunk."""
+
+    def __init__(self) -> None:
+        self._pieces: SimpleQueue[bytes | None] = SimpleQueue()
+        self.written = start(self._write_all)
+
+    def add(self, piece: bytes) -> None:
+        """Raises OSError if an earlier piece could not be written."""
+        while self._pieces.qsize() >= _BACKLOG_PIECES and not self.written.done():
+            wait([self.written], 0.01)
+        if self.written.done():
+            self.written.result()
+        self._pieces.put(piece)
+
+    def close(self) -> None:
+        self._pieces.put(None)
+
+    def _write_all(self) -> None:
+        while (piece := self._pieces.get()) is not None:
+            _write_unbuffered(piece)
 
 
 def _write_unbuffered(data: bytes) -> None:

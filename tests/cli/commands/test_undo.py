@@ -9,6 +9,7 @@ import shlex
 import subprocess
 import sys
 import tarfile
+import threading
 import time
 from base64 import b64decode
 from types import SimpleNamespace
@@ -17,7 +18,9 @@ import pytest
 
 from raftkv import Delete
 from raftkv.cli.client import main
+from raftkv.cli.commands import backups
 from raftkv.cli.restore import read_backup
+from raftkv.client import backup_file
 from raftkv.state.machine import StateMachine
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test
@@ -211,6 +214,24 @@ def test_standard_output_has_nothing_but_the_backup(run, client, tmp_path):
     (tmp_path / "cut").write_bytes((tmp_path / "backup").read_bytes()[:-1])
     done = without_cluster("EXPORT", "--backup", tmp_path / "cut")
     assert (done.status, done.out, done.errors.count(b"\n")) == (1, b"", 1)
+
+
+def test_backup_is_received_while_its_reader_pauses(run, client, monkeypatch):
+    def receive(*arguments, original=backup_file.stream_backup):
+        made = original(*arguments)
+        received.set()
+        return made
+
+    def write_late(data, original=backups._write_unbuffered):
+        assert received.wait(60)
+        original(data)
+
+    received = threading.Event()
+    monkeypatch.setattr(backup_file, "stream_backup", receive)
+    monkeypatch.setattr(backups, "_write_unbuffered", write_late)
+    client.set("large", bytes(1_000_000))
+    done = run("BACKUP", "--stdout")
+    assert done.errors.endswith(b" in %d bytes\n" % len(done.out))
 
 
 def test_backup_fails_if_its_reader_has_gone(node):
