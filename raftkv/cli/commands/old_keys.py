@@ -68,9 +68,9 @@ def from_backup(path: Path, prefix: bytes, revision: int | None) -> Iterator[Old
             raise NotApplied(f"{path}: {problem}; {NOT_READ}", "OUT_OF_RANGE")
         start, end = prefix_range(prefix)
         items = state.history.changes_in_range(from_etcd(revision), start, None if end == b"\0" else end).undo(items)
-    clock, time_ms = state.clock, state.time_ms
-    if clock.origin_ms is not None:  # as after a restore, the time since the backup counts
-        time_ms = max(time_ms, int(1000 * time.time()) - clock.origin_ms - clock.skipped_ms)
+    # Count the time since the backup as the first leader after a restore would.
+    time_ms, ahead_ms = state.time_ms, int(1000 * time.time()) - state.time_ms
+    clock = state.clock.at_new_term(time_ms, state.revision).at_entry(ahead_ms, ahead_ms, state.revision, 0)
     return (old_key(key, record, state.leases, clock, time_ms) for key, record in items)
 
 
