@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 import tempfile
@@ -21,6 +20,7 @@ from raftkv.client.threads import start  # noqa: E402
 from raftkv.testing import RaftCluster  # noqa: E402
 from tests.browser.chromium import Browser, Page  # noqa: E402
 from tests.browser.controls import click, wait_for_text  # noqa: E402
+from tests.browser.playground import local_command  # noqa: E402
 
 IMAGES = ROOT / "docs" / "images"
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "HEARTBEAT_INTERVAL": 0.1, "LEASE_DURATION": 0.4}
@@ -84,25 +84,17 @@ def show_node(browser: Browser) -> None:
 
 
 def show_playground(browser: Browser) -> None:
-    """Figure 8 (c): a majority has an entry that is not committed."""
-    words = [sys.executable, str(ROOT / "client.py"), "playground", "--no-browser"]
-    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as program:
-        assert program.stdout
-        try:
-            address = next(found[0] for line in program.stdout if (found := re.search(r"http://\S+", line)))
-            page = browser.page(**SCREEN)
-            page.open(address)
-            page.wait_for(IS_SERVED)
-            click(page, "Figure 8", "#lessons button")
-            for step in (1, 2, 3):
-                wait_for_text(page, "#lessons h3", f"Step {step}")
-                click(page, "", "#lessons .main")
-            wait_for_text(page, "#lessons h3", "Step 4")
-            page.wait_for("!document.querySelector('.links .vote')")
-            take(page, "playground")
-            page.close()
-        finally:
-            program.terminate()
+    """Figure 8 (d) without its rule: a committed entry is overwritten."""
+    with local_command() as address:
+        page = browser.page(**SCREEN | {"height": 830})
+        page.open(address)
+        page.run("raft.act({do: 'begin', lesson: 3}, {do: 'switch', rule: 'current-term', on: false})")
+        for step in (1, 2, 3, 4):
+            click(page, "", "#lessons .main")
+            wait_for_text(page, "#lessons h3", f"Step {step + 1}")
+        page.run("document.activeElement.blur()")
+        take(page, "playground")
+        page.close()
 
 
 def show_replay(browser: Browser) -> None:

@@ -1,1 +1,1 @@
-"""Runs a cluster on this machine in which a learner can break things, and shows what Raft does about it."""
+"""Runs real replicas in virtual time, lets a learner break them, and shows what Raft does about it."""

@@ -1,271 +1,329 @@
-"""The playground's cluster, and all that the reader of its web page can do to it."""
+"""The playground's cluster in virtual time, and all that a learner can do to it.
+
+Nothing here reads a clock or draws from a shared generator. Times are whole milliseconds, and only `Random.random` is
+used, whose sequence all versions of Python share. So a seed and the actions with their times determine a run.
+"""
 
 from __future__ import annotations
 
-import json
-import shutil
-import threading
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager
-from dataclasses import asdict, replace
-from typing import Any, Final, TypedDict
+import math
+from collections import deque
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from functools import partial
+from random import Random
+from typing import Any, Final
 
-from raftkv.client.access.access import PLAIN
-from raftkv.client.administration import without_vote
-from raftkv.playground.faults import Faults
-from raftkv.playground.requests import MAX_WAITING, PlaygroundRequest, PlaygroundRequests
-from raftkv.protocol.member_call import Done
-from raftkv.rpc import StatusCode
-from raftkv.rpc.errors import RpcError
+from raftkv.playground.actions import ActionError
+from raftkv.playground.edited_code import node_class
+from raftkv.playground.network import Flight, Network
+from raftkv.playground.node import ElectionSettings, PlayNode
+from raftkv.playground.requests import PlaygroundRequest
+from raftkv.playground.safety import SafetyChecks
+from raftkv.raft.configuration import Add, Remove
+from raftkv.raft.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply, Message
+from raftkv.raft.types import EntryKind, Proposal
+from raftkv.replica.inputs import (
+    ConfigurationChange,
+    Input,
+    Query,
+    Refused,
+    SnapshotRequest,
+    Unknown,
+    Unreachable,
+    Write,
+)
 from raftkv.state.text_commands import is_word
-from raftkv.testing.cluster import RaftCluster
-from raftkv.testing.member import Node
-from raftkv.wire.raft_pb2 import StatusRequest
+from raftkv.storage.interface import Identity
+from raftkv.storage.memory import MemoryStorage
+from raftkv.view.moment import ObservedEvent
 
-SETTINGS: Final = {
-    "ELECTION_TIMEOUT": 4.0,
-    "HEARTBEAT_INTERVAL": 1.0,
-    "LEASE_DURATION": 3.0,
-    "PATIENCE": 0,
-    "PEER_BACKOFF": 0.2,
-    "CALL_TIMEOUT": 60,
-}
-"""Elections and heartbeats are about ten times slower than usual, so that a person can follow them."""
-
-
+MAX_SIZE: Final = 9
+MAX_WAITING: Final = 20
+NEVER_MS: Final = 1 << 60
 _MAX_BYTES: Final = 1000
-"""The largest size of a key or a value. It is small, because the page fetches the keys and values of the latest
-requests four times a second."""
-_STATUS_SECONDS: Final = 5.0
-_EXAMPLES: Final = {"sky": "blue", "sun": "hot", "pi": "3.14", "tea": "mint", "pet": "fox"}
-
-
-class ActionError(Exception):
-    """The action can't be carried out. The text says why."""
-
-
-class PlayNode(Node):
-    """A node whose election timer the reader controls. The reader can also stop it from sending new entries to other
-    nodes."""
-
-    program = "raftkv.playground.node"
-    faults = Faults()
-
-    def _faults(self) -> str:
-        return json.dumps(asdict(replace(self.faults, cut=tuple(self._unreachable))))
-
-    def cuts(self, other: Node) -> bool:
-        """Whether its connection to the other node is cut."""
-        return other.port in self._unreachable
-
-    def set_faults(self, **faults: Any) -> None:
-        """Change some fields of `Faults`."""
-        before, self.faults = self.faults, replace(self.faults, **faults)
-        if self.faults != before:
-            self._send_faults()
-
-
-class PlayCluster(RaftCluster):
-    _node_type = PlayNode
-    nodes: list[PlayNode]  # type: ignore[assignment]
-
-
-class Situation(TypedDict):
-    """What the reader has done to the cluster. Stopped, paused and cut-off nodes are not in it, but in the `Moment`
-    (view/moment.py) that the page gets with it."""
-
-    has_timers: bool
-    """False: election timers run out only when the reader says so."""
-    asks_first: bool
-    """Whether a candidate asks for pre-votes first."""
-    starved: list[int]
-    """The nodes that get no new entries."""
-    requests: list[PlaygroundRequest]
+"""The largest size of a key or a value. The page fetches those of the latest requests ten times a second."""
+_MAX_REQUESTS: Final = 30
+_MAX_EVENTS: Final = 500
+_MAX_BUFFERED: Final = 8
+"""So many messages wait for a paused node. Later ones are lost."""
+_CLUSTER_ID: Final = b"raftkvplayground"
 
 
 class Playground:
-    """A running cluster. Any thread may call the methods. A method raises ActionError if it can't do its work."""
+    """A method that can't do its work raises ActionError."""
 
-    def __init__(self, size: int = 5, settings: dict[str, object] | None = None) -> None:
-        self._cluster = PlayCluster(size, {**SETTINGS, **(settings or {})})
-        self._lock = threading.RLock()
-        self.requests = PlaygroundRequests()
-        self.note: Callable[[int, str, dict[str, Any]], None] = lambda member, kind, details: None
-        """Called when a node crashes, is paused or resumed, or is cut off or connected again, and for each write. The
-        arguments are the member, the kind of event (EVENT_KINDS in view/moment.py) and details."""
+    def __init__(self, size: int, seed: int, off: frozenset[str] = frozenset()) -> None:
+        """`off` has the rules that the nodes lack (switches.py)."""
+        self.now_ms = 0
+        self.nodes: dict[int, PlayNode] = {}
+        self._rng = Random(seed)
+        self.network = Network(self._rng)
+        self.elections = ElectionSettings()
+        self.events: deque[ObservedEvent] = deque(maxlen=_MAX_EVENTS)
+        self.requests: deque[PlaygroundRequest] = deque(maxlen=_MAX_REQUESTS)
+        self.safety = SafetyChecks(lambda text: self._note(0, "violation", text=text))
+        self._waiting: list[PlaygroundRequest] = []
+        self._request_count = self._disk_count = 0
+        self._node_class = node_class(off)
+        founders = dict.fromkeys(range(1, size + 1), "")
+        for id in founders:
+            self._start(self._new_disk(Identity(id, founders, b"")))
 
-    def __enter__(self) -> Playground:
-        self._cluster.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        with self._lock:
-            self._cluster.close()
+    def __getitem__(self, node: int) -> PlayNode:
+        if node not in self.nodes:
+            raise ActionError(f"there is no node {node}")
+        return self.nodes[node]
 
     @property
-    def nodes(self) -> list[PlayNode]:
-        return self._cluster.nodes
+    def now(self) -> float:
+        return self.now_ms / 1000
 
-    def _node(self, id: int) -> PlayNode:
-        if not 1 <= id <= len(self.nodes):
-            raise ActionError(f"there is no node {id}")
-        return self.nodes[id - 1]
+    def leader(self) -> int:
+        """The leader that serves clients, or 0 if none does. If several do, the one of the latest term."""
+        serving = [node for node in self.nodes.values() if node.leads and node.raft.is_serving]
+        return max(serving, key=lambda node: node.raft.current_term).id if serving else 0
 
-    @contextmanager
-    def _faults(self) -> Iterator[None]:
-        """Hold the lock while the cluster is changed, and while `note` is called for each node that has changed."""
-        with self._lock:
-            before = {node.id: (node.is_running, node.is_paused, self.cut_from(node.id)) for node in self.nodes}
-            try:
-                yield
-            except (RuntimeError, TimeoutError) as error:
-                raise ActionError(str(error)) from error
-            finally:
-                for node in self.nodes:
-                    self._note_changes(node, *before[node.id])
+    def member(self, node: int) -> dict[str, Any]:
+        return {**self[node].describe(self.now), "cut_from": self.network.cut_from(node)}
 
-    def _note_changes(self, node: PlayNode, was_running: bool, was_paused: bool, was_cut_from: list[int]) -> None:
-        """Call `note` for the changes that the node can't notice itself."""
-        cut_from = self.cut_from(node.id)
-        if was_running and not node.is_running:
-            self.note(node.id, "crash", {})
-        elif was_running and was_paused != node.is_paused:
-            self.note(node.id, "pause" if node.is_paused else "resume", {})
-        if cut_from != was_cut_from:
-            self.note(node.id, "cut" if cut_from else "heal", {"peers": cut_from} if cut_from else {})
+    def _note(self, node: int, kind: str, peer: int = 0, /, **details: Any) -> None:
+        number = self.events[-1]["number"] + 1 if self.events else 1
+        term = self[node].raft.current_term if node else 0
+        self.events.append(
+            ObservedEvent(number=number, time=self.now, member=node, kind=kind, term=term, peer=peer, details=details)
+        )
 
-    # ---- processes ---------------------------------------------------------------------------------------------------
+    def _note_of_algorithm(self, node: PlayNode, kind: str, peer: int, details: dict[str, Any]) -> None:
+        if kind != "serving" or node.raft.is_serving:  # without the rule of 5.4.2, any first commit is reported so
+            self._note(node.id, kind, peer, **details)
+
+    # ---- time --------------------------------------------------------------------------------------------------------
+
+    def next_event_ms(self) -> int:
+        """When the next message arrives, or the next timer runs out; NEVER_MS if nothing will happen."""
+        flights = self.network.flights
+        return min(*map(self._due_ms, self.nodes.values()), flights[0].arrives_ms if flights else NEVER_MS)
+
+    def _due_ms(self, node: PlayNode) -> int:
+        deadline = node.deadline()
+        return NEVER_MS if deadline == math.inf else max(math.ceil(deadline * 1000), self.now_ms + 1)
+
+    def advance(self, until_ms: int = NEVER_MS) -> bool:
+        """Go to the next event, but not beyond `until_ms`. Returns whether there was one."""
+        next_ms = self.next_event_ms()
+        if next_ms > until_ms:
+            self.now_ms = until_ms
+            return False
+        due = [node for node in self.nodes.values() if self._due_ms(node) == next_ms]
+        self.now_ms, flights = next_ms, self.network.flights
+        if flights and flights[0].arrives_ms == next_ms:
+            self._deliver(flights.pop(0))
+        for node in due:
+            self._run(node)
+        return True
+
+    def _deliver(self, flight: Flight) -> None:
+        message, node = flight.message, self[flight.message.recipient]
+        if not flight.is_lost and node.state != "stopped" and len(node.inbox) < _MAX_BUFFERED:
+            self._run(node, node.input_for(message, flight.snapshot))
+        elif isinstance(message, AppendEntries | InstallSnapshot):
+            self._run(self[message.sender], Unreachable(node.id))
+        elif isinstance(message, InstallSnapshotReply):  # only a failed call makes a leader send a snapshot again
+            self._run(node, Unreachable(message.sender))
+
+    def _run(self, node: PlayNode, *inputs: Input) -> None:
+        node.inbox += inputs
+        if node.state != "up":
+            return
+        try:
+            node.run(self.now)
+        except Exception as error:  # a real node stops too; without a rule, any of its own checks may fail
+            node.error = str(error) or type(error).__name__
+            self._stop(node)
+            self._note(node.id, "stop", text=f"Node {node.id} stops itself: {node.error}")
+        else:
+            self.safety.check(node)
+
+    # ---- nodes -------------------------------------------------------------------------------------------------------
+
+    def _new_disk(self, identity: Identity) -> MemoryStorage:
+        self._disk_count += 1
+        return MemoryStorage(replace(identity, incarnation=self._disk_count.to_bytes(16, "big")))
+
+    def _start(self, disk: MemoryStorage) -> None:
+        node = self._node_class(disk, self.elections, self._rng, self.now, self._send)
+        self.nodes[node.id] = node
+        node.raft.on_event = partial(self._note_of_algorithm, node)
+        self._note(node.id, "start", index=disk.last_index())
+        self._run(node)
+
+    def _stop(self, node: PlayNode) -> None:
+        node.state = "stopped"
+        for request in self._waiting:
+            if request.node == node.id and request.is_waiting():
+                request.respond(Unknown("the node has crashed"))
+
+    def _running(self, node: int) -> PlayNode:
+        if self[node].state != "up":
+            raise ActionError(f"node {node} does not run")
+        return self[node]
 
     def kill(self, node: int) -> None:
-        with self._faults():
-            self._node(node).kill()
+        if self[node].state != "stopped":
+            self._stop(self[node])
+            self._note(node, "crash")
 
     def start(self, node: int) -> None:
-        with self._faults():
-            self._node(node).start()
+        if self[node].state == "stopped":
+            self._start(self[node].disk)
 
     def wipe(self, node: int) -> None:
         """Kill the node, and start it with an empty disk. Only one node at a time may be without its data, since
         `restore` can't fix a cluster whose majority has lost it."""
-        with self._lock:
-            target = self._node(node)
-            if len(self.nodes) < 3:
-                raise ActionError("only a cluster of three or more nodes survives the loss of a disk")
-            replies = [reply for each in self.nodes if (reply := each.status(_STATUS_SECONDS))]
-            if len(replies) < len(self.nodes) or not any(reply.serving for reply in replies) or without_vote(replies):
-                raise ActionError("a disk is wiped only while a leader serves, and all nodes run and have their votes")
-            self.kill(node)
-            shutil.rmtree(target.data_dir)
-            self.start(node)
+        identity = self[node].disk.identity
+        voters = self[self.leader() or node].raft.configuration.voters
+        if len(voters) < 3:
+            raise ActionError("only a cluster of three or more nodes survives the loss of a disk")
+        if not self.leader() or not all(self[id].state == "up" and self[id].raft.has_vote for id in voters):
+            raise ActionError("a disk is wiped only while a leader serves, and all nodes run and have their votes")
+        self.kill(node)
+        self._start(self._new_disk(Identity(node, identity.members, b"", _CLUSTER_ID, joined=identity.joined)))
 
     def pause(self, node: int) -> None:
-        with self._faults():
-            self._node(node).pause()
+        if self[node].state != "paused":
+            self._running(node).state = "paused"
+            self._note(node, "pause")
 
     def resume(self, node: int) -> None:
-        with self._faults():
-            self._node(node).resume()
+        if self[node].state == "paused":
+            self[node].state = "up"
+            self._note(node, "resume")
+            self._run(self[node])
+
+    def snapshot(self, node: int) -> None:
+        """Let the node save its keys, and delete the entries that it has applied."""
+        target = self._running(node)
+        if not target.machine.applied_index:
+            raise ActionError(f"node {node} has applied nothing yet")
+        self._run(target, SnapshotRequest(target.machine.applied_index, lambda snapshot: None))
+        self._run(target)
 
     # ---- the network -------------------------------------------------------------------------------------------------
 
+    def _send(self, message: Message, snapshot: bytes) -> None:
+        self.network.send(message, snapshot, self.now_ms)
+
     def cut(self, nodes: Collection[int]) -> None:
         """Let these nodes reach only each other."""
-        if not nodes:
+        side = {self[node].id for node in nodes}
+        if not side:
             raise ActionError("name the nodes to cut off")
-        with self._faults():
-            self._cluster.cut_off(*map(self._node, nodes))
+        before = {node: self.network.cut_from(node) for node in self.nodes}
+        self.network.cut(side, self.nodes.keys() - side)
+        for node in self.nodes:
+            if (peers := self.network.cut_from(node)) != before[node]:
+                self._note(node, "cut", peers=peers)
 
     def heal(self) -> None:
         """Let all nodes reach each other, and get all entries."""
-        with self._faults():
-            self._cluster.reconnect()
-            self.starve([])
+        for node in filter(self.network.cut_from, self.nodes):
+            self._note(node, "heal")
+        self.network.heal()
 
     def starve(self, nodes: Iterable[int]) -> None:
         """Let a leader send these nodes heartbeats and entries of earlier terms, but no entries of its own term."""
-        with self._faults():
-            self._set_faults(starved=tuple(sorted({self._node(node).id for node in nodes})))
+        self.network.starved = sorted({self[node].id for node in nodes})
+
+    def drop(self, message: int) -> None:
+        flight = next((flight for flight in self.network.flights if flight.number == message), None)
+        if flight is None:
+            raise ActionError("this message is not on its way")
+        flight.is_lost = True
 
     # ---- elections ---------------------------------------------------------------------------------------------------
 
     def expire(self, node: int) -> None:
         """Let the election timer of this node run out now."""
-        with self._faults():
-            target = self._node(node)
-            if not target.is_awake:
-                raise ActionError(f"node {node} does not run")
-            target.set_faults(expiries=target.faults.expiries + 1)
+        self._running(node).expire()
+        self._run(self[node])
 
     def set_elections(self, *, timers: bool = True, ask_first: bool = True) -> None:
         """Set whether election timers run, and whether candidates ask for pre-votes first."""
-        with self._faults():
-            self._set_faults(has_timer=timers, asks_first=ask_first)
-
-    def _set_faults(self, **faults: Any) -> None:
-        for node in self.nodes:
-            node.set_faults(**faults)
+        self.elections.has_timers, self.elections.asks_first = timers, ask_first
+        for node in self.nodes.values():
+            self._run(node)
 
     def restore(self) -> None:
-        """End all faults, and wait until the cluster serves."""
-        with self._faults():
-            self.set_elections()
-            self.starve([])
-            self._cluster.restore()
-
-    # ---- what can be seen --------------------------------------------------------------------------------------------
-
-    def ask(self, member: int, address: str, request: StatusRequest, done: Done) -> Callable[[], object]:
-        """Implements `raftkv.view.observer.Ask`."""
-        if not self.nodes[member - 1].is_awake:
-            done(b"", RpcError(StatusCode.UNAVAILABLE, "the node does not run"))
-            return lambda: None
-        return PLAIN.call(address, "Status", request.SerializeToString(), done).cancel
-
-    def cut_from(self, member: int) -> list[int]:
-        """The members that this one can't reach."""
-        node = self.nodes[member - 1]
-        return [other.id for other in self.nodes if node.cuts(other)]
-
-    def situation(self) -> Situation:
-        faults = self.nodes[0].faults  # all nodes have the same, apart from `expiries`
-        return Situation(
-            has_timers=faults.has_timer,
-            asks_first=faults.asks_first,
-            starved=[*faults.starved],
-            requests=self.requests.list(),
-        )
+        """End all faults."""
+        self.heal()
+        self.set_elections()
+        for node in self.nodes:
+            self.start(node)
+            self.resume(node)
 
     # ---- clients -----------------------------------------------------------------------------------------------------
 
-    def write_examples(self) -> None:
-        """Have the logs end with data: a new cluster has only entries of its own."""
-        leader = self._cluster.leader().id
-        for key, value in _EXAMPLES.items():
-            self._send(leader, key, value)
-        self.requests.forget()
-
-    def write(self, node: int, key: str, value: str) -> int:
-        """Ask this node to write. Returns the number of the request."""
+    def write(self, node: int, key: str, value: str) -> PlaygroundRequest:
+        _check_texts(key, value)
         if not value:
             raise ActionError("the value is empty")
-        number = self._send(node, key, value)
-        self.note(node, "write", {"key": key, "value": value})
-        return number
+        request = self._request(node, "write", key, value)
+        self._note(node, "write", key=key, value=value)
+        self._run(self[node], Write(Proposal(EntryKind.TEXT, f"SET {key} {value}".encode()), request))
+        return request
 
-    def read(self, node: int, key: str) -> int:
-        """Ask this node to read. Returns the number of the request."""
-        return self._send(node, key, None)
+    def read(self, node: int, key: str) -> PlaygroundRequest:
+        _check_texts(key, "")
+        request = self._request(node, "read", key)
+        self.safety.begin_read(request)
+        self._run(self[node], Query(lambda machine: machine.get(key.encode()), request, [key.encode()]))
+        return request
 
-    def _send(self, node: int, key: str, value: str | None) -> int:
-        if not is_word(key):
-            raise ActionError("a key is one word, without spaces")
-        try:
-            size = max(len(text.encode()) for text in (key, value or ""))
-        except UnicodeEncodeError:
-            raise ActionError("the key or the value is not valid Unicode") from None
-        if size > _MAX_BYTES:
-            raise ActionError(f"keys and values have at most {_MAX_BYTES} bytes here")
-        number = self.requests.send(self._node(node), key, value)
-        if number is None:
+    def add(self) -> PlaygroundRequest:
+        """Ask the leader to add a member, and start that with an empty disk."""
+        leader, id = self._serving(), len(self.nodes) + 1
+        if id > MAX_SIZE:
+            raise ActionError(f"the playground has at most {MAX_SIZE} nodes")
+        request = self._request(leader.id, "add", f"node {id}")
+        self._run(leader, ConfigurationChange(Add(id, f"node-{id}"), request))
+        if joined := leader.raft.configuration.joined.get(id):
+            self._start(self._new_disk(Identity(id, {}, b"", _CLUSTER_ID, joined=joined)))
+        return request
+
+    def remove(self, node: int) -> PlaygroundRequest:
+        leader = self._serving()
+        request = self._request(leader.id, "remove", f"node {self[node].id}")
+        self._run(leader, ConfigurationChange(Remove(node), request))
+        return request
+
+    def _serving(self) -> PlayNode:
+        if not self.leader():
+            raise ActionError("only a leader can change the members, and none serves")
+        return self[self.leader()]
+
+    def _request(self, node: int, kind: str, key: str, value: str | None = None) -> PlaygroundRequest:
+        target = self[node]
+        self._waiting = [request for request in self._waiting if request.is_waiting()]
+        if len(self._waiting) >= MAX_WAITING:
             raise ActionError(f"{MAX_WAITING} requests wait for a response: resume paused nodes or heal the network")
-        return number
+        self._request_count += 1
+        request = PlaygroundRequest(
+            self._request_count, node, kind, key, value, lambda done: self.safety.check_response(done, target)
+        )
+        self.requests.appendleft(request)
+        self._waiting.append(request)
+        if target.state == "stopped":
+            request.respond(Refused("the node does not run, and has done nothing", try_again=True))
+        return request
+
+
+def _check_texts(key: str, value: str) -> None:
+    if not is_word(key):
+        raise ActionError("a key is one word, without spaces")
+    try:
+        size = max(len(key.encode()), len(value.encode()))
+    except UnicodeEncodeError:
+        raise ActionError("the key or the value is not valid Unicode") from None
+    if size > _MAX_BYTES:
+        raise ActionError(f"keys and values have at most {_MAX_BYTES} bytes here")

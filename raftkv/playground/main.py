@@ -1,4 +1,4 @@
-"""The program `raftkv playground`: runs a cluster on this machine, and opens the page in which one can break it."""
+"""The program `raftkv playground`: runs a cluster in this process, and opens the page in which one can break it."""
 
 from __future__ import annotations
 
@@ -9,22 +9,18 @@ import sys
 import threading
 import webbrowser
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from importlib import resources
-from typing import Final, NoReturn
+from typing import NoReturn
 
 from raftkv.cli.arguments import Parser, program_name, whole_number
 from raftkv.cli.program import Failed, exit_status
 from raftkv.cli.startup import STOP_SIGNALS, handle_stop_signals
-from raftkv.playground.cluster import Playground
-from raftkv.playground.lessons.course import LESSONS
+from raftkv.playground.cluster import MAX_SIZE
+from raftkv.playground.document import page
+from raftkv.playground.lessons.lesson import SIZE
 from raftkv.playground.server import HOST, PageServer
 from raftkv.playground.session import PlaygroundSession
-from raftkv.view.document import document
-
-_SIZE: Final = 5
-"""The lessons are written for this number of nodes."""
-_MAX_SIZE: Final = 9
 
 
 class _StopRequested(BaseException):
@@ -39,7 +35,7 @@ def main(argv: Sequence[str]) -> int:
 
 def _stop(*_: object) -> NoReturn:
     for number in STOP_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)  # a second signal must not interrupt the shutdown of the nodes
+        signal.signal(number, signal.SIG_IGN)  # a second signal must not interrupt the shutdown
     raise _StopRequested
 
 
@@ -47,16 +43,16 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
     """Raises WrongUsage."""
     parser = Parser(
         prog=program,
-        description="See Raft at work, and break it: starts a cluster on this machine, and opens a page that shows it. "
-        "There one can write keys, kill, pause and cut off nodes, and take lessons. Ctrl-C ends the cluster, "
-        "and deletes its data.",
+        description="See Raft at work, and break it: runs a cluster in this process, and opens a page that shows it. "
+        "There one can write keys, kill, pause and cut off nodes, and take lessons. Ctrl-C ends the cluster. "
+        "Nothing is stored on disk.",
     )
     parser.add_argument(
         "--nodes",
-        type=whole_number(1, _MAX_SIZE),
-        default=_SIZE,
+        type=whole_number(1, MAX_SIZE),
+        default=SIZE,
         metavar="N",
-        help=f"how many nodes, up to {_MAX_SIZE} (default: {_SIZE}, for which there are lessons)",
+        help=f"how many nodes, up to {MAX_SIZE} (default: {SIZE}; lessons always have {SIZE})",
     )
     parser.add_argument(
         "--port", type=whole_number(0, 65535), default=0, help="port of the page, on 127.0.0.1 (default: any free one)"
@@ -76,15 +72,19 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> None:
-    playground = Playground(arguments.nodes)
-    session = PlaygroundSession(playground)
+    session = PlaygroundSession(arguments.nodes)
+    replicas = ThreadPoolExecutor(1, "replicas")  # the server has a thread for each connection
     try:
-        server = PageServer(arguments.port, lambda secret: page(secret, arguments.nodes), session.view, session.act)
+        server = PageServer(
+            arguments.port,
+            lambda secret: page(secret=secret),
+            lambda *known: replicas.submit(session.view, *known).result(),
+            lambda action: replicas.submit(session.act, action).result(),
+        )
     except OSError as error:
         raise Failed(f"port {arguments.port} of {HOST} can't be used: {error.strerror}") from None
     print(f"starts {arguments.nodes} nodes ...", flush=True)
-    with playground:
-        playground.write_examples()
+    with server:
         print(f"The playground is at {server.url}\nCtrl-C ends it, and deletes its data.", flush=True)
         if not arguments.no_browser and has_browser(os.environ):
             # In a thread of its own: `open` may wait for the browser, which waits until `serve_forever` sends the page.
@@ -95,14 +95,3 @@ def _serve(arguments: argparse.Namespace) -> None:
 def has_browser(environment: Mapping[str, str]) -> bool:
     """Whether there probably is a browser with a window. A text browser would hide what this program prints."""
     return sys.platform == "darwin" or any(environment.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))
-
-
-def page(secret: str, nodes: int) -> str:
-    assets = resources.files("raftkv.playground") / "page"
-    lessons = [(lesson.title, lesson.question, lesson.terms) for lesson in LESSONS] if nodes == _SIZE else []
-    return document(
-        "playground",
-        scripts=[(assets / name).read_text("utf-8") for name in ("history.js", "controls.js", "lessons.js")],
-        styles=[(assets / "playground.css").read_text("utf-8")],
-        data={"secret": secret, "lessons": lessons},
-    )

@@ -1,189 +1,174 @@
-"""Runs a node of the playground. The reader of the playground's web page controls its election timer and its faults
-(faults.py). Entries travel slowly enough to be watched, and the node says what its latest entries hold. `raftkv-node`
-does not use this module."""
+"""Drives one real `Replica` from its start to its crash, on a storage in memory and by the playground's clock."""
 
 from __future__ import annotations
 
-import json
+import math
 import sys
-import threading
-from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from random import Random
+from typing import Any, Final, cast
 
-from raftkv.node.node import NodeRuntime
-from raftkv.playground.faults import NEVER_SECONDS, Faults
+from raftkv.playground.labels import MAX_LETTERS, label_of
 from raftkv.raft.elections import start_election
-from raftkv.raft.member import Candidate, Follower, Leader, Role
-from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Message
+from raftkv.raft.member import Follower, Leader
+from raftkv.raft.messages import InstallSnapshot, Message
 from raftkv.raft.tracker.timeout import AdaptiveTimeout
-from raftkv.raft.types import ORIGIN, Entry, EntryKind
-from raftkv.replica.inputs import Input, Wake
-from raftkv.state.text_commands import parse_text
-from raftkv.testing.node import Links, run
-from raftkv.wire.raft_pb2 import ViewRequest
+from raftkv.raft.types import Config, Configuration, Entry
+from raftkv.replica.inputs import Input, Query, Served, SnapshotReceived
+from raftkv.replica.replica import Replica
+from raftkv.replica.saving import Save, load_snapshot, write_snapshot
+from raftkv.replica.snapshots import SnapshotPolicy
+from raftkv.state.machine import StateMachine
+from raftkv.state.snapshot_format import decode
+from raftkv.storage.interface import LogStorage
+from raftkv.storage.memory import MemoryStorage
+from raftkv.view.member_view import describe_member
 
-_TRAVEL: Final = 0.5
-"""How long entries and their acknowledgements travel, in heartbeat intervals. Without this delay, a write would be on
-all nodes, and committed, between two updates of the page."""
-_DESCRIBED: Final = 12
-"""So many of the latest entries are described."""
-_MAX_LETTERS: Final = 60
-_LABELS: Final = {EntryKind.NO_OP: "no-op", EntryKind.SETTINGS: "settings", EntryKind.CONFIGURATION: "members"}
-
-
-def label_of(entry: Entry) -> str:
-    """What an entry holds, for a cell of the page."""
-    if entry.kind is not EntryKind.TEXT:
-        return _LABELS.get(entry.kind, "writes")
-    text = entry.payload.decode()
-    if text.startswith("SET "):
-        operation = parse_text(text)
-        text = f"{operation.key.decode()}={operation.value.decode()}"
-    return text[:_MAX_LETTERS]
+CONFIG: Final = Config(
+    election_timeout=4.0, heartbeat_interval=1.0, lease_duration=3.0, append_timeout=2.0, thrifty_timeout=0.0
+)
+"""Elections and heartbeats are about ten times slower than usual, so that a person can follow them."""
+_POLICY: Final = SnapshotPolicy(log_entries=300, kept_log_bytes=0)
+_ENTRIES_SHOWN: Final = 12
+_KEYS_SHOWN: Final = 50
 
 
 @dataclass
-class Expiry:
-    """A reason to start an election: at `since`, the reader let the election timer run out, or this node lost the
-    leadership while all timers were stopped. The node asks for votes at `due`. Other members grant no pre-vote if they
-    heard a leader recently, so it asks again until it leads, or hears a leader."""
-
-    since: float
-    due: float
-    is_tried: bool = False
-    """Whether it has asked for votes already. Until then, a leader's heartbeat does not end the expiry."""
-
-    def is_over(self, role: Role) -> bool:
-        return self.is_tried and isinstance(role, Follower) and role.leader_heard_at > self.since
+class ElectionSettings:
+    has_timers: bool = True
+    """False: a follower's timer runs out only when the learner says so."""
+    asks_first: bool = True
+    """False: elections begin without pre-votes, as in section 5 of the Raft paper."""
 
 
-class ControlledNode(NodeRuntime):
-    """A node whose election timer obeys the reader."""
+class PlayNode:
+    def __init__(
+        self,
+        disk: MemoryStorage,
+        elections: ElectionSettings,
+        rng: Random,
+        now: float,
+        send: Callable[[Message, bytes], None],
+    ) -> None:
+        self.disk = disk
+        self.id = disk.identity.member_id
+        self.state = "up"
+        """up, paused or stopped. A stopped node is only shown; a new object takes its place when it starts."""
+        self.error = ""
+        """Why it has stopped itself."""
+        self.inbox: list[Input] = []
+        """The inputs that wait for its next round, or for the end of its pause."""
+        self._storage = storage = cast(LogStorage, disk)
+        self._elections = elections
+        self._transmit = send
+        self._has_expired = False
+        self.machine = machine = StateMachine()
+        load_snapshot(storage, machine)
+        for entry in storage.replay():
+            machine.apply(entry)
+        founders = Configuration(frozenset(disk.identity.members))
+        self.replica = Replica(
+            founders, self.id, CONFIG, storage, machine, rng, now, self._send, lambda line: None, _POLICY, self
+        )
+        self.raft = self.replica.raft
 
-    faults = Faults()
-    running: ControlledNode | None = None
-    """The node of this process."""
-    _expiry: Expiry | None = None
-    _expiries = 0
-    """How many of `faults.expiries` have been carried out."""
-    _has_led = False
-    """Whether it has led, and has not heard of another leader since."""
-    _travelling: deque[tuple[float, AppendEntries | AppendEntriesReply]] = deque()  # noqa: RUF012 (one node per process)
-    """This leader's requests with entries, and the acknowledgements, each with the time at which it arrives."""
-    _labels: dict[str, str] = {}  # noqa: RUF012 (replaced, never changed)
-    """`index/term` -> what the entry holds."""
-    _last_labelled = ORIGIN
+    @property
+    def leads(self) -> bool:
+        return self.state == "up" and isinstance(self.raft.role, Leader)
 
-    def start(self) -> None:
-        self._expiries = self.faults.expiries
-        super().start()
-        ControlledNode.running = self
+    def deadline(self) -> float:
+        if self.state != "up":
+            return math.inf
+        return 0.0 if self.inbox else self.raft.deadline()
 
-    def run_round(self, inputs: list[Input], now: float) -> bool:
-        # The reader's faults look like a slow network. Timeouts that adapt to them would grow to minutes.
-        self._replica.raft.timeout = AdaptiveTimeout(self._replica.raft.config.election_timeout)
-        self.step(inputs, now)
-        while self._travelling and self._travelling[0][0] <= now:
-            message = self._travelling.popleft()[1]
-            if isinstance(message, AppendEntries):
-                super()._send(message)
-            else:
-                super().step([message], now)
+    def run(self, now: float) -> None:
+        """Process the inbox, and all that is due."""
+        # The learner's faults look like a slow network. Timeouts that adapt to them would grow to minutes.
+        self.raft.timeout = AdaptiveTimeout(CONFIG.election_timeout)
+        inputs, self.inbox = self.inbox, []
+        self.replica.step([item for item in inputs if not self._serve_under_lease(item, now)], now)
         self._set_timer(now)
-        self._label_entries()
-        return super().run_round([], now)
+        while self.replica.run_round([], now):
+            pass
+        self._set_timer(now)  # the round may have changed its role
 
-    def step(self, inputs: list[Input], now: float) -> None:
-        role = self._replica.raft.role
-        for item in inputs:
-            progress = role.progress if isinstance(role, Leader) else {}
-            known = progress.get(item.sender) if isinstance(item, AppendEntriesReply) else None
-            if isinstance(item, AppendEntriesReply) and known and item.match_index > known.match_index:
-                self._delay(item)
-            else:
-                super().step([item], now)
+    def _serve_under_lease(self, item: Input, now: float) -> bool:
+        """As on a real node, such a read does not wait for other inputs."""
+        if not isinstance(item, Query) or self.replica.read_under_lease(item.keys, lambda: now) is None:
+            return False
+        item.caller.respond(Served(item.read(self.machine)))
+        return True
 
-    def _delay(self, message: AppendEntries | AppendEntriesReply) -> None:
-        seconds = _TRAVEL * self._replica.raft.config.heartbeat_interval
-        self._travelling.append((self.now() + seconds, message))
-        timer = threading.Timer(seconds, self.submit, [Wake()])
-        timer.daemon = True
-        timer.start()
+    def put_off_heartbeat(self) -> None:
+        if isinstance(self.raft.role, Leader):
+            self.raft.role.heartbeat_due += CONFIG.heartbeat_interval
 
-    def _label_entries(self) -> None:
-        log = self._replica.raft.log
-        if log.last != self._last_labelled:
-            indexes = range(max(log.previous.index, log.last_index - _DESCRIBED) + 1, log.last_index + 1)
-            entries = [log.entries(index, index, 0)[0] for index in indexes]
-            self._labels = {f"{entry.index}/{entry.term}": label_of(entry) for entry in entries}
-            self._last_labelled = log.last
-
-    def view(self, request: ViewRequest) -> bytes:
-        """Other nodes leave out what entries hold, because a user without the right to read keys may see views."""
-        view = json.loads(super().view(request))
-        view["member"]["entries"] = self._labels
-        return json.dumps(view).encode()
+    def expire(self) -> None:
+        self._has_expired = True
 
     def _set_timer(self, now: float) -> None:
-        raft, faults = self._replica.raft, self.faults
-        role, interval = raft.role, raft.config.heartbeat_interval
+        raft, role, elections = self.raft, self.raft.role, self._elections
+        has_expired, self._has_expired = self._has_expired, False
         if isinstance(role, Leader):
-            self._expiry, self._expiries, self._has_led = None, faults.expiries, True
             return
-        if isinstance(role, Follower) and role.leader_id:
-            self._has_led = False
-        if self._has_led and faults.asks_first and not faults.has_timer:
-            # This node was the leader, and lost contact with a majority, perhaps because the machine was busy. All
-            # timers are stopped, so it has to start an election itself. Set `is_tried` already now, so that a heartbeat
-            # ends this expiry: the reader may have let another member win.
-            self._has_led, self._expiry = False, Expiry(now, now + interval, is_tried=True)
-        if faults.expiries != self._expiries:
-            self._expiries, due = faults.expiries, now
-            if not faults.asks_first and isinstance(role, Follower):
-                # The others refuse a candidate if they heard a leader recently, and the candidate would be left with a
-                # later term than theirs. So wait until they have heard no leader for long enough.
-                due = max(now, role.leader_heard_at + raft.election_timeout + interval)
-            self._expiry = Expiry(now, due)
-        if self._expiry and self._expiry.is_over(role):
-            self._expiry = None
-        if self._expiry and self._expiry.is_tried and isinstance(role, Candidate):
-            if faults.asks_first:
-                return  # keep the deadline that Raft has drawn: if the candidate does not win, it tries again then
-            self._expiry = None  # without pre-votes, do not try again, so that the reader sees how each election ends
-        if self._expiry:
-            role.election_deadline = self._expiry.due
-            if now >= self._expiry.due:
-                self._expiry = Expiry(self._expiry.since, now + interval, is_tried=True)
-        elif not faults.has_timer:
-            role.election_deadline = now + NEVER_SECONDS
-        elif role.election_deadline > now + 2 * raft.election_timeout:  # the timer was stopped until now
-            raft.now = max(raft.now, now)  # only inputs advance this clock
+        raft.now = now
+        if has_expired:
+            role.election_deadline = now
+        elif not elections.has_timers and (isinstance(role, Follower) or not elections.asks_first):
+            role.election_deadline = math.inf
+        elif role.election_deadline == math.inf:
             role.election_deadline = raft.draw_election_deadline()
-        if now >= role.election_deadline and not faults.asks_first:
-            raft.now = max(raft.now, now)
+        if now >= role.election_deadline and not elections.asks_first and raft.has_vote:
             start_election(raft)
 
+    # ---- messages and snapshots --------------------------------------------------------------------------------------
+
     def _send(self, message: Message) -> None:
-        if isinstance(message, AppendEntries) and message.entries:
-            if message.recipient in self.faults.starved:
-                message = replace(message, entries=tuple(e for e in message.entries if e.term < message.term))
-            self._delay(message)  # also without its entries, or the leader would repeat them hundreds of times a second
-        else:
-            super()._send(message)
+        identity, snapshot = self.disk.identity, b""
+        if isinstance(message, InstallSnapshot):
+            snapshot = self.disk.open_snapshot().read(0, self.disk.snapshot_bytes)
+        self._transmit(replace(message, incarnation=identity.incarnation, joined=identity.joined), snapshot)
 
+    def input_for(self, message: Message, snapshot: bytes) -> Input:
+        if not isinstance(message, InstallSnapshot):
+            return message
+        writer = self.disk.begin_snapshot()
+        writer.write(snapshot)
+        writer.finish()
+        meta, state = decode(writer)
+        return SnapshotReceived(replace(message, snapshot=meta), writer, state)
 
-class Controls(Links):
-    """Carries out the commands of the playground."""
+    def save(self, save: Save) -> None:
+        """Implements `Saver`."""
+        steps = write_snapshot(save, self._storage)
+        try:
+            while True:
+                next(steps)
+        except StopIteration as end:
+            self.inbox.append(end.value)
 
-    def carry_out(self, command: str) -> None:
-        before, ControlledNode.faults = ControlledNode.faults, Faults(**json.loads(command))
-        self.cut(frozenset(ControlledNode.faults.cut))
-        if node := ControlledNode.running:
-            for peer in {*before.starved} - {*ControlledNode.faults.starved}:
-                node.unreachable(peer)  # so a leader sends again what was lost, without waiting for a timeout
-            node.submit(Wake())  # to set the timer
+    def clean(self) -> None:
+        """Implements `Saver`. Memory has no files to delete."""
 
+    # ---- what can be seen --------------------------------------------------------------------------------------------
 
-if __name__ == "__main__":
-    sys.exit(run(Controls(), ControlledNode))
+    def entries(self, first: int = 1) -> Sequence[Entry]:
+        """The entries on its disk from this index on, unless they are compacted."""
+        first, last = max(first, self.disk.first_index()), self.disk.last_index()
+        return self.disk.entries(first, last, sys.maxsize) if first <= last else ()
+
+    def describe(self, now: float) -> dict[str, Any]:
+        """An `ObservedMember`, with what its entries and keys hold."""
+        member = describe_member(self.replica, "in memory", now)
+        keys = sorted(self.machine.all_keys())
+        pairs = [(key + b"=" + (self.machine.get(key) or b"")).decode()[:MAX_LETTERS] for key in keys[:_KEYS_SHOWN]]
+        latest = self.entries(self.disk.last_index() - _ENTRIES_SHOWN + 1)
+        return {
+            **member,
+            "state": self.state,
+            "error": self.error,
+            "election": None if member["election"] == math.inf else member["election"],
+            "entries": {f"{entry.index}/{entry.term}": label_of(entry) for entry in latest},
+            "keys": pairs + [f"and {len(keys) - _KEYS_SHOWN} more"] * (len(keys) > _KEYS_SHOWN),
+        }

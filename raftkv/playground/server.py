@@ -15,7 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from raftkv.playground.cluster import ActionError
+from raftkv.playground.actions import ActionError
 from raftkv.view.document import security_headers
 from raftkv.view.observer import parse_query
 

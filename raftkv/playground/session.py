@@ -1,93 +1,205 @@
-"""What the page of the playground shows, and what it may ask for: the cluster, its faults and the lessons."""
+"""What the page of the playground shows, and what it may ask for. Here the learner's clock drives virtual time.
+
+Time passes only while the page asks. To go back in time, the session plays the run again from its beginning.
+"""
 
 from __future__ import annotations
 
-import threading
-from typing import Any
+import os
+import random
+import time
+from collections.abc import Callable
+from dataclasses import asdict, replace
+from typing import Any, Final
 
-from raftkv.playground.actions import carry_out
-from raftkv.playground.cluster import Playground
-from raftkv.playground.faults import NEVER_SECONDS
-from raftkv.playground.lessons.course import LESSONS, Course
-from raftkv.view.moment import Moment
-from raftkv.view.observer import Observer
+from raftkv.playground.actions import RECORDED, ActionError, Signatures, parse_action
+from raftkv.playground.lessons.course import LESSONS
+from raftkv.playground.lessons.lesson import SIZE
+from raftkv.playground.links import MAX_SEED, decode_link, encode_link
+from raftkv.playground.run import Run, Script
+from raftkv.playground.switches import SWITCHES
+from raftkv.version import __version__
+
+_ACTIONS: Final[Signatures] = {
+    **RECORDED,
+    "begin": {"lesson": int},
+    "end": {},
+    "restart": {},
+    "switch": {"rule": str, "on": bool},
+    "freeze": {},
+    "play": {},
+    "speed": {"percent": int},
+    "next": {},
+    "seek": {"time_ms": int},
+    "share": {},
+    "open": {"link": str},
+}
+"""Those that are not recorded are methods of the session, with an underscore."""
+_SEED: Final = 2
+"""The same for every learner, so that a class sees the same lesson."""
+_MAX_JUMP_MS: Final = 30_000
+_MAX_PERCENT: Final = 100_000
+_REPLAYED_AT_ONCE: Final = 1000
+"""A long replay takes several calls, each with so many events, because a browser can't draw during a call."""
 
 
 class PlaygroundSession:
-    """Safe from any thread."""
+    """Only one thread may call the methods."""
 
-    def __init__(self, playground: Playground) -> None:
-        self._playground = playground
-        self._observer = Observer(lambda: {node.id: node.address for node in playground.nodes}, playground.ask)
-        playground.note = self._observer.note
-        self._lock = threading.Lock()
-        """Guards the course, which is the lesson in progress."""
-        self._course: Course | None = None
-        self._run, self._seen = "", 0
-        """The `run` of the last `Moment` that the course has got, and the number of the last event."""
+    def __init__(self, size: int = SIZE, clock: Callable[[], float] = time.monotonic) -> None:
+        self._size = size
+        self._clock = clock
+        self._percent = 100
+        self._link = ""
+        self._load(Script(_SEED, size))
+
+    def _load(self, script: Script, time_ms: int = 0) -> None:
+        self._run = Run(script)
+        self._name = os.urandom(8).hex()
+        self._target_ms = self._horizon_ms = time_ms
+        self._is_frozen = time_ms > 0
+        self._notice = ""
+        self._synced_at = self._clock()
+
+    @property
+    def _is_replaying(self) -> bool:
+        return self._run.cluster.now_ms < self._target_ms and not self._run.is_held
+
+    @property
+    def _rate(self) -> float:
+        """How many seconds of the cluster pass in one of the learner's."""
+        return 0.0 if self._is_frozen or self._run.is_held else self._run.pace * self._percent / 100
+
+    def _catch_up(self) -> None:
+        run, now = self._run, self._clock()
+        if not self._is_replaying:
+            passed_ms = round((now - self._synced_at) * 1000 * self._rate)
+            self._target_ms = run.cluster.now_ms + min(passed_ms, _MAX_JUMP_MS)
+        self._synced_at = now
+        for _ in range(_REPLAYED_AT_ONCE):
+            if not run.advance(self._target_ms):
+                self._target_ms = 0
+                break
+        self._horizon_ms = max(self._horizon_ms, run.cluster.now_ms)
 
     def view(self, run: str = "", after: int = 0, since: float | None = None) -> dict[str, Any]:
-        """Return the observed state of the cluster (a `Moment`), what the user has done to the cluster, and the
-        progress of the lesson. The arguments say what the caller has got already (see `Observer.moment`)."""
-        with self._lock:  # also for the situation, or a new lesson could get the requests of the one before
-            situation = self._playground.situation()
-            if self._course:
-                moment = self._complete(self._observer.moment(self._run, self._seen))
-                self._run = moment["run"]
-                self._seen = max([self._seen, *(event["number"] for event in moment["events"])])
-                self._course.follow(moment, situation["requests"])
-            lesson = self._course and self._course.progress()
-            return {
-                **self._complete(self._observer.moment(run, after, since)),
-                "playground": situation,
-                "lesson": lesson,
-            }
+        """Return the state of the cluster (a `Moment`), what the learner has done to it, and the progress of the
+        lesson. The arguments say what the caller has got already (see `Observer.moment`)."""
+        self._catch_up()
+        cluster, course = self._run.cluster, self._run.course
+        after = after if run == self._name else 0
+        since = cluster.now - 0.25 if since is None else since
+        return {
+            "run": self._name,
+            "time": cluster.now,
+            "members": [*map(cluster.member, cluster.nodes)],
+            "events": [event for event in cluster.events if event["number"] > after],
+            "traffic": [flight.traffic() for flight in cluster.network.recent if flight.sent_ms / 1000 > since],
+            "flights": [flight.describe() for flight in cluster.network.flights],
+            "playground": self._situation(),
+            "lesson": course and course.progress(),
+        }
 
-    def _complete(self, moment: Moment) -> Moment:
-        """Add what the members do not report: whether they are stopped or paused, and from which others they are cut
-        off."""
-        for member in moment["members"]:
-            node = self._playground.nodes[member["id"] - 1]
-            if not node.is_running:
-                member["state"] = "stopped"
-            elif node.is_paused:
-                member["state"] = "paused"
-            member["cut_from"] = self._playground.cut_from(node.id)
-            if member["election"] is not None and member["election"] > NEVER_SECONDS / 2:
-                member["election"] = None
-        return moment
+    def _situation(self) -> dict[str, Any]:
+        run, cluster = self._run, self._run.cluster
+        skipped = f"Actions that were not possible in this replay, and were left out: {run.skipped}."
+        return {
+            **asdict(cluster.elections),
+            "starved": cluster.network.starved,
+            "requests": [request.describe() for request in cluster.requests],
+            "violations": [*cluster.safety.violations.items()],
+            "off": sorted(run.script.off),
+            "is_free": run.is_free,
+            "is_frozen": self._is_frozen,
+            "is_held": run.is_held,
+            "is_replaying": self._is_replaying,
+            "rate": self._rate,
+            "percent": self._percent,
+            "span_ms": (run.began_ms, self._horizon_ms),
+            "link": self._link,
+            "notice": self._notice or (skipped if run.skipped else ""),
+        }
 
     def act(self, action: object) -> None:
-        """Carry out an action of actions.py, or of a lesson: {"do": "begin", "lesson": 0}, {"do": "step"} or
-        {"do": "end"}. Raises ActionError."""
-        match action:
-            case {"do": "begin", "lesson": int(lesson)} if 0 <= lesson < len(LESSONS):
-                self._begin(lesson)
-            case {"do": "step"}:
-                with self._lock:
-                    actions = self._course.actions() if self._course else ()
-                for each in actions:
-                    carry_out(self._playground, each)
-            case {"do": "end"}:
-                self._end()
-            case _:
-                carry_out(self._playground, action)
+        """Raises ActionError."""
+        name, arguments = parse_action(action, _ACTIONS)
+        self._catch_up()
+        self._link = ""
+        if name in RECORDED:
+            self._record(name, **arguments)
+        else:
+            getattr(self, f"_{name}")(**arguments)
 
-    def _end(self) -> None:
-        with self._lock:
-            self._course = None
-        self._playground.restore()
-        self._playground.requests.forget()
+    def _record(self, name: str, **arguments: Any) -> None:
+        self._run.act({"do": name, **arguments})
+        self._target_ms = self._horizon_ms = self._run.cluster.now_ms
+
+    # ---- which run is shown ------------------------------------------------------------------------------------------
 
     def _begin(self, lesson: int) -> None:
-        self._end()
-        for action in LESSONS[lesson].preparation:
-            carry_out(self._playground, action)
-        with self._lock:
-            moment = self._observer.moment()
-            self._run = moment["run"]
-            self._seen = max((event["number"] for event in moment["events"]), default=0)
-            self._course = Course(lesson)
+        if lesson not in LESSONS:
+            raise ActionError(f"there is no lesson {lesson}")
+        self._load(Script(_SEED, SIZE, lesson))
 
-    def close(self) -> None:
-        self._observer.close()
+    def _end(self) -> None:
+        self._load(Script(_SEED, self._size))
+
+    def _restart(self) -> None:
+        script = self._run.script
+        if self._run.course:
+            self._load(replace(script, actions=()))
+        else:
+            self._load(Script(random.randint(0, MAX_SEED), self._size, off=script.off))
+            self._record("explore")
+
+    def _switch(self, rule: str, on: bool) -> None:
+        """A lesson begins again. An experiment is replayed up to the present."""
+        if rule not in SWITCHES:
+            raise ActionError(f"the rules are {', '.join(SWITCHES)}")
+        script, was_frozen = self._run.script, self._is_frozen
+        off = script.off - {rule} if on else script.off | {rule}
+        if self._run.course:
+            self._load(replace(script, off=off, actions=()))
+        else:
+            self._load(replace(script, off=off), max(self._run.cluster.now_ms, self._target_ms))
+            self._is_frozen = was_frozen
+
+    def _share(self) -> None:
+        self._link = encode_link(self._run.script, self._run.cluster.now_ms)
+        self._is_frozen |= not self._run.is_held
+
+    def _open(self, link: str) -> None:
+        shared = decode_link(link)
+        self._load(shared.script, shared.time_ms)
+        if shared.version != __version__:
+            self._notice = "Another version of raftkv has made this link, so the run may differ from the original."
+
+    # ---- time --------------------------------------------------------------------------------------------------------
+
+    def _freeze(self) -> None:
+        self._is_frozen = True
+
+    def _play(self) -> None:
+        self._is_frozen = False
+
+    def _speed(self, percent: int) -> None:
+        if not 1 <= percent <= _MAX_PERCENT:
+            raise ActionError(f"the speed is between 1 and {_MAX_PERCENT} percent")
+        self._percent = percent
+
+    def _next(self) -> None:
+        """Go on until a message is sent or arrives, and freeze."""
+        run, network = self._run, self._run.cluster.network
+        before, limit_ms = network.under_way(), run.cluster.now_ms + _MAX_JUMP_MS
+        self._is_frozen = True
+        if run.is_held:
+            self._record("step")
+        while network.under_way() == before and run.advance(limit_ms):
+            pass
+
+    def _seek(self, time_ms: int) -> None:
+        horizon_ms = self._horizon_ms
+        self._target_ms = max(self._run.began_ms, min(time_ms, horizon_ms))
+        if self._target_ms < self._run.cluster.now_ms:
+            self._load(self._run.script, self._target_ms)
+        self._horizon_ms, self._is_frozen = horizon_ms, True

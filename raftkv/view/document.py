@@ -31,12 +31,21 @@ SCRIPTS: Final = (
     "details.js",
     "events.js",
     "explain.js",
-    "live.js",
 )
 """In the order in which they run. Each is an immediately invoked function, and shares only the object `raft`."""
 _FURTHER: Final = {
-    "node": ("store.css", "store.js", "value.js", "keys.js", "locks.js", "queues.js", "usage.js", "health.js"),
-    "playground": ("player.css", "player.js"),
+    "node": (
+        "live.js",
+        "store.css",
+        "store.js",
+        "value.js",
+        "keys.js",
+        "locks.js",
+        "queues.js",
+        "usage.js",
+        "health.js",
+    ),
+    "playground": ("player.css",),
     "recording": ("player.css", "replay.css", "player.js", "replay.js", "memory.js"),
 }
 """The styles and scripts that only one kind of document has. They come after the others."""
@@ -52,11 +61,13 @@ def document(
     styles: Sequence[str] = (),
     data: Mapping[str, Any] | None = None,
     title: str = "",
+    script_sources: Sequence[str] = (),
 ) -> str:
     """The whole page.
 
     `scripts` and `styles` are further source texts, which come after the page's own. `recording` and `data` can be any
-    JSON; the scripts find them as `raft.recording` and `raft.data`.
+    JSON; the scripts find them as `raft.recording` and `raft.data`. `script_sources` are what the content security
+    policy allows besides the scripts in the document.
     """
     assets = resources.files("raftkv.view") / "page"
     names = (*STYLES, *SCRIPTS, *(_FURTHER[kind] if recording or kind != "recording" else ()))
@@ -66,7 +77,7 @@ def document(
     places = {
         "kind": kind,
         "title": escape(title or _TITLES[kind]),
-        "policy": _policy(all_styles, all_scripts),
+        "policy": _policy(all_styles, all_scripts, script_sources),
         "styles": "\n".join(f"<style>{text}</style>" for text in all_styles),
         "data": json.dumps(values, separators=(",", ":"), allow_nan=False).replace("<", "\\u003c"),
         "scripts": "\n".join(f"<script>{text}</script>" for text in all_scripts),
@@ -87,12 +98,12 @@ def security_headers(html: str) -> dict[str, str]:
     }
 
 
-def _policy(styles: Sequence[str], scripts: Sequence[str]) -> str:
+def _policy(styles: Sequence[str], scripts: Sequence[str], script_sources: Sequence[str]) -> str:
     def hashes(texts: Sequence[str]) -> str:
         digests = (hashlib.sha256(text.encode()).digest() for text in texts)
         return " ".join(f"'sha256-{base64.b64encode(digest).decode()}'" for digest in digests)
 
     return (
         f"default-src 'none'; connect-src 'self'; img-src data:; style-src {hashes(styles)}; "
-        f"script-src {hashes(scripts)}; base-uri 'none'; form-action 'none'"
+        f"script-src {' '.join([hashes(scripts), *script_sources])}; base-uri 'none'; form-action 'none'"
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from bisect import bisect_left
-from typing import Final, TypedDict
+from typing import TYPE_CHECKING, Final, TypedDict
 
 from raftkv.raft.log import Log
 from raftkv.raft.member import Candidate, Leader, PreCandidate, Role
@@ -16,7 +16,9 @@ from raftkv.raft.tracker.progress import ProgressState
 from raftkv.replica.replica import Replica
 from raftkv.view.moment import FollowerProgress, ObservedMember
 from raftkv.view.recorder import RecordedEvent, Recorder
-from raftkv.wire.raft_pb2 import ViewRequest
+
+if TYPE_CHECKING:
+    from raftkv.wire.raft_pb2 import ViewRequest  # the playground in a browser has no protobuf
 
 _MAX_TERMS: Final = 50
 

@@ -115,16 +115,6 @@ class Observer:
             self._changed.wait_for(lambda: all(known.is_settled for known in self._known.values()), timeout)
             return self._show(after if run == self._run else 0, since)
 
-    def note(self, member: int, kind: str, details: dict[str, Any]) -> None:
-        """Add an event that the member does not report itself, such as its crash."""
-        with self._changed:
-            known = self._known.get(member)
-            term = known.member["term"] if known else 0
-            event = ObservedEvent(
-                number=0, time=read_clock(), member=member, kind=kind, term=term, peer=0, details=details
-            )
-            self._new_events.append(event)
-
     def _show(self, after: int, since: float | None) -> Moment:
         now = read_clock()
         for event in sorted(self._new_events, key=lambda event: event["time"]):

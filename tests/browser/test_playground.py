@@ -1,35 +1,69 @@
-"""The playground's page: a reader gets through all lessons, with nothing but the keyboard."""
+"""The playground's page, from the local command and as the static page of the site."""
 
-import threading
+import json
+import shutil
 
 import pytest
 
-from raftkv.playground.cluster import Playground
 from raftkv.playground.lessons.course import LESSONS
-from raftkv.playground.main import page as make_page
-from raftkv.playground.server import PageServer
-from raftkv.playground.session import PlaygroundSession
+from scripts.playground_site import site_files
+from tests.browser.controls import click, wait_for_text
+from tests.browser.playground import FAST, STATE_AT_REST, local_command, static_server, take_course
+from tests.browser.test_page import AXE
+from tests.playground.learner import BROKEN, Learner
 from tests.support.long_tests import long_test
-from tests.support.playground import SETTINGS
+
+pytestmark = [long_test, pytest.mark.timeout(900)]
+LAPTOP = {"width": 1366, "height": 640}  # what a browser leaves of a screen of 1366 x 768
+OFF_SCREEN = """["#cluster", "#logs", "#replay", "#lessons .main"].filter((part) => {
+    const box = document.querySelector(part).getBoundingClientRect();
+    return box.top < 0 || box.bottom > innerHeight || box.right > innerWidth;
+})"""
+CONTROLS = """[...document.querySelectorAll("button, input, select, summary")]
+    .filter((each) => each.checkVisibility() && !each.closest("#cluster, #logs, #events"))
+    .map((each) => each.textContent)"""
 
 
 @pytest.fixture(scope="module")
-def url():
-    playground = Playground(5, SETTINGS)
-    session = PlaygroundSession(playground)
-    with playground, PageServer(0, lambda secret: make_page(secret, 5), session.view, session.act) as server:
-        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
-        yield server.url
-        server.shutdown()
-        session.close()
+def site(browser, tmp_path_factory):
+    """Has the page in a folder, as GitHub Pages does, and once more without Python."""
+    if not shutil.which("npm"):
+        pytest.skip("npm is not installed")
+    directory = tmp_path_factory.mktemp("site")
+    for name, content in site_files().items():
+        for folder in ["playground"] + ["incomplete"] * (not name.endswith(".wasm")):
+            (directory / folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (directory / folder / name).write_bytes(content)
+    with static_server(directory) as (address, _):
+        yield address
 
 
-IS_OVER = "document.querySelector('#lessons .buttons').innerText.includes('All lessons')"
-HAS_TASK = "document.activeElement.matches('#lessons .open .main:not([aria-busy])')"
-OFF_SCREEN = """["#cluster", "#logs", "#replay", "#lessons .open"].filter((part) => {
-    const box = document.querySelector(part)?.getBoundingClientRect();
-    return box && (box.top < 0 || box.bottom > innerHeight || box.right > innerWidth);
-})"""
+@pytest.fixture(scope="module", params=["local", "site"])
+def address(request):
+    if request.param == "site":
+        yield request.getfixturevalue("site") + "playground/"
+    else:
+        with local_command() as address:
+            yield address
+
+
+@pytest.fixture(scope="module")
+def loaded(browser, address):
+    page = browser.page(**LAPTOP)
+    page.open(address)
+    page.wait_for("document.body.dataset.mode", 300)
+    yield page
+    page.close()
+
+
+@pytest.fixture
+def page(loaded):
+    loaded.emulate(**LAPTOP)
+    loaded.run("raft.act({do: 'end'}, {do: 'speed', percent: 100}).then(() => scrollTo(0, 0))")
+    yield loaded
+    loaded.run("0")
+    errors, loaded.errors, loaded.expected_error = loaded.errors, [], ""
+    assert errors == []
 
 
 def copies(content, kind=""):
@@ -38,70 +72,123 @@ def copies(content, kind=""):
     return f"{cells}.filter((cell) => cell.textContent === {content!r}).length"
 
 
-@long_test
-def test_keyboard_leads_through_all_lessons(url, new_page):
-    page = new_page(width=1366, height=640)  # what a browser leaves of a screen of 1366 x 768
-    page.open(url)
-    page.wait_for("document.querySelector('.lesson-list button') !== null")
-    page.run("document.querySelector('.lesson-list button').focus()")
-    for number, lesson in enumerate(LESSONS, 1):
-        page.press("Enter")
-        page.wait_for(f"document.querySelector('#lessons h2').textContent === 'Lesson {number}: {lesson.title}'")
-        assert page.run("document.querySelector('.requests').innerText") == ""
-        while page.wait_for(f"{IS_OVER} ? 'over' : {HAS_TASK} && 'task'") == "task":
-            assert page.run(OFF_SCREEN) == []
-            task = page.run("document.activeElement.textContent")
-            page.press("Enter")
-            page.wait_for(f"{IS_OVER} || document.activeElement.textContent !== {task!r}")
+def texts(page, selector):
+    found = f"[...document.querySelectorAll({selector!r})].filter((each) => each.checkVisibility())"
+    return page.run(f"{found}.map((each) => each.textContent)")
 
 
-@long_test
-def test_step_and_logs_fit_the_screen_of_a_phone_together(url, new_page):
-    page = new_page(width=390, height=700)
-    page.open(url)
+def test_first_screen_says_what_raft_is_for_and_has_three_controls(page):
+    wait_for_text(page, "#lessons", "Raft keeps the same data on several machines")
+    page.run("document.querySelector('#lessons details').open = false")
+    assert page.run(CONTROLS) == ["Begin lesson 1", "Experiment freely", f"All {len(LESSONS)} lessons"]
+
+
+def test_keyboard_leads_through_all_lessons_with_and_without_their_rules(page):
+    endings, expected = [], []
+    for state in take_course(page):
+        assert page.run(OFF_SCREEN) == []
+        if state == "over":
+            broken = [text.split(" (")[0].rstrip(".") for text in texts(page, "#violations strong")]
+            endings.append((*texts(page, "#lessons h2"), broken, bool(texts(page, "#rules del"))))
+            assert texts(page, "#controls button") == []
+    for number, lesson in enumerate(LESSONS.values(), 1):
+        expected.append((f"Lesson {number}: {lesson.title}", [], False))
+        if lesson.switch:
+            expected.append((f"Lesson {number}: {lesson.title}", BROKEN[lesson.switch], True))
+    assert endings == expected
+
+
+def test_page_loads_nothing_from_other_hosts_and_has_a_policy(page, address):
+    fetched = page.run("performance.getEntriesByType('resource').map((each) => each.name)")
+    assert {url[: len(address)] for url in fetched} == {address}
+    policy = page.run("document.querySelector('[http-equiv=Content-Security-Policy]').content")
+    assert policy.startswith("default-src 'none'; connect-src 'self';")
+    assert "'unsafe-" not in policy
+
+
+def test_step_and_logs_fit_the_screen_of_a_phone_together(page):
+    page.emulate(width=390, height=700)
     page.run("raft.act({do: 'begin', lesson: 0})")
-    page.wait_for("document.querySelector('#lessons .open') !== null")
     box = "document.querySelector('{}').getBoundingClientRect()".format
     assert 0 < page.run(f"{box('#logs table')}.bottom - {box('#lessons .open')}.top") < 700
     assert page.run("document.documentElement.scrollWidth") == 390
+    page.run("raft.act({do: 'explore'})")
+    assert page.run("document.documentElement.scrollWidth") == 390
 
 
-@long_test
-def test_written_value_is_shown_as_text(url, new_page):
-    page = new_page()
-    page.open(url)
+def test_written_value_is_shown_as_text(page):
     value = "<img src=x onerror=alert(1)>"
-    page.wait_for("document.querySelectorAll('.nodes li').length === 5 && raft.leader()?.serving")
+    click(page, "Experiment freely", "#lessons button")
     page.run(f"document.getElementById('request-value').value = {value!r}")
-    page.run("document.querySelector('.client [type=submit]').click()")
-    page.wait_for(f"document.querySelector('.requests').innerText.includes({value!r})")
-    page.wait_for(f"{copies(f'pet={value}')} === 5")
+    click(page, "Write", ".client button")
+    wait_for_text(page, ".requests", value)
+    page.wait_for(f"{copies(f'pet={value}', '.applied')} === 5")
+    assert texts(page, ".applied-keys") == [f"keys: pet={value}, sky=blue, tea=mint"] * 5
     assert page.run("document.querySelector('img') === null")
 
 
-@long_test
-def test_reader_pauses_steps_back_and_watches_a_write_in_slow_motion(url, new_page):
-    page = new_page(width=1366, height=768)
-    page.open(url)
-    page.run("raft.act({do: 'end'})")
-    page.wait_for("raft.leader()?.serving")
-    page.run("raft.act({do: 'write', node: raft.leader().id, key: 'pet', value: 'eel'})")
-    page.wait_for(f"{copies('pet=eel', '.applied')} === 5")
+def test_reader_opens_a_message_drops_it_steps_on_and_goes_back(page):
+    page.run("raft.act({do: 'begin', lesson: 6}, {do: 'step'})")
+    page.run(STATE_AT_REST)
+    click(page, "1 → 2 AppendEntries: pet=cat", "#messages summary")
+    fields = dict(zip(texts(page, "#messages dt"), texts(page, "#messages dd strong"), strict=True))
+    assert fields.items() >= {"prevLogIndex": "2", "prevLogTerm": "1", "entries": "[pet=cat (term 1)]"}.items()
+    click(page, "Drop", "#messages button")
+    page.wait_for("document.querySelectorAll('#messages summary').length === 3")
+    for count in 2, 3, 4:
+        while page.run(copies("pet=cat")) < count:
+            click(page, "Next message", "#replay button")
+            page.run("raft.act()")
+        assert page.run(copies("pet=cat")) == count
+    assert page.run("[raft.cluster.members.get(2).log.last, raft.speed]") == [2, 0]
+    page.run("document.querySelector('#replay [type=range]').focus()")
+    page.press("ArrowLeft")
+    page.wait_for(f"{copies('pet=cat')} === 1")
 
-    page.run("document.querySelector('#replay .play').click()")
-    paused_at = page.run("raft.cluster.time")
-    page.wait_for("parseFloat(document.querySelector('#replay output').textContent) > 0.5")
-    assert page.run("raft.cluster.time") == paused_at
 
-    page.wait_for(f"document.querySelector('[aria-label=\"Previous step\"]').click(), {copies('pet=eel')} === 0")
-    page.run("""(() => {
-        const speed = document.querySelector("#replay select");
-        speed.value = 0.3;
-        speed.dispatchEvent(new Event("change"));
-        document.querySelector("#replay .play").click();
-    })()""")
-    page.wait_for(f"{copies('pet=eel', '.applied')} === 5")
-    assert page.run("raft.speed") == 0.3
+def test_link_gives_the_same_run_in_the_browser_and_in_this_process(page):
+    teacher = Learner()
+    teacher.play_at_random(seed=5, actions=60)
+    page.run(f"location.hash = 'run={teacher.link()}'")
+    page.wait_for(f"raft.cluster.time === {teacher.view()['time']}")
+    assert page.run("[...raft.cluster.members.values()]") == json.loads(json.dumps(teacher.view()["members"]))
+    click(page, "Share", "#replay button")
+    link = page.wait_for("document.activeElement.id === 'link' && document.activeElement.value")
+    student = Learner()
+    student.do("open", link=link.partition("#run=")[2])
+    assert student.picture() == teacher.picture()
 
-    page.run("document.querySelector('#replay .live').click()")
-    assert page.run("[raft.speed, document.querySelector('#replay output').textContent]") == [1, ""]
+
+def test_bad_link_is_explained_and_the_page_goes_on(page):
+    page.expected_error = "409"
+    for link, problem in ("'eNqLNtRRMtQz'", "This link is damaged"), ("'A'.repeat(1e6)", "This link is too large"):
+        page.run(f"location.hash = 'run=' + {link}; 0")
+        wait_for_text(page, ".problem", problem)
+    page.run("location.hash = ''")
+    click(page, "Begin lesson 1", "#lessons button")
+    wait_for_text(page, "#lessons h3", "Step 1")
+
+
+def test_page_passes_the_accessibility_checks_of_axe(page):
+    if not AXE.exists():
+        pytest.skip("axe-core is not installed (scripts/install_clients.sh)")
+    page.run(AXE.read_text(encoding="utf-8") + "; 0")
+    page.run(FAST)
+    page.run("raft.act({do: 'begin', lesson: 7}, {do: 'switch', rule: 'one-vote', on: false})")
+    while page.run(STATE_AT_REST) == "ready":
+        page.run("raft.act({do: 'step'})")
+    for action in "freeze", "explore":
+        page.run(f"raft.act({{do: '{action}'}})")
+        faults = page.run("axe.run(document, {resultTypes: ['violations']}).then((found) => found.violations)")
+        assert [(fault["help"], [node["target"] for node in fault["nodes"]]) for fault in faults] == []
+
+
+def test_static_page_shows_its_progress_and_says_if_a_download_fails(browser, site):
+    page = browser.page()
+    look = """new MutationObserver(() => (window.total ??= document.querySelector("progress")?.max))
+        .observe(document, {childList: true, subtree: true})"""
+    page.call("Page.addScriptToEvaluateOnNewDocument", source=look)
+    page.open(site + "incomplete/")
+    wait_for_text(page, "#notice", "could not be loaded (status 404")
+    assert page.run("total") > 1_000_000
+    page.close()

@@ -2,24 +2,12 @@
 
 import pytest
 
-from raftkv.playground.actions import carry_out
-from raftkv.playground.cluster import ActionError
+from raftkv.playground.actions import ActionError
 
 
-class Recorder:
-    """Stands for a Playground, and notes what is called."""
-
-    def __init__(self):
-        self.calls = []
-
-    def __getattr__(self, name):
-        return lambda **arguments: self.calls.append((name, arguments))
-
-
-def test_action_calls_its_method():
-    playground = Recorder()
-    carry_out(playground, {"do": "write", "node": 2, "key": "k", "value": "<b>v</b>"})
-    assert playground.calls == [("write", {"node": 2, "key": "k", "value": "<b>v</b>"})]
+def test_action_reaches_the_cluster(learner):
+    learner.do("write", node=1, key="k", value="<b>v</b>")
+    assert all("k=<b>v</b>" in member["keys"] for member in learner.wait(3)["members"])
 
 
 @pytest.mark.parametrize(
@@ -36,11 +24,17 @@ def test_action_calls_its_method():
         {"do": "kill", "node": 1, "more": 1},
         {"do": "cut", "nodes": ["1"]},
         {"do": "heal", "node": 1},
+        {"do": "kill", "node": 6},
+        {"do": "cut", "nodes": [1, 6]},
+        {"do": "drop", "message": 0},
+        {"do": "begin", "lesson": 99},
+        {"do": "switch", "rule": "gravity", "on": False},
+        {"do": "speed", "percent": 0},
     ],
     ids=str,
 )
-def test_wrong_action_is_refused(action):
-    playground = Recorder()
+def test_wrong_action_is_refused(learner, action):
+    before = learner.view()
     with pytest.raises(ActionError):
-        carry_out(playground, action)
-    assert playground.calls == []
+        learner.session.act(action)
+    assert learner.view() == before

@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
+from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 import pytest
@@ -33,19 +34,19 @@ def member_if_up(url):
 
 @slow_test
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP], ids=["ctrl-c", "closed terminal"])
-def test_end_leaves_no_node_and_no_data(tmp_path, number):
+def test_end_leaves_no_server_and_no_data(tmp_path, number):
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     with subprocess.Popen(COMMAND, env=environment, stdout=subprocess.PIPE, text=True) as program:
         try:
             program.stdout.readline()
             url = program.stdout.readline().split()[-1]
-            member = wait_until(lambda: member_if_up(url), "the page shows the node")
-            assert can_connect(member["address"])
+            wait_until(lambda: member_if_up(url), "the page shows the node")
+            assert can_connect(urlsplit(url).netloc)
             wait_until(lambda: "pet=fox" in str(member_if_up(url)), "the log has the examples")
         finally:
             program.send_signal(number)
         assert program.wait(60) == 0
-    assert not can_connect(member["address"])
+    assert not can_connect(urlsplit(url).netloc)
     assert [*tmp_path.iterdir()] == []
 
 

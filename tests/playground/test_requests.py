@@ -1,69 +1,42 @@
-"""Reads and writes that the reader makes in the playground."""
-
-import threading
-from types import SimpleNamespace
+"""Reads and writes that the learner makes in the playground."""
 
 import pytest
 
-from raftkv.local.process import wait_until
-from raftkv.playground.cluster import ActionError
-from raftkv.playground.requests import MAX_WAITING, PlaygroundRequests
-from tests.support.long_tests import slow_variants
-from tests.support.ports import free_addresses
+from raftkv.playground.actions import ActionError
+from raftkv.playground.cluster import MAX_WAITING
 
 
-def find(requests, number):
-    return next(request for request in requests.list() if request["number"] == number)
+def latest(view):
+    request = view["playground"]["requests"][0]
+    return request["state"], request["response"]
 
 
 @pytest.mark.parametrize(("key", "value"), [("\ud800", "v"), ("k", "\ud800"), ("k" * 1001, "v"), ("k", "ü" * 501)])
-@slow_variants
-def test_text_that_the_page_cannot_send_or_show_is_refused(playground, key, value):
-    before = playground.situation()["requests"]
+def test_text_that_the_page_cannot_send_or_show_is_refused(learner, key, value):
     with pytest.raises(ActionError):
-        playground.write(1, key, value)
-    assert playground.situation()["requests"] == before
+        learner.do("write", node=1, key=key, value=value)
+    assert learner.view()["playground"]["requests"] == []
 
 
-def test_request_to_a_stopped_node_says_that_nothing_was_done(playground):
-    playground.kill(1)
-    playground.write(1, "k", "v")
-    request = wait_until(
-        lambda: (r := playground.situation()["requests"][0])["state"] != "waiting" and r, "response", 10
-    )
-    assert (request["state"], request["response"]) == ("failed", "the node does not run, and has done nothing")
-    playground.restore()
+def test_request_to_a_stopped_node_says_that_nothing_was_done(learner):
+    learner.do("kill", node=1)
+    view = learner.do("write", node=1, key="k", value="v")
+    assert latest(view) == ("failed", "the node does not run, and has done nothing")
+    learner.do("restore")
+    assert "k=v" not in str(learner.wait(30)["members"])
 
 
-def test_waiting_requests_count_even_if_later_ones_have_pushed_them_out_of_the_list(playground):
-    requests, (paused, running) = PlaygroundRequests(), playground.nodes[:2]
-
-    def has_response(number):
-        return find(requests, number)["state"] != "waiting"
-
-    playground.pause(paused.id)
-    for _ in range(MAX_WAITING - 1):
-        assert requests.send(paused, "k")
-    for _ in range(40):
-        number = requests.send(running, "k")
-        wait_until(lambda number=number: has_response(number), "a response", 30)
-    last = requests.send(paused, "k")
-    assert last is not None
-    assert requests.send(running, "k") is None
-    playground.restore()
-    wait_until(lambda: has_response(last), "a response", 30)
-    wait_until(lambda: requests.send(running, "k"), "a request is accepted again", 30)
+def test_write_whose_node_crashes_has_an_unknown_outcome(learner):
+    learner.do("write", node=1, key="k", value="v")
+    assert latest(learner.do("kill", node=1)) == ("failed", "the node has crashed, so the outcome is unknown")
+    assert "k=v" in learner.wait(30)["members"][1]["keys"]
 
 
-def test_request_whose_thread_cannot_start_fails_and_does_not_count_as_waiting(monkeypatch):
-    def refuse(thread):
-        raise RuntimeError("can't start new thread")
-
-    requests, node = PlaygroundRequests(), SimpleNamespace(id=1, is_running=True, address=free_addresses(1)[0])
-    monkeypatch.setattr(threading.Thread, "start", refuse)
-    for _ in range(MAX_WAITING + 1):
-        number = requests.send(node, "k")
-        assert number is not None
-        request = find(requests, number)
-        assert request["state"] == "failed"
-        assert "thread" in request["response"]
+def test_waiting_requests_count_even_if_later_ones_have_pushed_them_out_of_the_list(learner):
+    learner.do("pause", node=2)
+    for node in [2] * (MAX_WAITING - 1) + [1] * 40 + [2]:
+        learner.do("read", node=node, key="k")
+    with pytest.raises(ActionError, match="wait for a response"):
+        learner.do("read", node=1, key="k")
+    assert latest(learner.do("restore")) == ("redirected", "not the leader; node 1 leads")
+    assert latest(learner.do("read", node=1, key="k")) == ("done", "no such key")

@@ -7,7 +7,7 @@ from http.client import HTTPConnection, RemoteDisconnected
 
 import pytest
 
-from raftkv.playground.cluster import ActionError
+from raftkv.playground.actions import ActionError
 from raftkv.playground.server import SECRET_HEADER, PageServer
 from raftkv.view.document import document
 

@@ -1,92 +1,108 @@
-"""Takes the reader through a lesson, step by step."""
+"""Takes the learner through a lesson. Time stands still between two steps, so the picture fits the text."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Final, TypedDict
+from typing import Any, Final
 
-from raftkv.playground.actions import Action
-from raftkv.playground.lessons import cut_off, election, figure_8, lease, lost_disk, split_vote
-from raftkv.playground.lessons.lesson import Scene, Step
-from raftkv.playground.requests import PlaygroundRequest
-from raftkv.view.moment import Moment
-from raftkv.view.observer import read_clock
+from raftkv.playground.actions import ActionError
+from raftkv.playground.cluster import NEVER_MS, Playground
+from raftkv.playground.lessons import (
+    consistency,
+    cut_off,
+    election,
+    figure_8,
+    lease,
+    lost_disk,
+    members,
+    one_vote,
+    snapshots,
+    split_vote,
+    up_to_date,
+    write,
+)
+from raftkv.playground.lessons.lesson import Result, Task, Wait
 from raftkv.view.rules import RULES
 
-LESSONS: Final = (election.LESSON, split_vote.LESSON, cut_off.LESSON, figure_8.LESSON, lease.LESSON, lost_disk.LESSON)
-
-
-class ShownStep(TypedDict):
-    task: str
-    button: str
-    result: str
-    """Empty until the step is done."""
-    why: str
-    index: int
-    began: float
-    """When the step was first shown, or its button was pressed last, on the clock of a `Moment`."""
-    ended: float
-    rules: list[tuple[str, str, str]]
-    """The rules of Raft that explain the step: (name, section, text)."""
-
-
-class CourseProgress(TypedDict):
-    lesson: int
-    steps: list[ShownStep]
-    """The steps that the reader has reached. The last one is not done yet, unless the lesson is over."""
-    is_over: bool
+LESSONS: Final = {
+    6: write.LESSON,
+    0: election.LESSON,
+    1: split_vote.LESSON,
+    7: one_vote.LESSON,
+    2: cut_off.LESSON,
+    8: up_to_date.LESSON,
+    9: consistency.LESSON,
+    3: figure_8.LESSON,
+    4: lease.LESSON,
+    10: snapshots.LESSON,
+    11: members.LESSON,
+    5: lost_disk.LESSON,
+}
+"""In the order of the course. Links and the action `begin` contain the keys, so a lesson keeps its key for ever."""
+_LONGEST_STEP_MS: Final = 45_000
 
 
 class Course:
-    """A lesson in progress. Only one thread at a time may call the methods."""
+    """A lesson in progress."""
 
-    def __init__(self, lesson: int) -> None:
-        self._number = lesson
-        self._scene = Scene()
-        self._steps: Iterator[Step] | None = None
-        """None until a leader serves."""
-        self._step: Step | None = None
-        self._shown: list[ShownStep] = []
+    def __init__(self, lesson: int, cluster: Playground) -> None:
+        self.is_held = True
+        self._lesson = lesson
+        self._cluster = cluster
+        self._steps = LESSONS[lesson].steps(cluster)
+        self._shown: list[dict[str, Any]] = []
+        self.state = "ready"
+        """ready (for the button), running, over, or astray (the learner has prevented what the step waits for)"""
+        self._wait = Wait()
+        self._wait_ends_ms = self._step_ends_ms = NEVER_MS
+        self._go_on()
 
-    def follow(self, moment: Moment, requests: Sequence[PlaygroundRequest]) -> None:
+    @property
+    def alarm_ms(self) -> int:
+        """When to call `follow` even if nothing happens in the cluster."""
+        return min(self._wait_ends_ms, self._step_ends_ms) if self.state == "running" else NEVER_MS
+
+    @property
+    def pace(self) -> float:
+        return self._wait.pace if self.state == "running" else 1.0
+
+    def take_step(self) -> None:
+        self.state, self.is_held = "running", False
+        self._shown[-1]["began"] = self._cluster.now
+        self._wait_ends_ms, self._step_ends_ms = 0, self._cluster.now_ms + _LONGEST_STEP_MS
+        self.follow()
+
+    def follow(self) -> None:
         """Go on as far as the state of the cluster allows."""
-        scene = self._scene
-        scene.members = {member["id"]: member for member in moment["members"]}
-        scene.events += moment["events"]
-        scene.requests = [*requests]
-        if self._steps is None:
-            if not scene.leader():
-                return
-            self._steps = LESSONS[self._number].steps(scene)
-            self._begin_step(moment["time"])
-        while self._step and self._step.is_done():
-            self._shown[-1]["result"], self._shown[-1]["ended"] = self._step.result(), moment["time"]
-            self._begin_step(moment["time"])
+        now_ms = self._cluster.now_ms
+        try:
+            while self.state == "running" and (now_ms >= self._wait_ends_ms or self._wait.until()):
+                self._go_on()
+        except ActionError:
+            self._hold("astray")
+        if self.state == "running" and now_ms >= self._step_ends_ms:
+            self._hold("astray")
 
-    def _begin_step(self, now: float) -> None:
-        assert self._steps is not None
-        step = self._step = next(self._steps, None)
-        if step:
-            shown = ShownStep(
-                task=step.task,
-                button=step.button,
-                result="",
-                why=step.why,
-                index=step.index,
-                began=now,
-                ended=0.0,
-                rules=[(name, *RULES[name]) for name in step.rules],
-            )
-            self._shown.append(shown)
+    def _hold(self, state: str) -> None:
+        self.state, self.is_held = state, True
 
-    def actions(self) -> Sequence[Action]:
-        """What the button of the present step does. Called when it is pressed."""
-        if not self._step:
-            return ()
-        self._shown[-1]["began"] = read_clock()
-        return self._step.actions()
+    def _go_on(self) -> None:
+        now = self._cluster.now
+        for item in self._steps:
+            match item:
+                case Result(text, why, names, index):
+                    rules = [(name, *RULES[name]) for name in names]
+                    self._shown[-1] |= {"result": text, "why": why, "rules": rules, "index": index, "ended": now}
+                case Task(text, button):
+                    pending = {"result": "", "why": "", "rules": [], "index": 0, "ended": 0.0}
+                    self._shown.append({"task": text, "button": button, "began": now, **pending})
+                    self._hold("ready")
+                    return
+                case Wait(seconds=seconds):
+                    self._wait = item
+                    self._wait_ends_ms = self._cluster.now_ms + round(seconds * 1000) if seconds else NEVER_MS
+                    return
+        self._hold("over")
 
-    def progress(self) -> CourseProgress:
-        return CourseProgress(
-            lesson=self._number, steps=self._shown, is_over=self._steps is not None and self._step is None
-        )
+    def progress(self) -> dict[str, Any]:
+        steps = [step.copy() for step in self._shown]
+        return {"lesson": self._lesson, "steps": steps, "state": self.state, "is_over": self.state == "over"}

@@ -1,107 +1,109 @@
-"""What a lesson consists of, and what it knows of the cluster.
+"""What a lesson consists of.
 
-A lesson is a generator of steps. It creates the next step only when the cluster has reached the state that the current
-step waits for. So a step can name a node that was elected during an earlier step.
+A lesson is a generator. For each step it yields a `Task`, and goes on when the learner presses the button. Then it acts
+on the cluster, yields each `Wait` that it needs, and ends the step with a `Result`. A lesson does not know which rules
+are switched off: it reports what the nodes have done.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple
 
-from raftkv.playground.actions import Action
-from raftkv.playground.requests import PlaygroundRequest
-from raftkv.view.moment import ObservedEvent, ObservedMember
+from raftkv.playground.cluster import Playground
+from raftkv.playground.labels import label_of
+from raftkv.playground.node import CONFIG
 
-
-class Scene:
-    """The cluster as the lesson sees it now."""
-
-    def __init__(self) -> None:
-        self.members: dict[int, ObservedMember] = {}
-        self.events: list[ObservedEvent] = []
-        """Those since the lesson began."""
-        self.requests: list[PlaygroundRequest] = []
-        """Those since the lesson began, the latest first."""
-
-    def __getitem__(self, member: int) -> ObservedMember:
-        return self.members[member]
-
-    def leader(self) -> int:
-        """The leader that serves clients, or 0 if none does. If several do, the one of the latest term."""
-        serving = [m for m in self.members.values() if m["state"] == "up" and m["serving"]]
-        return max(serving, key=lambda m: m["term"])["id"] if serving else 0
-
-    def others(self, *members: int) -> list[int]:
-        return [member for member in self.members if member not in members]
-
-    def voters(self, candidate: int) -> list[int]:
-        """The members that have voted for the candidate in its present term, including itself."""
-        term = self[candidate]["term"]
-        votes = (e for e in self.events if e["kind"] == "vote" and (e["peer"], e["term"]) == (candidate, term))
-        return sorted({candidate, *(event["member"] for event in votes)})
-
-    def is_stopped(self, member: int) -> bool:
-        return self[member]["state"] == "stopped"
-
-    def has_written(self, node: int, key: str, value: str) -> bool:
-        """Whether the latest request to the node with this key and value has succeeded."""
-        for request in self.requests:
-            if (request["node"], request["key"], request["value"]) == (node, key, value):
-                return request["state"] == "done"
-        return False
-
-    def has_done(self, kind: str, after: int = 0) -> bool:
-        """Whether a read or a write (`kind`) with a number above `after` has succeeded."""
-        return any(r["kind"] == kind and r["state"] == "done" and r["number"] > after for r in self.requests)
+SIZE: Final = 5
+"""Lessons are written for this number of nodes."""
+FIRST: Final = 3
+"""The index of a lesson's first write. The list of members and the first leader's no-op come before it."""
+ELECTION_S: Final = 2.0
+"""Time enough for a round of pre-votes and one of votes."""
 
 
-@dataclass(frozen=True)
-class Step:
-    task: str
-    """What to do, or what to watch, in one or two sentences."""
-    is_done: Callable[[], object]
-    result: Callable[[], str]
-    """The one thing to see, in one or two sentences. Called when the step is done."""
+class Task(NamedTuple):
+    text: str
+    """What happens next, in one or two sentences."""
+    button: str
+
+
+class Wait(NamedTuple):
+    until: Callable[[], object] = bool
+    seconds: float = 0.0
+    """The longest wait; 0: no limit."""
+    pace: float = 1.0
+    """How many times as fast as usual the page shows it. This does not change the run."""
+
+
+class Result(NamedTuple):
+    text: str
+    """The one thing to see, in one or two sentences."""
     why: str = ""
     """The longer explanation, which the page folds away."""
     rules: tuple[str, ...] = ()
     """Keys of `raftkv.view.rules.RULES`."""
-    button: str = ""
-    """The label of the button that does the task for the reader; empty: there is nothing to do."""
-    actions: Callable[[], Sequence[Action]] = tuple
-    """What the button does."""
-    index: int = 0
-    """The index of the entries that the result speaks of, which the page marks; 0: none."""
+    marked: int = 0
+    """The index of the entries that the text speaks of; 0: none."""
 
 
-@dataclass(frozen=True)
-class Lesson:
+Steps = Iterator[Task | Wait | Result]
+
+
+class Lesson(NamedTuple):
     title: str
     question: str
-    """The question that the lesson is about."""
     terms: tuple[tuple[str, str], ...]
-    """The words that the lesson relies on, each with its meaning. So a reader can begin with any lesson."""
-    steps: Callable[[Scene], Iterator[Step]]
-    """Called when all nodes run, and a leader serves."""
-    preparation: tuple[Action, ...] = ()
+    """The words that the lesson relies on, each with its meaning. So a learner can begin with any lesson."""
+    steps: Callable[[Playground], Steps]
+    """Gets a fresh cluster, in which node 1 leads term 1."""
+    switch: str = ""
+    """The rule that the lesson offers to switch off (switches.py)."""
+    has_timers: bool = True
+    asks_first: bool = True
 
 
 LEADER: Final = "Leader", "the node that takes all writes. The others, its followers, elect it."
+CANDIDATE: Final = "Candidate", "a node that asks for votes, because its election timer has run out."
 TERM: Final = "Term", "the number of an election, and of its winner's time as leader. Each term has a colour."
-LOG: Final = (
-    "Log",
-    "a node's list of writes. Each entry has an index, its place in the list, and the term it was made in.",
-)
-COMMITTED: Final = (
-    "Committed",
-    "an entry that can never be lost again. Its cell is filled, and the writer gets a response.",
-)
-MAJORITY: Final = "Majority", "three of the five nodes. Elections and commits need one."
+LOG: Final = "Log", "a node's list of writes. Each entry has an index, its place in the list, and a term."
+COMMITTED: Final = "Committed", "an entry that can never be lost again. Its cell is filled."
+MAJORITY: Final = "Majority", "more than half of the nodes: three of five. Elections and commits need one."
 
 
-def listed(members: Sequence[int]) -> str:
+def listed(nodes: Iterable[int]) -> str:
     """Join the ids to a text such as `1, 2 and 4`."""
-    *first, last = map(str, members)
+    *first, last = [*map(str, nodes)] or ["none"]
     return f"{', '.join(first)} and {last}" if first else last
+
+
+def holders(cluster: Playground, label: str) -> list[int]:
+    """The nodes whose disks have this entry."""
+    return [id for id, node in cluster.nodes.items() if label in map(label_of, node.entries())]
+
+
+def voters(cluster: Playground, candidate: int) -> list[int]:
+    votes: list[int] = cluster.member(candidate)["votes"]
+    return votes
+
+
+def is_settled(cluster: Playground, *without: int) -> bool:
+    """Whether a leader serves, and the running nodes, except these, have applied its whole log."""
+    leader = cluster.leader()
+    return bool(leader) and all(
+        node.machine.applied_index == cluster[leader].raft.log.last_index
+        for id, node in cluster.nodes.items()
+        if node.state == "up" and id not in without
+    )
+
+
+def silence() -> Wait:
+    """Nodes give no votes until they have heard no leader for an election timeout. There is little to see meanwhile."""
+    return Wait(seconds=CONFIG.election_timeout + 0.2, pace=3.0)
+
+
+def elect(cluster: Playground, node: int) -> Steps:
+    """Let the node ask for votes until it wins. Its first attempt may only tell it the current term."""
+    while not cluster[node].leads:
+        cluster.expire(node)
+        yield Wait(lambda: cluster[node].leads, ELECTION_S)

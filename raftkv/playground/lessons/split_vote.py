@@ -1,87 +1,76 @@
-"""The second lesson: two candidates get two votes each, and nobody wins the term."""
+"""Two candidates get two votes each, and nobody wins the term."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from raftkv.playground.cluster import Playground
+from raftkv.playground.lessons.lesson import (
+    CANDIDATE,
+    ELECTION_S,
+    MAJORITY,
+    TERM,
+    Lesson,
+    Result,
+    Steps,
+    Task,
+    Wait,
+    is_settled,
+    silence,
+    voters,
+)
 
-from raftkv.playground.actions import Action
-from raftkv.playground.lessons.lesson import LEADER, MAJORITY, TERM, Lesson, Scene, Step
 
-_CANDIDATE = "Candidate", "a node that asks for votes, because its election timer has run out."
-
-
-def _steps(scene: Scene) -> Iterator[Step]:
-    leader = scene.leader()
-    a, b, c, d = scene.others(leader)[:4]
-    yield Step(
-        f"In this lesson an election timer runs out only when you say so. Kill node {leader}, the leader.",
-        lambda: scene.is_stopped(leader),
-        lambda: "Four nodes are left. A new leader still needs three votes.",
+def _steps(cluster: Playground) -> Steps:
+    yield Task(
+        "In this lesson an election timer runs out only when you say so. The leader crashes, and the network "
+        "splits the others into two pairs.",
+        "Kill node 1, and split the network",
+    )
+    cluster.kill(1)
+    cluster.cut([2, 3])
+    yield silence()
+    yield Result(
+        "Node 2 reaches only node 3, and node 4 only node 5. A new leader still needs three votes.",
         "The majority is counted from all five nodes, running or not.",
         ("Majorities overlap",),
-        f"Kill node {leader}",
-        lambda: [{"do": "kill", "node": leader}],
     )
-    yield Step(
-        "Two candidates split the votes when each reaches some nodes first. "
-        f"To arrange that, cut nodes {a} and {b} off from nodes {c} and {d}.",
-        lambda: {c, d} <= {*scene[a]["cut_from"]} and {c, d} <= {*scene[b]["cut_from"]},
-        lambda: f"Node {a} reaches only node {b} now, and node {c} only node {d}.",
-        button=f"Cut {a}, {b} from {c}, {d}",
-        actions=lambda: [{"do": "cut", "nodes": [a, b]}],
-    )
-    yield Step(
-        f"Let the timers of nodes {a} and {c} run out, and count their votes.",
-        lambda: _is_split(scene, a, c),
-        lambda: f"Nodes {a} and {c} have two votes each in term {scene[a]['term']}. Neither has the three it needs.",
-        f"Both have voted for themselves; node {b} has voted for node {a}, and node {d} for node {c}. They may have "
-        "waited some seconds before they asked: nodes give no votes shortly after they have heard from a leader.",
+
+    yield Task("Two timers run out at the same moment. Count the votes.", "Let nodes 2 and 4 ask for votes")
+    cluster.expire(2)
+    cluster.expire(4)
+    yield Wait(lambda: len(voters(cluster, 2)) == len(voters(cluster, 4)) == 2)
+    yield Result(
+        "Nodes 2 and 4 have two votes each in term 2. Neither has the three it needs.",
+        "Both have voted for themselves. The same happens in a healthy network, if each request reaches some "
+        "nodes first.",
         ("Candidates 1", "RequestVote 2", "Candidates 2"),
-        f"Let the timers of {a} and {c} run out",
-        lambda: _expire(scene, a, c),
     )
-    yield Step(
-        "Heal the network. Does one of them win now?",
-        lambda: not any(scene[node]["cut_from"] for node in (a, b, c, d)),
-        lambda: f"Nobody wins: all four nodes have used their one vote of term {scene[a]['term']}.",
-        "No node may vote twice in the same term. Otherwise a term could have two leaders.",
+
+    yield Task("Does one of them win if the network works again?", "Heal the network")
+    cluster.heal()
+    yield Wait(seconds=ELECTION_S)
+    yield Result(
+        "Nobody wins: all four nodes have used their one vote of term 2.",
+        "A term without a leader costs only time. A term with two could cost data.",
         ("Election Safety",),
-        "Heal the network",
-        lambda: [{"do": "heal"}],
     )
-    yield Step(
-        "Only a new term brings new votes. Let the election timers run again, and watch whose ring runs out first.",
-        scene.leader,
-        lambda: f"Node {scene.leader()} was first to begin term {scene[scene.leader()]['term']}, and has won it.",
-        "The timers have random lengths, so two nodes seldom begin at the same moment, and hardly ever twice. The two "
-        "candidates of the split vote did not ask for pre-votes, which the basic algorithm does not have. If two nodes "
-        "ask for pre-votes at the same time, one of them gives way before it begins a term. So a split is rarer still.",
+
+    yield Task("Only a new term brings new votes. Watch whose ring runs out first.", "Let the timers run")
+    cluster.set_elections(timers=True, ask_first=False)
+    yield Wait(lambda: is_settled(cluster))
+    yield Result(
+        f"Node {cluster.leader()} has won term {cluster[cluster.leader()].raft.current_term}. The timers have "
+        "random lengths, so a split seldom repeats.",
+        "These nodes ask for no pre-votes, which the basic algorithm does not have. With pre-votes, one of two "
+        "rivals gives way before it begins a term, so a split is rarer still.",
         ("Candidates 4", "Random timeouts", "Pre-vote"),
-        "Let the timers run",
-        lambda: [{"do": "set_elections", "timers": True, "ask_first": True}],
     )
-
-
-def _is_split(scene: Scene, *candidates: int) -> bool:
-    members = [scene[candidate] for candidate in candidates]
-    return (
-        all(member["role"] == "candidate" and len(member["votes"]) == 2 for member in members)
-        and len({member["term"] for member in members}) == 1
-    )
-
-
-def _expire(scene: Scene, *candidates: int) -> Sequence[Action]:
-    """Let the timers run out. If one candidate is a term ahead, only the other's runs out, so that their terms become
-    equal."""
-    latest = max(scene[candidate]["term"] for candidate in candidates)
-    behind = [candidate for candidate in candidates if scene[candidate]["term"] < latest]
-    return [{"do": "expire", "node": candidate} for candidate in behind or candidates]
 
 
 LESSON = Lesson(
     "A split vote",
     "What if two nodes want to lead?",
-    (LEADER, TERM, MAJORITY, _CANDIDATE),
+    (TERM, MAJORITY, CANDIDATE),
     _steps,
-    ({"do": "set_elections", "timers": False, "ask_first": False},),
+    has_timers=False,
+    asks_first=False,
 )

@@ -1,38 +1,13 @@
 // What the reader can do to the cluster: read and write keys, stop nodes, cut the network, and decide on elections.
+// The page shows these controls only outside of lessons.
 "use strict";
 (() => {
-  const { element, setText, redraw } = raft;
+  const { element, setText, redraw, button } = raft;
   const place = document.getElementById("controls");
   const REQUESTS_SHOWN = 4;
-  /** The entries that no client has written (`label_of` in node.py). */
-  const OWN_ENTRIES = { "no-op": "a new leader's empty entry", settings: "limits of the store", members: "who may vote" };
+  /** The entries that no client has written (`label_of` in labels.py). */
+  const OWN_ENTRIES = { "no-op": "a new leader's empty entry", members: "who may vote" };
   const PRE_CANDIDATE = ["pre-candidate", "asks whether it could win (a pre-vote), before it begins a term"];
-  const problem = element("p", { class: "problem", role: "alert" });
-
-  /** Carries out an action (raftkv/playground/actions.py). Returns whether that was possible. */
-  raft.act = async (action, button = null) => {
-    button?.setAttribute("aria-busy", "true");
-    setText(problem, "");
-    raft.history.follow();
-    try {
-      const headers = { "Content-Type": "application/json", "Raftkv-Playground": raft.data.secret };
-      const response = await raft.fetch("do", { method: "POST", headers, body: JSON.stringify(action) });
-      if (!response.ok) setText(problem, `Not possible: ${(await response.json()).error}.`);
-      return response.ok;
-    } catch {
-      setText(problem, "The playground does not respond. Does it still run in the terminal?");
-      return false;
-    } finally {
-      button?.removeAttribute("aria-busy");
-    }
-  };
-
-  const button = (text, action, attributes = {}) =>
-    element("button", {
-      type: "button",
-      onclick: (event) => event.currentTarget.getAttribute("aria-busy") || raft.act(action(), event.currentTarget),
-      ...attributes,
-    }, text);
 
   // ---- reading and writing ----
 
@@ -40,6 +15,7 @@
   const key = element("input", { id: "request-key", value: "pet", required: true, autocomplete: "off", spellcheck: "false" });
   const value = element("input", { id: "request-value", value: "owl", autocomplete: "off", spellcheck: "false" });
   const requests = element("ol", { class: "requests" });
+  const responses = element("section", { id: "client", "aria-label": "Client" }, element("h2", {}, "Client"));
   let isNodeChosen = false;
   node.addEventListener("change", () => (isNodeChosen = true));
   const client = element(
@@ -48,7 +24,7 @@
       class: "client",
       onsubmit: (event) => {
         event.preventDefault();
-        raft.act({ do: "write", node: Number(node.value), key: key.value, value: value.value }, event.submitter);
+        raft.act({ do: "write", node: Number(node.value), key: key.value, value: value.value });
       },
     },
     element("label", { for: "request-node" }, "Node"),
@@ -69,10 +45,11 @@
     const rows = list.slice(0, REQUESTS_SHOWN).map((request) => {
       const { kind, state } = request;
       const isRead = kind === "read";
-      const what = isRead ? `read ${request.key}` : `write ${request.key} = ${request.value}`;
+      const what = kind === "write" ? `write ${request.key}=${request.value}` : `${kind} ${request.key}`;
       const response = isRead && state === "done" && request.value !== null ? request.value : request.response;
-      return { number: request.number, state, text: `Node ${request.node}: ${what}`, response };
+      return { number: request.number, state, text: `To node ${request.node}: ${what}`, response };
     });
+    responses.classList.toggle("idle", rows.length === 0);
     redraw(requests, rows, () =>
       rows.map((row) => element("li", { class: row.state }, row.text, element("span", { class: "response" }, row.response))),
     );
@@ -81,23 +58,30 @@
   // ---- the nodes ----
 
   const rows = new Map();
-  const table = element("ul", { class: "nodes" });
+  const table = element("div", { class: "nodes" });
   const makeRow = (id) => {
     const chosen = element("input", { type: "checkbox", "aria-label": `Node ${id}, to be cut off` });
     const run = button("", () => ({ do: row.isStopped ? "start" : "kill", node: id }));
     const pause = button("", () => ({ do: row.isPaused ? "resume" : "pause", node: id }));
     const expire = button("Time out", () => ({ do: "expire", node: id }), { title: "Let its election timer run out now" });
-    const row = { chosen, run, pause, expire };
-    row.item = element("li", { role: "group", "aria-label": `Node ${id}` }, element("label", {}, chosen, `Node ${id}`), run, pause, expire);
+    const rare = Object.entries({ snapshot: "Snapshot", wipe: "Wipe disk", remove: "Remove" }).map(([name, text]) => button(text, { do: name, node: id }));
+    const row = { chosen, run, pause, expire, option: element("option", { value: id }, id) };
+    row.item = element("div", { role: "group", "aria-label": `Node ${id}` }, element("label", {}, chosen, `Node ${id}`), run, pause, expire, rare);
     return row;
   };
 
   const drawNodes = (members) => {
+    for (const [id, row] of rows) {
+      if (members.some((member) => member.id === id)) continue;
+      row.item.remove();
+      row.option.remove();
+      rows.delete(id);
+    }
     for (const { id } of members) {
       if (rows.has(id)) continue;
       rows.set(id, makeRow(id));
       table.append(rows.get(id).item);
-      node.append(element("option", { value: id }, id));
+      node.append(rows.get(id).option);
     }
     for (const member of members) {
       const row = rows.get(member.id);
@@ -109,7 +93,7 @@
       row.expire.disabled = row.isStopped || row.isPaused || member.role === "leader";
     }
     const leader = raft.leader(members);
-    if (leader && !isNodeChosen) node.value = leader.id;
+    if (leader && !isNodeChosen && document.activeElement !== node) node.value = leader.id;
   };
 
   // ---- the network and elections ----
@@ -119,8 +103,9 @@
     "div",
     { class: "buttons" },
     button("Cut off ticked nodes", () => ({ do: "cut", nodes: chosen() })),
-    button("Heal the network", () => ({ do: "heal" })),
-    button("Repair everything", () => ({ do: "restore" })),
+    button("Heal the network", { do: "heal" }),
+    button("Repair everything", { do: "restore" }),
+    button("Add a node", { do: "add" }),
   );
   const option = (text) =>
     element("input", { type: "checkbox", onchange: () => raft.act({ do: "set_elections", timers: timers.checked, ask_first: asks.checked }), "aria-label": text });
@@ -137,22 +122,17 @@
   const starved = element("p", { class: "starved" });
   document.getElementById("logs").append(glossary, starved);
 
-  // Under the picture, where neither a lesson nor the responses to requests can push them away.
-  document.getElementById("logs").after(place);
-  place.append(
-    problem,
-    element("div", {}, element("h2", {}, "Use it"), client, requests),
-    element("div", {}, element("h2", {}, "Break it"), table, network, elections),
-  );
+  responses.append(client, requests);
+  document.getElementById("replay").after(responses, place);
+  place.append(element("h2", {}, "Break it"), table, network, elections);
 
   raft.on("received", (moment) => {
     const { has_timers, asks_first, requests: list } = moment.playground;
     drawNodes(moment.members);
     drawRequests(list);
-    if (document.activeElement !== timers) timers.checked = has_timers;
-    if (document.activeElement !== asks) asks.checked = asks_first;
+    [timers.checked, asks.checked] = [has_timers, asks_first];
   });
-  raft.on("moment", ({ starved: ids }) => {
+  raft.on("moment", ({ playground: { starved: ids } }) => {
     const contents = [...document.querySelectorAll("#logs .content")].map((cell) => cell.textContent);
     const used = Object.entries(OWN_ENTRIES).filter(([label]) => contents.includes(label));
     if ([...raft.cluster.members.values()].some(({ state, role }) => state === "up" && role === PRE_CANDIDATE[0])) used.push(PRE_CANDIDATE);

@@ -1,27 +1,30 @@
-// The lessons. The server follows them (raftkv/playground/lessons), because it sees the cluster even between two moments.
+// The first screen, and the steps of a lesson. The session follows them (raftkv/playground/lessons).
 "use strict";
 (() => {
-  const { element, setText, history } = raft;
+  const { element, setText, button } = raft;
+  const { lessons } = raft.data;
   const place = document.getElementById("lessons");
-  const lessons = raft.data.lessons;
-  const SETTLING_SECONDS = 2; // followers learn of a commit only after the step is done
-  if (!lessons.length) return;
+  const PLAIN = { class: "plain" };
+  const MAIN = { class: "main" };
+  const PLAY = { do: "play" };
 
-  const act = (action) => (event) => event.currentTarget.getAttribute("aria-busy") || raft.act(action, event.currentTarget);
-  const button = (text, action, attributes = {}) => element("button", { type: "button", onclick: act(action), ...attributes }, text);
+  const heading = (text) => element("h2", { tabindex: -1 }, text);
+  const begin = ({ id }) => ({ do: "begin", lesson: id });
 
-  const drawList = () => {
-    place.replaceChildren(
-      element("h2", { tabindex: -1 }, "Lessons"),
-      element(
-        "ol",
-        { class: "lesson-list" },
-        lessons.map(([title, question], lesson) =>
-          element("li", {}, button(title, { do: "begin", lesson }, { class: "plain" }), element("p", {}, question)),
-        ),
-      ),
-    );
-  };
+  const drawHome = () => [
+    heading("What is Raft for?"),
+    element("p", {}, "Raft keeps the same data on several machines, so that a service goes on and loses nothing when some of them fail. The nodes on this page run the real code of raftkv, slowed down."),
+    element("div", { class: "buttons" }, button("Begin lesson 1", begin(lessons[0]), MAIN), button("Experiment freely", { do: "restart" })),
+    folded(
+      `All ${lessons.length} lessons`,
+      element("ol", { class: "lesson-list" }, lessons.map((lesson) => element("li", {}, button(lesson.title, begin(lesson), PLAIN), element("p", {}, lesson.question, lesson.rule && " With a rule to break.")))),
+    ),
+  ];
+
+  const drawFree = () => [
+    heading("Your experiment"),
+    element("div", { class: "buttons" }, button("New cluster", { do: "restart" }, PLAIN), button("All lessons", { do: "end" }, PLAIN)),
+  ];
 
   const folded = (summary, ...content) => element("details", {}, element("summary", {}, summary), content);
 
@@ -41,30 +44,40 @@
       "div",
       { class: "done" },
       element("p", {}, step.result),
-      element("button", { type: "button", class: "plain again", onclick: () => history.repeat(step.began, step.ended + SETTLING_SECONDS) }, "Watch it again, slowly"),
+      step.ended > step.began && button("Watch it again", [{ do: "seek", time_ms: Math.round(step.began * 1000) }, PLAY], { class: "plain again" }),
       drawReason(step),
     );
 
-  const drawOpen = (step, number) =>
-    element(
-      "div",
-      { class: "open" },
-      element("h3", {}, `Step ${number}`),
-      element("p", {}, step.task),
-      step.button && button(step.button, { do: "step" }, { class: "main" }),
-    );
+  const drawOpen = (step, number, state, isFrozen) => {
+    const ways = {
+      ready: () => button(step.button, [{ do: "step" }, PLAY], MAIN),
+      running: () => button(isFrozen ? "Let time run" : "Watch the nodes …", PLAY, { ...MAIN, "aria-disabled": `${!isFrozen}` }),
+      astray: () => [element("p", { role: "alert" }, "Your changes have led the cluster another way, so this step can't end."), button("Begin again", { do: "restart" }, MAIN)],
+    };
+    return element("div", { class: "open" }, element("h3", {}, `Step ${number}`), element("p", {}, step.task), ways[state]());
+  };
 
-  const drawLesson = ({ lesson, steps, is_over }) => {
-    const [title, question, terms] = lessons[lesson];
+  /** The first button is the recommended one. */
+  const drawEnd = (number, off) => {
+    const [{ rule }, next] = lessons.slice(number);
+    const offers = [
+      rule && !off.includes(rule) && ["Replay it without the rule", { do: "switch", rule, on: false }],
+      next ? [`Next lesson: ${next.title}`, begin(next)] : ["Experiment freely", [{ do: "end" }, { do: "restart" }]],
+    ];
+    return offers.filter(Boolean).map(([text, actions], place) => button(text, actions, place ? {} : MAIN));
+  };
+
+  const drawLesson = ({ lesson, steps, state }, { off, is_frozen }) => {
+    const number = lessons.findIndex(({ id }) => id === lesson);
+    const { title, question, terms } = lessons[number];
     const done = steps.filter((step) => step.result);
     const open = steps.find((step) => !step.result);
-    const next = is_over && lessons[lesson + 1];
-    const parts = [
-      element("h2", { tabindex: -1 }, `Lesson ${lesson + 1}: ${title}`),
+    setText(news, [done.at(-1)?.result, open?.task].filter(Boolean).join(" "));
+    return [
+      heading(`Lesson ${number + 1}: ${title}`),
       element("p", { class: "question" }, question),
-      done.length > 0 ? drawDone(done.at(-1)) : drawTerms(terms),
-      open && drawOpen(open, steps.length),
-      next && button(`Next lesson: ${next[0]}`, { do: "begin", lesson: lesson + 1 }, { class: "main" }),
+      done.length > 0 ? drawDone(done.at(-1)) : !off.length && drawTerms(terms),
+      open ? drawOpen(open, steps.length, state, is_frozen) : drawEnd(number, off),
       done.length > 0 &&
         folded(
           "The lesson so far",
@@ -74,27 +87,29 @@
       element(
         "div",
         { class: "buttons" },
-        button("Restart the lesson", { do: "begin", lesson }, { class: "plain", title: "Repairs the cluster, and begins anew" }),
-        button(is_over ? "All lessons" : "Leave the lesson", { do: "end" }, { class: "plain" }),
+        done.length > 0 && button("Restart", { do: "restart" }, PLAIN),
+        (state === "over" || state === "astray") && button("Experiment from here", [{ do: "explore" }, PLAY], PLAIN),
+        button("All lessons", { do: "end" }, PLAIN),
       ),
     ];
-    place.replaceChildren(...parts.filter(Boolean));
-    setText(news, [done.at(-1)?.result, open?.task].filter(Boolean).join(" "));
   };
 
   const news = element("p", { class: "hidden", "aria-live": "polite" });
-  place.after(news);
+  document.querySelector("header").append(news);
   let shown = null;
 
-  raft.on("received", ({ lesson }) => {
-    const text = JSON.stringify(lesson);
+  raft.on("received", ({ lesson, playground }) => {
+    const text = JSON.stringify(lesson ? [lesson, playground.off, playground.is_frozen] : playground.is_free);
     if (text === shown) return;
+    const hasReturned = shown !== null;
     shown = text;
-    const hasFocus = place.contains(document.activeElement);
-    if (lesson) drawLesson(lesson);
-    else drawList();
+    const hasFocus = place.contains(document.activeElement) || (hasReturned && document.activeElement === document.body);
+    const parts = lesson ? drawLesson(lesson, playground) : playground.is_free ? drawFree() : drawHome();
+    place.replaceChildren(...parts.flat().filter(Boolean));
+    place.dataset.state = lesson?.state ?? "";
+    if (hasReturned) place.querySelector(".lesson-list")?.parentElement.setAttribute("open", "");
     raft.markIndex(lesson?.steps.findLast((step) => step.result)?.index ?? 0);
     // The button that had the focus is gone.
-    if (hasFocus) (place.querySelector("button.main") ?? place.querySelector("h2")).focus({ preventScroll: true });
+    if (hasFocus) (place.querySelector("button.main") ?? place.querySelector("h2")).focus({ preventScroll: !lesson });
   });
 })();

@@ -176,7 +176,8 @@
       node.button.className = `node ${isUp ? member.role : "down"} ${raft.termClass(member.term)}`;
       node.button.setAttribute("aria-pressed", raft.selection?.member === id);
       setText(node.term, `term ${member.term}`);
-      setText(node.role, isUp ? member.role : member.state);
+      const needsHiddenNote = stage.classList.contains("crowded") && member.role === "follower" && member.membership !== "voter";
+      setText(node.role, !isUp ? member.state : needsHiddenNote ? noteOf(member) : member.role);
       setText(node.note, noteOf(member));
       node.note.classList.toggle("wiped", isWiped(member));
     }

@@ -20,6 +20,7 @@
     ["Entries", member.log.last ? `${member.log.first} to ${member.log.last}` : "none"],
     ["Committed", `${member.log.committed}`],
     ["Applied", `${member.log.applied}`],
+    ...(member.keys ? [["Keys", member.keys.join(", ") || "none"]] : []),
     ["Snapshot", member.log.snapshot ? `up to entry ${member.log.snapshot}` : "none"],
     member.role === "leader"
       ? ["Lease", `${seconds(member.lease)} of ${seconds(member.lease_duration)}`]

@@ -8,6 +8,8 @@
   let troubles = []; // DOCTOR's findings, counted: "3 warnings"
 
   const headlineText = (members, leader) => {
+    const rival = members.find((member) => member !== leader && member.state === "up" && member.role === "leader" && member.term === leader.term);
+    if (rival) return `Nodes ${leader.id} and ${rival.id} both lead in term ${leader.term}`;
     if (leader) return `Node ${leader.id} leads in term ${leader.term}`;
     const candidates = members.filter((member) => member.state === "up" && member.role === "candidate");
     const term = Math.max(...candidates.map((member) => member.term));

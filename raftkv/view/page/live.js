@@ -1,7 +1,6 @@
 // Asks the server for the latest moment, about four times a second, and not while the page can't be seen.
 "use strict";
 (() => {
-  if (raft.kind === "recording") return;
   const { element, cluster } = raft;
   const INTERVAL_MS = 250;
   const TIMEOUT_MS = 5000;
@@ -50,7 +49,7 @@
     notice.append(
       element("strong", {}, `${location.host} does not respond. `),
       `What you see is from ${raft.clock(last.time)}. The page keeps trying (${error.message}).`,
-      ...(raft.kind === "node" && links.length ? [" Or go to the page of", links.flat()] : []).flat(),
+      ...(links.length ? [" Or go to the page of", links.flat()] : []).flat(),
     );
   };
 

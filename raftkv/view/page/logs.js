@@ -40,13 +40,14 @@
   const makeRow = (id) => {
     const row = { strip: element("span", { class: "strip", "aria-hidden": "true" }), words: element("span", { class: "hidden" }) };
     for (const name of ["role", "term", "vote", "committed", "behind"]) row[name] = element("span");
+    row.keys = element("span", { class: "applied-keys" });
     const select = element("button", { type: "button", class: "plain", onclick: () => raft.select({ member: id }) }, `Node ${id}`);
     row.whole = element(
       "tr",
       { role: "row" },
       element("th", { role: "rowheader", scope: "row", class: "col-node" }, select, " ", row.role),
       ...["term", "vote"].map((name) => element("td", { role: "cell", class: `col-${name}` }, row[name])),
-      element("td", { role: "cell", class: "col-log" }, row.strip, row.words),
+      element("td", { role: "cell", class: "col-log" }, row.strip, row.words, row.keys),
       ...["committed", "behind"].map((name) => element("td", { role: "cell", class: `col-${name}` }, row[name])),
     );
     return row;
@@ -175,6 +176,7 @@
       setText(row.committed, number.format(member.log.committed));
       setText(row.behind, behind(member, leader));
       setText(row.words, inWords(member.log, pieces));
+      if (member.keys) setText(row.keys, `keys: ${member.keys.join(", ") || "none"}`);
       drawStrip(row.strip, member.log, pieces, range);
     }
     drawLegend(all);

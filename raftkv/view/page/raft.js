@@ -52,12 +52,9 @@
     /** Takes the latest Moment from the server. */
     receive(moment) {
       epoch = Date.now() / 1000 - moment.time;
-      raft.present(moment);
+      raft.accept(moment);
       tell("received", moment);
     },
-
-    /** Shows the latest Moment. The playground replaces this, since its reader may be looking at an earlier one. */
-    present: (moment) => raft.accept(moment),
 
     /** Takes over what a Moment (raftkv/view/moment.py) says. In a recording it has only the members that changed. */
     accept(moment) {
@@ -155,9 +152,10 @@
       return `Node ${event.member} ${text}`;
     },
 
-    /** A moment for the reader: the time of day, or in a recording the seconds since its start. */
+    /** A moment for the reader: the time of day, or in virtual time the seconds since the start. */
     clock(time) {
       if (raft.kind === "recording") return `${time.toFixed(3)} s`;
+      if (raft.kind === "playground") return `${time.toFixed(1)} s`;
       const date = new Date((epoch + time) * 1000);
       return date.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
     },

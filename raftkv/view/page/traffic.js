@@ -1,4 +1,5 @@
-// Lets messages fly between the members: a few dots for those of one kind, not one for each.
+// Lets messages fly between the members: a few dots for those of one kind, not one for each. The playground knows
+// each message, and draws it with `raft.traffic`.
 "use strict";
 (() => {
   const { element, cluster, circle } = raft;
@@ -39,10 +40,6 @@
   };
   /** The legend has these only after the first such message. */
   const RARE = ["snapshot", "transfer"];
-  /** In the playground, entries and their responses really take as long as a flight. So dots move by the cluster's clock, which the reader can stop. */
-  const IS_TRUE_TO_TIME = raft.kind === "playground";
-  const SENT_AGO_MS = 150; // on average, when the page hears of a message
-  const clock = (now) => (IS_TRUE_TO_TIME ? raft.now() * 1000 + SENT_AGO_MS : now);
 
   const canvas = element("canvas", { class: "traffic", "aria-hidden": "true" });
   circle.stage.append(canvas);
@@ -77,20 +74,27 @@
     return brush;
   };
 
-  const draw = (frame) => {
-    if (frame - drawn >= FRAME_MS) {
-      drawn = frame;
-      const now = clock(frame);
+  /** Shows these dots, {look, term, x, y}, and no others. */
+  const show = (placed) => {
+    const brush = prepare(canvas, circle.stage.clientWidth, circle.stage.clientHeight);
+    const style = getComputedStyle(canvas);
+    for (const { look, term, x, y } of placed) {
+      paint(brush, LOOKS[look], (name) => style.getPropertyValue(name === "--term" ? `--${raft.termClass(term)}` : name), x, y);
+    }
+  };
+
+  const draw = (now) => {
+    if (now - drawn >= FRAME_MS) {
+      drawn = now;
       dots = dots.filter((dot) => now < dot.start + FLIGHT_MS);
-      const brush = prepare(canvas, circle.stage.clientWidth, circle.stage.clientHeight);
-      const style = getComputedStyle(canvas);
-      for (const { look, term, sender, recipient, start, reach } of dots) {
-        const [from, to] = [circle.position(sender), circle.position(recipient)];
-        if (now < start || !from || !to) continue;
-        const way = (reach * (1 - Math.cos((Math.PI * (now - start)) / FLIGHT_MS))) / 2;
-        const color = (name) => style.getPropertyValue(name === "--term" ? `--${raft.termClass(term)}` : name);
-        paint(brush, LOOKS[look], color, from.x + (to.x - from.x) * way, from.y + (to.y - from.y) * way);
-      }
+      show(
+        dots.flatMap(({ look, term, sender, recipient, start, reach }) => {
+          const [from, to] = [circle.position(sender), circle.position(recipient)];
+          if (now < start || !from || !to) return [];
+          const way = (reach * (1 - Math.cos((Math.PI * (now - start)) / FLIGHT_MS))) / 2;
+          return { look, term, x: from.x + (to.x - from.x) * way, y: from.y + (to.y - from.y) * way };
+        }),
+      );
     }
     isRunning = dots.length > 0;
     if (isRunning) requestAnimationFrame(draw);
@@ -110,23 +114,24 @@
   };
 
   /** The part of the way that a message goes. A lost one ends in the middle, where a cut connection has its mark. */
-  const reachOf = ({ sender, recipient, kind }, starved = []) => {
+  const reachOf = ({ sender, recipient }) => {
     const [from, to] = [cluster.members.get(sender), cluster.members.get(recipient)];
     const isLost = from?.cut_from.includes(recipient) || to?.cut_from.includes(sender) || (to && to.state !== "up");
-    const isNew = (place) => place.endsWith(`/${from.term}`) || place in (to.entries ?? {});
-    const isHeldBack = kind === "entries" && starved.includes(recipient) && Object.keys(from.entries ?? {}).every(isNew);
-    return isLost || isHeldBack ? 0.5 : 1;
+    return isLost ? 0.5 : 1;
   };
 
-  raft.on("moment", ({ starved }) => {
+  raft.traffic = { show, lookOf };
+
+  raft.on("moment", ({ flights }) => {
     drawLegend();
-    if (!circle.isMoving() || document.hidden) return;
-    const now = IS_TRUE_TO_TIME ? cluster.time * 1000 : performance.now();
+    for (const flight of flights ?? []) samples.get(lookOf(flight)).parentElement.hidden = false;
+    if (flights || !circle.isMoving() || document.hidden) return;
+    const now = performance.now();
     for (const message of sums()) {
       const { sender, recipient, kind } = message;
       const term = cluster.members.get(sender)?.term ?? 0;
       const count = Math.min(message.count, DOTS_OF_A_KIND_MAX);
-      const reach = reachOf(message, starved);
+      const reach = reachOf(message);
       samples.get(lookOf(message)).parentElement.hidden = false;
       for (let n = 0; n < count && dots.length < DOTS_MAX; n++) {
         const start = now + (REQUESTS[kind] ? 0 : FLIGHT_MS) + (n * BETWEEN_MOMENTS_MS) / count;

@@ -1,132 +1,140 @@
-"""Each lesson can be completed on a real cluster, and shows what it promises."""
+"""Each lesson can be completed, and shows what it promises."""
 
-import math
 import re
+from random import Random
 
 import pytest
 
-from raftkv.local.process import wait_until
-from raftkv.playground import requests
-from raftkv.playground.cluster import ActionError
-from tests.support.long_tests import long_test, slow_test
+from raftkv.playground.actions import ActionError
+from raftkv.playground.lessons.course import LESSONS
+from tests.playground.learner import Learner
+from tests.support.long_tests import slow_variants
 
-SECONDS = 30
-
-
-def take(session, lesson):
-    """Do what each step asks for, with its button. Return the view of the last moment."""
-    session.act({"do": "begin", "lesson": lesson})
-    view = go_on(session)
-    assert_short(view)
-    return view
+IDS = {lesson.title: id for id, lesson in LESSONS.items()}
 
 
-def assert_short(view):
+def take(learner, title, steps=10):
+    learner.do("begin", lesson=IDS[title])
+    return learner.take_steps(steps)
+
+
+def column(view, name):
+    return [member[name] for member in view["members"]]
+
+
+def cells(view, index):
+    return [text for entries in column(view, "entries") for at, text in entries.items() if at.startswith(f"{index}/")]
+
+
+def requests(view):
+    """The latest first."""
+    return [(request["value"], request["state"]) for request in view["playground"]["requests"]]
+
+
+@pytest.mark.parametrize("title", IDS)
+def test_lesson_begins_with_a_fresh_cluster_and_ends_without_a_violation(learner, title):
+    learner.do("kill", node=2)
+    view = take(learner, title, 0)
+    assert column(view, "entries") == [{"1/1": "members", "2/1": "no-op"}] * 5
+    assert column(view, "state") == ["up"] * 5
+    view = learner.take_steps()
+    assert (view["lesson"]["is_over"], view["playground"]["violations"]) == (True, [])
+    assert not any(column(view, "error"))
     for step in view["lesson"]["steps"]:
         assert all(1 <= len(re.findall(r"[.?!](?: |$)", step[part])) <= 2 for part in ("task", "result")), step
 
 
-def go_on(session, steps=math.inf):
-    """Go on until the lesson is over, or has shown so many steps."""
-    number = 0
-    while True:
-        view = wait_until(lambda steps=number: newer(session, steps), f"step {number} is done", SECONDS)
-        number = len(view["lesson"]["steps"])
-        if view["lesson"]["is_over"] or number >= steps:
-            return view
-        if view["lesson"]["steps"][-1]["button"]:
-            session.act({"do": "step"})
+def test_lessons_keep_their_released_numbers():
+    titles = ["An election", "A split vote", "A leader cut off", "Figure 8", "A lease against a pause", "A lost disk"]
+    assert [IDS[title] for title in titles] == [*range(6)]
 
 
-def newer(session, steps):
-    view = session.view()
-    return view if view["lesson"]["is_over"] or len(view["lesson"]["steps"]) > steps else None
+def test_time_stands_still_between_steps(learner):
+    assert take(learner, "A leader cut off", 1) == learner.wait(600)
 
 
-def reasons(view):
-    return [step["result"] for step in view["lesson"]["steps"]]
+def test_write_is_acknowledged_at_the_second_response(learner):
+    assert requests(take(learner, "One write", 2)) == [("cat", "waiting")]
+    view = learner.take_steps(1)
+    assert requests(view) == [("cat", "done")]
+    assert sorted(peer["match"] for peer in view["members"][0]["peers"].values()) == [2, 2, 3, 3]
+    assert column(view, "keys") == [["pet=cat"], [], [], [], []]
+    assert column(learner.take_steps(), "keys") == [["pet=cat"]] * 5
 
 
-def latest_requests(view):
-    """The latest first."""
-    return [(request["kind"], request["value"], request["state"]) for request in view["playground"]["requests"]]
+def test_election_is_won_by_the_shortest_timer_and_not_the_highest_id(learner):
+    first = min(take(learner, "An election", 0)["members"][1:], key=lambda member: member["election"])["id"]
+    view = learner.take_steps()
+    assert column(view, "leader") == [first] * 5
+    assert first != 5
 
 
-@slow_test
-def test_lesson_on_elections_can_be_completed(session):
-    view = take(session, 0)
-    assert all(reasons(view))
-    assert {member["state"] for member in view["members"]} == {"up"}
-    assert {"crash", "write", "leader"} <= {event["kind"] for event in view["events"]}
-    index = view["lesson"]["steps"][0]["index"]
-    cells = [text for member in view["members"] for at, text in member["entries"].items() if at.startswith(f"{index}/")]
-    assert cells == ["pet=cat"] * 5
+def test_split_vote_gives_two_votes_each(learner):
+    assert column(take(learner, "A split vote", 3), "votes")[1:] == [[2, 3], [], [4, 5], []]
 
 
-@long_test
-def test_lesson_on_split_votes_can_be_completed(session):
-    assert "two votes each" in reasons(take(session, 1))[2]
+def test_leader_that_is_cut_off_acknowledges_nothing(learner):
+    view = take(learner, "A leader cut off")
+    assert requests(view) == [("dog", "done"), ("cat", "failed")]
+    assert column(view, "keys") == [["pet=dog"]] * 5
 
 
-@long_test
-def test_lesson_on_a_leader_that_is_cut_off_can_be_completed(session):
-    view = take(session, 2)
-    assert latest_requests(view)[:3] == [
-        ("read", "dog", "done"),
-        ("write", "dog", "done"),
-        ("write", "cat", "failed"),
-    ]
+def test_figure_8_overwrites_an_entry_that_a_majority_had(learner):
+    assert cells(take(learner, "Figure 8", 3), 3) == ["pet=cat"] * 4 + ["no-op"]
+    assert cells(learner.take_steps(), 3) == ["pet=cat"] + ["no-op"] * 4
 
 
-@long_test
-def test_lesson_on_figure_8_can_be_completed(session, playground):
-    view = take(session, 3)
-    assert "a majority had" in reasons(view)[3]
-    index = view["lesson"]["steps"][0]["index"]
-    cells = [text for member in view["members"] for at, text in member["entries"].items() if at.startswith(f"{index}/")]
-    assert sorted(cells) == ["no-op"] * 4 + ["pet=cat"], "only the stopped node still has the write"
-    playground.restore()
-    leader = next(member["id"] for member in session.view()["members"] if member["serving"])
-    playground.read(leader, "pet")
-    read = wait_until(lambda: (r := session.view()["playground"]["requests"][0])["state"] == "done" and r, "read", 10)
-    assert read["value"] != "cat"
+@pytest.mark.parametrize("lost", [None, "snapshot", "snapshot reply"])
+def test_follower_gets_a_snapshot(learner, lost):
+    view = take(learner, "Snapshots", 3)
+    if lost:
+        while not (found := [flight for flight in view["flights"] if flight["kind"] == lost]):
+            view = learner.do("next")
+        learner.do("drop", message=found[0]["number"])
+        learner.do("play")
+    follower = learner.take_steps()["members"][4]
+    assert (follower["entries"], follower["keys"]) == ({"6/1": "tea=mint"}, ["pet=owl", "tea=mint"])
 
 
-@long_test
-def test_lesson_on_leases_can_be_completed(session):
-    view = take(session, 4)
-    assert latest_requests(view)[0] == ("read", None, "redirected")
+def test_new_member_replaces_the_leader(learner):
+    assert column(take(learner, "Changing the members", 1), "membership") == ["voter"] * 5 + ["learner"]
+    view = learner.take_steps()
+    assert column(view, "membership") == ["none"] + ["voter"] * 5
+    assert column(view, "keys") == [[]] + [["pet=cat"]] * 5
 
 
-@long_test
-def test_lease_lesson_asks_again_if_the_paused_node_has_taken_too_long(session, monkeypatch):
-    session.act({"do": "begin", "lesson": 4})
-    go_on(session, steps=4)
-    with monkeypatch.context() as patch:
-        patch.setattr(requests, "_SECONDS", 0.1)
-        session.act({"do": "step"})
-        wait_until(lambda: latest_requests(session.view())[0][2] == "failed", "the read is given up", SECONDS)
-    view = go_on(session)
-    assert latest_requests(view)[0] == ("read", None, "redirected")
-    assert "not the leader" in reasons(view)[-1]
-
-
-@long_test
-def test_node_with_a_lost_disk_has_no_vote_until_it_is_repaired(session, playground):
-    session.act({"do": "begin", "lesson": 5})
-    view = go_on(session, steps=3)
-    (wiped,) = next(member["wiped"] for member in view["members"] if member["serving"])
+def test_node_with_a_lost_disk_has_no_vote_until_it_is_repaired(learner):
+    assert take(learner, "A lost disk", 2)["members"][0]["wiped"] == [5]
     with pytest.raises(ActionError, match="have their votes"):
-        playground.wipe(wiped % 5 + 1)
-
-    running = [member for member in go_on(session, steps=4)["members"] if member["state"] == "up"]
-    assert len(running) == 3
-    assert wiped in [member["id"] for member in running]
-    assert not any(member["role"] == "leader" or wiped in member["votes"] for member in running)
-
-    view = go_on(session)
-    assert_short(view)
-    assert next(member["wiped"] for member in view["members"] if member["serving"]) == []
-    cells = {int(at.partition("/")[0]): text for at, text in view["members"][wiped - 1]["entries"].items()}
-    marked = [cells[step["index"]] for step in view["lesson"]["steps"] if step["index"]]
+        learner.do("wipe", node=1)
+    running = [member for member in learner.take_steps(1)["members"] if member["state"] == "up"]
+    assert [member["id"] for member in running] == [2, 3, 5]
+    assert not any(member["role"] == "leader" or 5 in member["votes"] for member in running)
+    view = learner.take_steps()
+    assert view["members"][1]["wiped"] == []
+    marked = [cells(view, step["index"])[4] for step in view["lesson"]["steps"] if step["index"]]
     assert marked == ["pet=cat", "members", "members"]
+
+
+def test_step_that_the_learner_has_made_impossible_says_so(learner):
+    take(learner, "A split vote", 1)
+    for flight in learner.do("step")["flights"]:
+        learner.do("drop", message=flight["number"])
+    assert learner.take_steps()["lesson"]["state"] == "astray"
+    learner.do("restart")
+    assert learner.take_steps()["lesson"]["is_over"]
+
+
+@pytest.mark.parametrize("title", IDS)
+@slow_variants
+def test_lesson_ends_or_says_why_not_whichever_messages_are_dropped(learner, title):
+    rng, view = Random(IDS[title]), take(learner, title, 0)
+    while view["lesson"]["state"] in ("ready", "running"):
+        for flight in learner.do("step")["flights"]:
+            if rng.random() < 0.25:
+                learner.do("drop", message=flight["number"])
+        view = learner.wait(0.7)
+    assert view["playground"]["violations"] == []
+    student = Learner()
+    student.do("open", link=learner.link())
+    assert student.picture() == learner.picture()

@@ -1,0 +1,23 @@
+"""The session of the static page, which calls it under Pyodide (page/static.js). Arguments and results are JSON."""
+
+from __future__ import annotations
+
+import json
+
+from raftkv.playground.actions import ActionError
+from raftkv.playground.session import PlaygroundSession
+
+
+class BrowserSession:
+    def __init__(self) -> None:
+        self._session = PlaygroundSession()
+
+    def view(self, known: str) -> str:
+        return json.dumps(self._session.view(**json.loads(known)))
+
+    def act(self, action: str) -> str:
+        try:
+            self._session.act(json.loads(action))
+        except ActionError as error:
+            return json.dumps({"error": str(error)})
+        return "{}"

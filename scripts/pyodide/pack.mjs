@@ -1,0 +1,15 @@
+// node pack.mjs PYODIDE REPOSITORY ARCHIVE: runs pack.py under Pyodide, since bytecode fits only the Python that made it.
+import { readFileSync, writeFileSync } from "node:fs";
+import { pathToFileURL } from "node:url";
+
+const [pyodide, repository, archive] = process.argv.slice(2);
+const { loadPyodide } = await import(pathToFileURL(`${pyodide}/pyodide.mjs`));
+try {
+  const python = await loadPyodide({ indexURL: pyodide });
+  python.mountNodeFS("/repository", repository);
+  python.runPython(readFileSync(new URL("pack.py", import.meta.url), "utf8"));
+  writeFileSync(archive, python.FS.readFile("/raftkv.zip"));
+} catch (error) {
+  console.error(error.message); // Node would print all of Pyodide's source, which is one line
+  process.exit(1);
+}

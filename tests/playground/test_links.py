@@ -1,0 +1,67 @@
+"""A link repeats a run, and holds only data."""
+
+import base64
+import json
+import zlib
+
+import pytest
+
+from raftkv.playground.actions import ActionError
+from raftkv.playground.links import encode_link
+from raftkv.playground.run import Script
+from raftkv.version import __version__
+from tests.playground.learner import Learner
+
+FIELDS = {"format": 1, "version": __version__, "seed": 1, "size": 5, "lesson": None, "off": [], "time": 9000}
+
+
+def packed(data):
+    return base64.urlsafe_b64encode(zlib.compress(data)).decode()
+
+
+def link(actions=(), **changes):
+    return packed(json.dumps([*(FIELDS | changes).values(), actions]).encode())
+
+
+def test_link_continues_a_lesson_without_its_rule(learner):
+    learner.do("begin", lesson=3)
+    learner.do("switch", rule="current-term", on=False)
+    learner.take_steps(3, poll=0.37)
+    student = Learner(size=3)
+    student.do("open", link=learner.link())
+    assert student.picture() == learner.picture()
+    student.do("play")
+    assert student.take_steps()["playground"]["violations"]
+
+
+BAD = {
+    "damaged": [
+        *("", "ü", link()[:-6], link()[:20] + "AA" + link()[22:]),
+        *map(packed, (b"[" * 50_000, b"\xff", b"7", b"{}")),
+        *(link(size=0), link(size=10), link(seed="1"), link(lesson=99), link(lesson=0, size=3), link(lesson=[])),
+        *(link(off=["gravity"]), link(off=[[]]), link(time=float("nan")), link(time=-1), link([1])),
+        *(link([[1, {"do": "advance"}]]), link([[1, {"do": "open", "link": link()}]]), link([[9001, {"do": "heal"}]])),
+    ],
+    "too large": ["A" * 100_000, packed(b" " * 5_000_000), link(time=10**12), link([[1, {"do": "heal"}]] * 1001)],
+    "later version": [link(format=2)],
+}
+
+
+@pytest.mark.parametrize("problem", BAD)
+def test_bad_link_is_explained_and_changes_nothing(learner, problem):
+    before = learner.view()
+    for text in BAD[problem]:
+        with pytest.raises(ActionError, match=problem):
+            learner.do("open", link=text)
+    assert learner.view() == before
+
+
+def test_link_that_may_give_another_run_says_so(learner):
+    assert learner.do("open", link=link())["playground"]["notice"] == ""
+    assert "Another version" in learner.do("open", link=link(version="0.1"))["playground"]["notice"]
+    assert "left out: 1" in learner.do("open", link=link([[8000, {"do": "kill", "node": 8}]]))["playground"]["notice"]
+
+
+def test_run_that_no_link_can_hold_is_not_shared():
+    with pytest.raises(ActionError, match="too long to share"):
+        encode_link(Script(1, 5), 3_600_001)
