@@ -85,14 +85,13 @@ class NodeProgram:
     json_log: Callable[[int], TextLog] = JsonLog
     token: bytes = b""
     state: State = State.NEW
-    node_type: type[NodeRuntime] = NodeRuntime
     ignored_force: str = ""
     """As in `Start`."""
     owns_process: bool = False
     """Whether the process's own command line starts this node, so that the node can start itself again."""
 
 
-def main(argv: Sequence[str] | None = None, node_type: type[NodeRuntime] = NodeRuntime) -> int:
+def main(argv: Sequence[str] | None = None) -> int:
     """Run the program, which is also installed as `raftkv-node`. Returns the exit status: 0 stopped by a signal, 1
     cannot run, 2 wrong arguments or settings. With --health or --live: 0 yes, 1 no."""
     try:
@@ -104,7 +103,7 @@ def main(argv: Sequence[str] | None = None, node_type: type[NodeRuntime] = NodeR
         return 2
     ignored = ", ".join(etcd_variables(os.environ))
     warnings = [f"ignores {ignored}: only raftkv-etcd takes etcd's variables, also those for TLS"] if ignored else []
-    program = NodeProgram(_program(), warnings, [sys.stderr], node_type=node_type, owns_process=argv is None)
+    program = NodeProgram(_program(), warnings, [sys.stderr], owns_process=argv is None)
     return run(program, arguments, config)
 
 
@@ -146,7 +145,6 @@ def run(program: NodeProgram, arguments: argparse.Namespace, config: NodeConfig)
             start,
             token=program.token,
             state=program.state,
-            node_type=program.node_type,
             ignored_force=program.ignored_force,
         )
         place = locate(start)

@@ -53,7 +53,6 @@ class Start:
     """`Identity.token` for a new cluster."""
     state: State = State.NEW
     """It counts only if `founders` are given."""
-    node_type: type[NodeRuntime] = NodeRuntime
     ignored_force: str = ""
     """As in `Examination`."""
 
@@ -101,7 +100,7 @@ def build_node(
     is_set_aside = was_replaced(start.directory)
 
     def create(storage: Storage) -> NodeRuntime:
-        return start.node_type(
+        return NodeRuntime(
             config,
             storage,
             listener,

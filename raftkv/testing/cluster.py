@@ -47,8 +47,6 @@ class RaftCluster:
     Only one thread at a time may call the methods.
     """
 
-    _node_type: type[Node] = Node
-
     def __init__(
         self,
         size: int = 3,
@@ -112,7 +110,7 @@ class RaftCluster:
             write_config(directory / "config.ini", settings)
             for _ in range(self._size):
                 self._ports.append(ReservedPort())
-            self.nodes = [self._node_type(id, directory, self._ports) for id in range(1, self._size + 1)]
+            self.nodes = [Node(id, directory, self._ports) for id in range(1, self._size + 1)]
             self._set_access(make_access(ca=self.ca))
             self.restore()
             if self._users is not None:

@@ -2,7 +2,7 @@
 
 The first argument lists the ports that this node can't reach at first. Standard input is a socket on which the test
 sends commands. Each is a line with the new list of ports, which the node confirms with one byte once it is in effect.
-The node exits when the socket is closed. To inject other faults too, a program extends `Links`, and calls `run`.
+The node exits when the socket is closed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from contextlib import suppress
 from typing import Any
 
 from raftkv.cli import node
-from raftkv.node.node import NodeRuntime
 from raftkv.rpc import stream
 from raftkv.rpc.sockets import connecting
 
@@ -86,12 +85,12 @@ def _break(connection: Any) -> None:
         connection.break_off()
 
 
-def run(links: Links, node_type: type[NodeRuntime] = NodeRuntime) -> int:
+def run(links: Links) -> int:
     """Run the node. Returns its exit status."""
     links.carry_out(sys.argv.pop(1))
     stream.set_dialer(links.connect, links.route)
     threading.Thread(target=links.read_commands, name="test", daemon=True).start()
-    return node.main(node_type=node_type)
+    return node.main()
 
 
 if __name__ == "__main__":
