@@ -1,4 +1,5 @@
-# The manual as a site: `mkdocs serve` shows it, `mkdocs build` writes build/site. Both need the extra `docs`.
+# The manual as a site: `mkdocs serve` shows it, `mkdocs build` writes build/site. Both need the extra `docs`,
+# and Node.js with npm for the playground.
 site_name: raftkv
 site_dir: build/site
 strict: true

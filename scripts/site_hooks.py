@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import posixpath
 import re
+import sys
 from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.exceptions import PluginError
 from mkdocs.structure.files import File, Files
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))  # the page comes from this clone, whatever is installed
+
+from scripts.playground_site import BuildError, site_files
 
 LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#) ])")
 DIRECTIVE = re.compile(r"<!-- ::: ([^\n]*) -->\n.*?<!-- end -->", re.DOTALL)
 """Names a class for mkdocstrings, and perhaps the only members to show. `Name()` also shows the constructor, for the
 classes that programs create themselves. GitHub hides the comments, and shows the text between them."""
+ON_SITE = re.compile(r"<!-- on the site: (.*?) -> (\S+) -->")
+"""A link whose target exists only on the site."""
 OUTSIDE = "repository/"
 """The site's folder for the files outside of docs/ that a page links to."""
 
@@ -28,7 +36,12 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add a page for each file of the repository that a page links to, and point the links there."""
+    """Add the playground, and a page for each file of the repository that a page links to. Point the links there."""
+    try:
+        for path, content in site_files().items():
+            files.append(File.generated(config, f"playground/{path}", content=content))
+    except BuildError as error:
+        raise PluginError(str(error)) from None
     root = Path(config.docs_dir).parent
     pending = [(f"docs/{page.src_uri}", page) for page in files.documentation_pages()]
 
@@ -46,7 +59,7 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     while pending:
         source, page = pending.pop()
         text = LINK.sub(lambda link, source=source: relinked(source, link[0]), page.content_string)
-        page.content_string = DIRECTIVE.sub(_directive, text)
+        page.content_string = DIRECTIVE.sub(_directive, ON_SITE.sub(r"**[\1](\2)**", text))
 
 
 def _directive(comment: re.Match[str]) -> str:
