@@ -315,7 +315,7 @@ class Checks(LeaderChecks):
             for key, record in records.items()
             if record
         )
-        size += sum(_DEADLINE_BYTES - _LEASE_BYTES for record in machine.copy_records().values() if ttl_of(record))
+        size += sum(_DEADLINE_BYTES - _LEASE_BYTES for record in machine.find_all([*records]) if ttl_of(record))
         if machine.state_bytes != size:
             raise Violation(f"n{member} counts {machine.state_bytes} bytes of state, and has {size}")
         if 0 < machine.max_state_bytes < size:  # the limit is the same from the beginning on

@@ -54,7 +54,8 @@ def _canonical_form(machine: StateMachine) -> Iterator[tuple[object, ...]]:
     if limits.max_state_bytes:  # without a limit, the digest must be that of earlier versions
         yield limits.max_state_bytes, machine.state_bytes
     yield len(machine), len(machine._sessions)
-    yield from sorted(machine.copy_records().items())
+    # Not `copy_records`, whose fixed cost would dominate the simulator, which calls this after each entry.
+    yield from sorted((key, machine.find(key)) for key in machine._records.keys())  # noqa: SIM118
     if machine.etcd_api_enabled:  # members of an earlier version have none of this
         yield limits.max_history_changes, limits.max_history_bytes, machine.history.compacted
         yield from machine.history.changes(0)
