@@ -43,7 +43,7 @@ class LivenessSimulation(Simulation):
         settings = replace(plan.settings, max_sessions=100, session_timeout_ms=600_000)
         return replace(plan, clients=clients, settings=settings, has_etcd_clients=False, programs=(), has_groups=False)
 
-    def run(self) -> None:
+    def _run(self) -> None:
         rng = self._rng = self.world.random("liveness")
         upgrade = RollingUpgrade(self._context) if rng.random() < 0.3 else None
         self._silent_founders: set[int] = set()

@@ -96,6 +96,14 @@ class Simulation:
 
     def run(self) -> None:
         """Run to the end. Raises Violation."""
+        with virtual_time(self.world), client_surroundings(self.world):
+            try:
+                self._run()
+            finally:
+                if self.machines is not None:
+                    self.machines.end()
+
+    def _run(self) -> None:
         self._start_founders(but=self.plan.late_founder)
         self.faults.begin()
         self.backups.begin()
@@ -277,16 +285,13 @@ def simulate(
     prepared(simulation)
     world.tell("plan", plan.describe())
     try:
-        with _bounded(), virtual_time(world), client_surroundings(world):
-            try:
-                simulation.run()
-            finally:
-                if simulation.machines is not None:
-                    simulation.machines.end()
+        with _bounded():
+            simulation.run()
             if kind is Simulation and has_founding(seed):
                 afterwards = World(seed, write)
                 afterwards.now, afterwards.counts = world.now, world.counts
-                simulate_founding(afterwards)
+                with virtual_time(world):
+                    simulate_founding(afterwards)
     except Violation as found:
         violation = str(found)
     except Exception as error:  # a bug can also break the checks; the report must name the seed

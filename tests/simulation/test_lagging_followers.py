@@ -25,7 +25,7 @@ PLANS = [
     for plan in map(draw, [*range(1, 300), 511])
     if plan.has(Fault.LAGGING_FOLLOWER) and len(plan.members) in (3, 5) and not plan.drift_violated
 ]
-"""Runs without other faults, and without programs, which work only within `simulate`."""
+"""Runs without other faults or programs."""
 
 
 LATE: dict[Scenario, int] = {lagging_followers._it_piles_up: 511}

@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from raftkv.raft.types import Configuration
-from tests.simulation.etcd.service import virtual_time
 from tests.simulation.plan import Fault, draw
 from tests.simulation.simulation import Simulation
 from tests.simulation.world import Violation
@@ -25,8 +24,7 @@ def run_them() -> int:
     """How often an old disk came back."""
     simulations = [Simulation(plan) for plan in PLANS[:8]]
     for simulation in simulations:
-        with virtual_time(simulation.world):
-            simulation.run()
+        simulation.run()
     return sum(simulation.world.counts["membership", "old disks came back"] for simulation in simulations)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.simulation.etcd.service import virtual_time
 from tests.simulation.plan import draw
 from tests.simulation.simulation import Simulation
 from tests.support.long_tests import LONG, slow_test
@@ -20,7 +21,8 @@ def test_no_unfinished_snapshot_file_stays(seed: int) -> None:
     simulation = Simulation(draw(seed))
     simulation.run()
     plan = simulation.plan
-    simulation.world.run(simulation.world.now + 5 * plan.step + 100 * plan.save_pace)
+    with virtual_time(simulation.world):
+        simulation.world.run(simulation.world.now + 5 * plan.step + 100 * plan.save_pace)
     for member in simulation.members.values():
         if not member.has_data:
             continue
