@@ -33,11 +33,11 @@ OLDEST = dict(
     re.findall(r'^    "([\w-]+)>=([\d.]+)[,"]', (ROOT / "pyproject.toml").read_text().split("[project.opt")[0], re.M)
 )
 """The lower end of each dependency, as pyproject.toml has it."""
-# The lower ends of these have no builds for newer Pythons.
+# The lower ends of these have no working builds for newer Pythons.
 if sys.version_info >= (3, 13):
     OLDEST |= {"grpcio": "1.66.2"}
 if sys.version_info >= (3, 14):
-    OLDEST |= {"grpcio": "1.75.1", "PyYAML": "6.0.3"}
+    OLDEST |= {"grpcio": "1.75.1", "protobuf": "5.27.0", "PyYAML": "6.0.3"}
 if sys.version_info >= (3, 15):
     del OLDEST["grpcio"], OLDEST["PyYAML"]
 
