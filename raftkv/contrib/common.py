@@ -6,9 +6,11 @@ import atexit
 import hashlib
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final, TypeVar
 
-from raftkv import Client, Error
+from raftkv import Client, Error, NotApplied
 from raftkv.contrib.settings import LOG as LOG
 from raftkv.contrib.settings import Location, client_settings
 
@@ -21,6 +23,14 @@ _LONGEST_KEY: Final = 900
 _LASTING: Final = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "RESOURCE_EXHAUSTED", "UNIMPLEMENTED")
 """A full store counts as lasting: it does not drain while its workers wait."""
 _clients: Final[dict[object, Client]] = {}
+_task_clients: Final[set[object]] = set()
+"""The keys in `_clients` of those that reach tasks or their results."""
+_is_worker = False
+_stop_worker: Callable[[], None] | None = None
+
+
+class ClusterReplaced(NotApplied):
+    """An unrelated cluster has the addresses of a worker's, so waiting does not help."""
 
 
 class SharedClient:
@@ -42,7 +52,11 @@ class SharedClient:
                 raise new
             if _clients.setdefault(self._key, new) is not new:
                 new.close()
-        return _clients[self._key]
+        client = _clients[self._key]
+        if _is_worker:
+            with suppress(NotApplied):  # the call shows whether the unrelated cluster is still there
+                client._follow_restore()
+        return client
 
     def _create(self, options: Mapping[str, Any]) -> Client | Error:
         try:
@@ -52,8 +66,41 @@ class SharedClient:
             return type(error)(str(error), error.code)
 
 
+class TaskClient(SharedClient):
+    """A client without which a worker can't go on."""
+
+    def get(self) -> Client:
+        _task_clients.add(self._key)
+        return super().get()
+
+
 def shared_client(location: Location, **options: Any) -> Client:
-    return SharedClient(location, options).get()
+    return TaskClient(location, options).get()
+
+
+def become_worker(stop: Callable[[], None] | None = None) -> None:
+    """The client that waits for jobs follows a restored cluster by itself. From now on, so do the other clients of this
+    process and its children, or it would take tasks that it can't finish. `stop` begins the worker's shutdown."""
+    global _is_worker, _stop_worker
+    _is_worker, _stop_worker = True, stop or _stop_worker
+
+
+def follow_restore() -> None:
+    """Call this after a call has found no cluster. Raises ClusterReplaced."""
+    for client in filter(None, map(_clients.get, [*_task_clients])) if _is_worker else ():
+        try:
+            client._follow_restore()
+        except NotApplied as error:
+            if _stop_worker is not None:
+                text = "an unrelated cluster has taken the addresses of this worker's: start the worker again to use it"
+                warn_once(text)
+                _stop_worker()
+                raise ClusterReplaced(text, error.code) from None
+
+
+@lru_cache(1024)
+def warn_once(text: str) -> None:
+    LOG.warning("raftkv: %s", text)
 
 
 @atexit.register
@@ -69,7 +116,7 @@ def fitting(key: str) -> bytes:
 
 
 def is_outage(error: BaseException) -> bool:
-    return isinstance(error, Error) and error.code not in _LASTING
+    return isinstance(error, Error) and error.code not in _LASTING and not isinstance(error, ClusterReplaced)
 
 
 def outlast(call: Callable[[], T]) -> T:
@@ -84,4 +131,5 @@ def outlast(call: Callable[[], T]) -> T:
             if not has_warned:
                 LOG.warning("raftkv: waits for the cluster: %s", error)
             has_warned = True
+        follow_restore()
         time.sleep(PAUSE_S)

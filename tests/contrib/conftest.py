@@ -1,6 +1,7 @@
 """A cluster for each module, and programs that use it."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -9,15 +10,48 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.contrib.common import close_clients
+from raftkv.contrib.common import close_clients, warn_once
 from tests.client.real_nodes import addresses, client, nodes  # noqa: F401
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, Cluster, run
 
 
 @pytest.fixture(scope="module")
 def url(nodes):  # noqa: F811
     yield f"raftkv://{','.join(nodes.addresses)}"
     close_clients()
+
+
+@pytest.fixture(autouse=True)
+def fresh_process(monkeypatch):
+    monkeypatch.setattr("raftkv.contrib.common._is_worker", False)
+    warn_once.cache_clear()
+
+
+@pytest.fixture
+def lone(tmp_path):
+    """A cluster of one node, which the test may harm."""
+    with Cluster(tmp_path / "lone", 1, is_forked=True) as cluster:
+        cluster.start()
+        cluster.leader()
+        cluster.url = f"raftkv://{cluster.addresses[0]}"
+        yield cluster
+        close_clients()
+
+
+def replace_cluster(lone, backup=None):
+    """Put an empty cluster at its address, or one that is restored from a new backup at this path."""
+    [node] = lone.nodes
+    if backup:
+        with lone.client() as own:
+            own.backup(backup)
+    close_clients()
+    node.kill()
+    shutil.rmtree(node.data_dir)
+    if backup:
+        words = ["restore", str(backup), "1", node.address, "--data-dir", str(node.data_dir)]
+        assert run([sys.executable, "-m", "raftkv.admin", *words], ROOT, 60).status == 0
+    node.start()
+    lone.leader()
 
 
 @pytest.fixture

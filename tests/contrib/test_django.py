@@ -2,8 +2,11 @@
 
 import asyncio
 import importlib
+import os
 import pickle
+import select
 import signal
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import timedelta
@@ -24,7 +27,8 @@ from django.views.debug import ExceptionReporter
 from raftkv import Error
 from raftkv.contrib.django import Cache, sessions
 from raftkv.testing import RaftCluster
-from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
+from tests.contrib.conftest import replace_cluster
+from tests.contrib.programs.django_site import INSTALLED_APPS, TTL, tasks_setting
 from tests.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import free_addresses, wait_until
@@ -386,3 +390,56 @@ def test_task_that_ends_in_an_outage_keeps_its_result(jobs, worker, nodes, url, 
 def test_worker_refuses_wrong_arguments(jobs, arguments):
     with pytest.raises(CommandError, match=r"must be|lacks typo"):
         call_command("raftkv_worker", *arguments)
+
+
+def open_when_read(fifo):
+    def attempt():
+        with suppress(OSError):
+            return os.open(fifo, os.O_WRONLY | os.O_NONBLOCK)
+
+    return open(wait_until(attempt, "the task runs"), "wb", 0)
+
+
+@slow_test
+def test_task_that_keeps_the_gil_keeps_its_job(jobs, worker, client, prefix, tmp_path):
+    os.mkfifo(fifo := str(tmp_path / "fifo"))
+    result = jobs.keep_gil.enqueue(fifo)
+    worker("default")
+    with open_when_read(fifo) as file:
+        assert client.queue(f"{prefix}queues/default").take(2 * TTL) is None
+        file.write(b"!")
+    assert (finished(result).return_value, result.attempts) == (1, 1)
+
+
+@slow_test
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux signals the death of a parent")
+def test_task_that_keeps_the_gil_ends_with_the_process_that_holds_its_job(jobs, worker, tmp_path):
+    os.mkfifo(fifo := str(tmp_path / "fifo"))
+    jobs.keep_gil.enqueue(fifo)
+    running, reader_ends = worker("default"), select.poll()
+    with open_when_read(fifo) as file:
+        reader_ends.register(file, select.POLLERR)
+        running.process.kill()
+        assert reader_ends.poll(60_000)
+
+
+@slow_test
+def test_worker_follows_a_restore_and_exits_at_an_unrelated_cluster(jobs, lone, worker, prefix, tmp_path):
+    running, gate = worker("default", RAFTKV_URL=f"{lone.url}?timeout=3"), Gate(tmp_path / "gate")
+    with override_settings(TASKS=tasks_setting(lone.url, prefix)):
+        assert finished(jobs.double.enqueue(1)).status == "SUCCESSFUL"
+        replace_cluster(lone, tmp_path / "backup")
+        assert finished(jobs.enqueue_another.enqueue()).status == "SUCCESSFUL"
+        jobs.wait.enqueue(gate.name)
+    wait_until(lambda: gate.runs, "the task runs")
+    replace_cluster(lone)
+    gate.open()
+    assert (running.process.wait(60), "start the worker again" in running.output()) == (1, True)
+
+
+@pytest.mark.parametrize(("folder", "warnings"), [("", 1), ("results/", 1), ("cache/", 0)])
+def test_tasks_under_an_evicting_quota_get_a_warning(jobs, client, prefix, caplog, folder, warnings):
+    client.set_quota(prefix + folder, "1 MiB", evict=True)
+    for number in range(2):
+        jobs.double.enqueue(number)
+    assert caplog.text.count("evicting quota") == warnings

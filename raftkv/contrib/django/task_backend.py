@@ -26,7 +26,8 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from raftkv import Client, Error, Job, Put, Queue, Unchanged
-from raftkv.contrib.common import LOG, PAUSE_S, SharedClient, fitting, is_outage, outlast
+from raftkv.contrib.common import LOG, PAUSE_S, ClusterReplaced, TaskClient, fitting, is_outage, outlast
+from raftkv.contrib.eviction import warn_of_eviction
 
 if django.VERSION >= (6,):
     from django.tasks import base, exceptions, signals, task_backends
@@ -40,9 +41,11 @@ else:
 __all__ = ["TaskBackend", "signals", "task_backends"]
 
 Record = dict[str, Any]
+Run = Callable[[Record, bool], None]
+"""Has the effect of `TaskBackend.run`."""
 _TIMES: Final = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 _LONGEST_DELAY_S: Final = 3600
-"""A queue's delay does not run while the cluster is down. So a worker checks `run_after` this often."""
+"""The cluster may count an outage too short for a queue's delay. So a worker checks `run_after` this often."""
 _PADDING: Final = " " * 512
 """Follows a new record. Recording the task's end then needs no further space, and so works on a full store."""
 
@@ -72,7 +75,7 @@ class TaskBackend(BaseTaskBackend):
         self._max_attempts = options.pop("max_attempts", 5)
         on_commit = options.pop("enqueue_on_commit", params.get("ENQUEUE_ON_COMMIT"))
         self._awaited_database = on_commit if isinstance(on_commit, str) else on_commit and DEFAULT_DB_ALIAS
-        self._shared = SharedClient(params.get("LOCATION"), options)
+        self._shared = TaskClient(params.get("LOCATION"), options)
 
     @property
     def _client(self) -> Client:
@@ -83,6 +86,9 @@ class TaskBackend(BaseTaskBackend):
 
     def _key(self, id: str) -> bytes:
         return fitting(f"{self._prefix}results/{id}")
+
+    def _warn_of_eviction(self) -> None:
+        warn_of_eviction(self._client, self._prefix, "queues/", "results/")
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
@@ -106,6 +112,7 @@ class TaskBackend(BaseTaskBackend):
 
         def store() -> None:
             self._client.transaction(then=[put, job])
+            self._warn_of_eviction()
             signals.task_enqueued.send(type(self), task_result=result)
 
         if self._awaited_database and connections[self._awaited_database].in_atomic_block:
@@ -142,13 +149,15 @@ class TaskBackend(BaseTaskBackend):
         object.__setattr__(result, "_return_value", record.get("return_value"))  # as Django's own backends do
         return result
 
-    def work(self, queue_name: str, stop: Stop, after_task: Callable[[], None] = lambda: None) -> None:
-        """Run the tasks of a queue, one after the other, until `stop` is set."""
+    def work(
+        self, queue_name: str, stop: Stop, after_task: Callable[[], None] = lambda: None, run: Run | None = None
+    ) -> None:
+        """Run the tasks of a queue, one after the other, until `stop` is set. `run` lets another process run them."""
         queue, worker_id = self._queue(queue_name), uuid4().hex
         while job := queue.take(stop=stop, through_outages=True):
             try:
                 with job:
-                    self._do(job, worker_id)
+                    self._do(job, worker_id, run or self._run)
             except Error as error:
                 if not is_outage(error):
                     raise
@@ -157,10 +166,11 @@ class TaskBackend(BaseTaskBackend):
             after_task()
         connections.close_all()
 
-    def _do(self, job: Job[str], worker_id: str) -> None:
+    def _do(self, job: Job[str], worker_id: str, run: Run) -> None:
         entry = self._client.entry(self._key(job.id))
         if entry is None or (record := json.loads(entry.value))["finished_at"]:
             return
+        self._warn_of_eviction()
         if delay := _delay(record):
             job.release(delay, count_attempt=False)
             return
@@ -177,6 +187,11 @@ class TaskBackend(BaseTaskBackend):
             except Error as error:
                 if error.code not in ("RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"):  # a full store has to drain
                     raise
+        run(record, has_attempts)
+
+    def run(self, record: Record, has_attempts: bool) -> None:
+        """Run a task whose job another process holds, and store its result."""
+        outlast(lambda: self._client.exists(self._key(record["id"])))  # after a restore, the task's own call would fail
         self._run(record, has_attempts)
 
     def _run(self, record: Record, has_attempts: bool) -> None:
@@ -206,6 +221,8 @@ class TaskBackend(BaseTaskBackend):
         record["finished_at"] = timezone.now().isoformat()
         try:
             outlast(partial(self._store_end, record))
+        except ClusterReplaced:
+            raise
         except Error as error:  # the result is too large, or the store is full
             LOG.error("raftkv: only the status of task %s can be stored: %s", record["id"], error)
             self._store_status(record, error)

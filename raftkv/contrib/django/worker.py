@@ -1,11 +1,15 @@
 """The processes, threads and signals of `raftkv_worker`.
 
-Python lets only the main thread handle signals. So that tasks can, each queue gets a process of its own, and not a
+The first process takes the jobs and renews their leases. It runs no task, since one that keeps the interpreter's lock
+(GIL) would stop the renewals. Each of its threads hands its tasks to one thread of a child, through a pipe.
+
+Python lets only the main thread handle signals. So that tasks can, each queue gets a child of its own, and not a
 thread. The processes act as one: all stop when one of them does, and none outlives the first.
 """
 
 from __future__ import annotations
 
+import json
 import mmap
 import multiprocessing
 import os
@@ -14,16 +18,25 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from multiprocessing.connection import Connection
+from multiprocessing.process import BaseProcess
 from typing import Final
 
 from django.db import connections
 
 from raftkv import Error
-from raftkv.contrib.common import close_clients
-from raftkv.contrib.django.task_backend import TaskBackend
+from raftkv.contrib.common import become_worker, close_clients
+from raftkv.contrib.django.task_backend import Record, TaskBackend
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _POLL_S: Final = 0.1
+_PR_SET_PDEATHSIG: Final = 1
+
+
+class _ChildEnded(Exception):
+    """Returns the job to its queue."""
 
 
 class _SharedFlag:
@@ -47,16 +60,19 @@ class Worker:
         self._failure = ""
         self._original_handlers = {number: signal.getsignal(number) for number in _SIGNALS}
         self._forking = threading.local()
+        self._pipes: list[Connection] = []
+        """This process's ends. A pipe shows the end of its peer only if no other process has inherited it."""
 
     def run(self, queues: list[str]) -> str:
         """Run tasks until a signal arrives. If the worker has ended for another reason, return that."""
         self._handle_signals()
+        become_worker(self._stop.set)
         try:
-            if len(queues) > 1 and hasattr(os, "fork"):
+            if hasattr(os, "fork"):
                 self._supervise(queues)
             else:
                 threading.Thread(target=self._announce_stop, daemon=True).start()
-                self._serve(queues)
+                self._serve([partial(self._tasks.work, name, self._stop) for name in queues * self._threads])
         finally:
             self._restore_signals()
         return self._failure
@@ -65,42 +81,95 @@ class Worker:
         connections.close_all()  # the children must not share them
         for connection in connections.all(initialized_only=True):
             getattr(connection, "close_pool", lambda: None)()
-        forks = multiprocessing.get_context("fork")
-        children = [forks.Process(target=self._serve_in_child, args=(name,), name=name) for name in queues]
+        children: list[BaseProcess] = []
+        feeders: list[threading.Thread] = []
         try:
-            for child in children:
-                child.start()
+            for name in queues:
+                child, pipes = self._start_child(name)
+                children.append(child)
+                feeders += [threading.Thread(target=self._guard, args=(self._feed, child, pipe)) for pipe in pipes]
+            for feeder in feeders:  # only now, since a process with threads should not fork
+                feeder.start()
             while not self._stop.is_set() and all(child.is_alive() for child in children):
                 time.sleep(_POLL_S)
+        except BaseException:
+            for child in children:
+                child.kill()
+            raise
         finally:
             self._stop.set()
         self._announce_stop()
+        for feeder in feeders:
+            feeder.join()
         for child in children:
             child.join()
             if child.exitcode:
                 self._failure = f"the process of the queue {child.name} has ended with status {child.exitcode}"
 
-    def _serve_in_child(self, queue: str) -> None:
+    def _start_child(self, queue: str) -> tuple[BaseProcess, tuple[Connection, ...]]:
+        forks = multiprocessing.get_context("fork")
+        ours, theirs = zip(*(forks.Pipe() for _ in range(self._threads)), strict=True)
+        self._pipes += ours
+        child = forks.Process(target=self._serve_in_child, args=theirs, name=queue)
+        child.start()
+        for pipe in theirs:
+            pipe.close()
+        return child, ours
+
+    def _feed(self, child: BaseProcess, pipe: Connection) -> None:
+        def run(record: Record, has_attempts: bool) -> None:
+            with suppress(EOFError, OSError):
+                pipe.send_bytes(json.dumps([record, has_attempts]).encode())
+                while child.is_alive():  # a process that C code has forked may keep the pipe open
+                    if pipe.poll(1):
+                        pipe.recv_bytes()
+                        return
+            raise _ChildEnded
+
+        with pipe:
+            try:
+                self._tasks.work(child.name, self._stop, run=run)
+            except _ChildEnded:
+                self._failure = f"the process of the queue {child.name} has ended during a task"
+                self._stop.set()
+
+    def _serve_in_child(self, *pipes: Connection) -> None:
+        self._close_pipes()
+        self._pipes += pipes
+        _ask_for_kill_with_parent()
         threading.Thread(target=self._end_with_parent, daemon=True).start()
-        self._serve([queue])
+        os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._reset_in_child)
+        self._serve([partial(self._run_tasks, pipe) for pipe in pipes])
         close_clients()
         sys.exit(self._failure or 0)
 
-    def _serve(self, queues: list[str]) -> None:
-        if hasattr(os, "fork"):
-            os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._reset_in_child)
-        if len(queues) * self._threads == 1:
-            self._work(queues[0], self._handle_signals)  # a task may have replaced the handlers
+    def _run_tasks(self, pipe: Connection, after_task: Callable[[], None]) -> None:
+        with pipe, suppress(EOFError):
+            while True:
+                self._tasks.run(*json.loads(pipe.recv_bytes()))
+                after_task()
+                pipe.send_bytes(b"done")
+        connections.close_all()
+
+    def _close_pipes(self) -> None:
+        while self._pipes:
+            with suppress(OSError):  # another thread was closing it during the fork
+                self._pipes.pop().close()
+
+    def _serve(self, loops: list[Callable[[Callable[[], None]], None]]) -> None:
+        """Each loop gets a function to call after each task."""
+        if len(loops) == 1:
+            self._guard(loops[0], self._handle_signals)  # a task may have replaced the handlers
             return
-        threads = [threading.Thread(target=self._work, args=(name,)) for name in queues * self._threads]
+        threads = [threading.Thread(target=self._guard, args=(loop, lambda: None)) for loop in loops]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
 
-    def _work(self, queue: str, after_task: Callable[[], None] = lambda: None) -> None:
+    def _guard(self, loop: Callable[..., None], *arguments: object) -> None:
         try:
-            self._tasks.work(queue, self._stop, after_task)
+            loop(*arguments)
         except Exception as error:
             self._failure = str(error) or repr(error)
             self._stop.set()
@@ -143,5 +212,15 @@ class Worker:
     def _reset_in_child(self) -> None:
         """A task's child must end at SIGTERM, as `multiprocessing.Pool` expects, and must not stop the worker."""
         self._stop = _SharedFlag()
+        self._close_pipes()
         self._restore_signals()
         self._unblock()
+
+
+def _ask_for_kill_with_parent() -> None:
+    """Unlike a thread that watches the parent, this also ends a task that keeps the GIL."""
+    if sys.platform == "linux":
+        with suppress(ImportError, OSError):  # Python can be built without ctypes
+            import ctypes
+
+            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))

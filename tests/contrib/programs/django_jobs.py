@@ -1,6 +1,7 @@
 """The tasks of the Django project."""
 
 import asyncio
+import ctypes
 import multiprocessing
 import os
 import signal
@@ -54,3 +55,15 @@ def use_signals_and_children():
 @task
 def crash():
     os._exit(7)
+
+
+@task
+def keep_gil(fifo):
+    """Until a byte arrives."""
+    with open(fifo, "rb") as file:
+        return ctypes.PyDLL(None).read(file.fileno(), ctypes.create_string_buffer(1), ctypes.c_size_t(1))
+
+
+@task
+def enqueue_another():
+    return double.enqueue(1).id

@@ -1,0 +1,33 @@
+"""Warns if the data of tasks lies under an evicting quota."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import time
+from contextlib import suppress
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from raftkv import Client, Error
+from raftkv.contrib.common import warn_once
+
+_CHECK_S: Final = 60.0
+"""A quota may be set while the program runs."""
+_next_checks: Final[WeakKeyDictionary[Client, dict[tuple[str, ...], float]]] = WeakKeyDictionary()
+
+
+def warn_of_eviction(client: Client, prefix: str, *folders: str) -> None:
+    """The data is in these folders of the prefix. Call this after a call that has succeeded, so that an outage costs
+    no second timeout."""
+    times, now = _next_checks.setdefault(client, {}), time.monotonic()
+    if now < times.get(data := (prefix, *folders), now):
+        return
+    times[data] = now + _CHECK_S
+    with suppress(Error):  # nodes of 1.1.0 have no quotas
+        for name in [os.fsdecode(quota.prefix) for quota in client.quotas() if quota.evict]:
+            if any(name.startswith(prefix + each) or (prefix + each).startswith(name) for each in folders):
+                warn_once(
+                    f"the evicting quota on {name!r} can delete data of the tasks under {prefix!r}: keep such quotas "
+                    f"to the prefixes of caches, and remove this one with `raftkv QUOTA {shlex.quote(name)} none`"
+                )
