@@ -1,11 +1,13 @@
 """Stores bindings and the arguments of queues, and deletes the queues that have expired.
 
-A binding is the key `bindings/<exchange>/<queue>/<routing key>`. If its queue expires, a second key with a time to live
-stands beside it, which the consumers renew. The arguments of a queue are in its binding to the default exchange.
+A binding is the key `bindings/<exchange>/<queue>/<routing key>`. If its queue expires, a second key stands beside it.
+That key has the queue's lease, which each use renews and nobody revokes. The arguments of a queue are in its binding to
+the default exchange.
 """
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from collections import defaultdict
@@ -15,14 +17,16 @@ from functools import lru_cache
 from typing import Any, Final
 from urllib.parse import quote
 
+from kombu.exceptions import OperationalError
 from kombu.utils import json
 
-from raftkv import Delete, Entry, Error, Put, Unchanged
+from raftkv import Absent, Delete, Entry, Error, Put, Unchanged
+from raftkv.contrib.celery.attempts import FAILED, JOBS
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, unless_full, write
+from raftkv.contrib.common import LOG, PAUSE_S
 
 _ALIVE: Final = b"/alive"
-_ARGUMENTS: Final = "x-expires", "x-message-ttl", "x-max-priority"
 _CACHE_S: Final = 10
 """For how long a publisher remembers the arguments of a queue that it has not declared itself."""
 _RENEWAL_S: Final = 5.0
@@ -38,10 +42,12 @@ class Bindings:
         self._arguments: dict[str, dict[str, Any]] = {}
         self._rows: dict[str, dict[bytes, tuple[Any, ...]]] = defaultdict(dict)
         """For each queue and key of a binding: routing key, pattern and queue."""
+        self._consumers: dict[threading.Event, str] = {}
+        """The queue of each consumer."""
         self._cached_arguments = lru_cache(1024)(lambda queue, _period: self._stored_arguments(queue))
 
     def declare(self, queue: str, arguments: dict[str, Any]) -> None:
-        arguments = self._arguments[queue] = {name: arguments[name] for name in _ARGUMENTS if name in arguments}
+        self._arguments[queue] = arguments
         if arguments:
             self._living(self._key(queue, "", ""))  # the queue may have expired since its last use
             with unless_full("storing the arguments of a queue"):
@@ -55,7 +61,7 @@ class Bindings:
 
     def bind(self, queue: str, exchange: str, routing_key: str, row: tuple[Any, ...]) -> None:
         self._rows[queue][key := self._key(queue, exchange, routing_key)] = row
-        self._write(queue, key, row)
+        self._write(queue, {key: row})
 
     def unbind(self, queue: str, exchange: str, routing_key: str) -> None:
         self._rows[queue].pop(key := self._key(queue, exchange, routing_key), None)
@@ -71,9 +77,8 @@ class Bindings:
 
     def renew(self, queue: str) -> None:
         if self._expires(queue):
-            for key, row in self._rows[queue].copy().items():
-                with suppress(StoreFull):  # a consumer has to go on, since it makes space
-                    self._write(queue, key, row)
+            with suppress(StoreFull):  # a consumer has to go on, since it makes space
+                self._write(queue, self._rows[queue].copy() or {self._key(queue, "", ""): ()})
 
     def keep(self, queue: str) -> Callable[[], None]:
         """Keep a queue from expiring, and delete others that have expired. Returns a function that ends this. Every
@@ -81,33 +86,57 @@ class Bindings:
         stop, interval = threading.Event(), _renewal_interval(self._expires(queue))
 
         def repeat() -> None:
-            search_at = 0.0
-            while not stop.wait(interval):
-                with suppress(Error, StoreFull):
+            search_at, pause = 0.0, interval
+            while not stop.wait(pause):
+                pause = min(interval, PAUSE_S)  # after an outage, the lease has only the rest of its time
+                with suppress(Error, OperationalError):
                     self.renew(queue)
+                    pause = interval
                     if time.monotonic() >= search_at:  # the more workers there are, the less often each one looks
                         search_at = time.monotonic() + self._delete_expired()
 
+        def end() -> None:
+            stop.set()
+            self._consumers.pop(stop, None)
+
+        self._consumers[stop] = queue
         if interval:
             threading.Thread(target=repeat, name="raftkv-celery-bindings", daemon=True).start()
-        return stop.set
+        return end
 
     def _key(self, *names: str) -> bytes:
         queue, exchange, routing_key = (quote(name or "", safe="") for name in names)
         return f"{self._prefix}{exchange}/{queue}/{routing_key}".encode()
 
     def _expires(self, queue: str) -> float:
-        return float(self._arguments.get(queue, {}).get("x-expires") or 0) / 1000
+        return float(self.arguments(queue).get("x-expires") or 0) / 1000
 
     def _stored_arguments(self, queue: str) -> dict[str, Any]:
         value = call(self._broker.client.get, self._key(queue, "", ""))
         return json.loads(value)[1] if value else {}
 
-    def _write(self, queue: str, key: bytes, row: tuple[Any, ...]) -> None:
+    def _write(self, queue: str, rows: dict[bytes, tuple[Any, ...]]) -> None:
+        """An empty row gives only a sign of life, for a queue that another connection has declared."""
         expires = self._expires(queue)
-        puts = [Put(key, json.dumps([*row, expires or None]))]
-        puts += [Put(key + _ALIVE, "", ttl=expires + _renewal_interval(expires))] if expires else []
-        write(Purpose.CONTROL, lambda reserve: self._broker.client.transaction(then=puts, reserve=reserve))
+        ttl = expires + 2 * _renewal_interval(expires)  # a consumer ends between two renewals, which take time too
+
+        def attempt(reserve: int) -> None:
+            client, lease, unwritten = self._broker.client, 0, [*rows.items()]
+            while unwritten:
+                key, row = unwritten[-1]
+                puts = [Put(key, json.dumps([*row, expires or None]))] if row else []
+                if expires:
+                    lease = lease or client._touch_lease(self._broker.queue_key(queue), ttl)
+                    puts.append(Put(key + _ALIVE, "", lease))
+                try:
+                    client.transaction(then=puts, reserve=reserve)
+                    unwritten.pop()
+                except Error as error:
+                    if error.code != "NOT_FOUND":  # else the lease has run out while this process was paused
+                        raise
+                    lease = 0
+
+        write(Purpose.CONTROL, attempt)
 
     def _delete(self, key: bytes) -> None:
         call(self._broker.client.transaction, then=[Delete(key), Delete(key + _ALIVE)])
@@ -127,18 +156,30 @@ class Bindings:
 
     def _delete_expired(self) -> int:
         """Returns the number of bindings."""
-        broker, found = self._broker, self._read(self._prefix)
-        for queue in {row[2] for _, row, _ in found} - {row[2] for _, row, is_used in found if is_used}:
-            if call(broker.queue(queue).stats).running:  # it has a consumer, which could not renew during an outage
-                continue
-            bindings = [entry for entry, row, _ in found if row[2] == queue]
-            keys = call(broker.client.keys, broker.queue_key(queue) + "/.")
-            keys += call(broker.client.keys, broker.pieces_of(queue)) + [entry.key for entry in bindings]
-            unused = [*map(Unchanged, bindings[:_AT_ONCE])]  # a declaration or a renewal ends the deletion
-            for start in range(0, len(keys), _AT_ONCE):
-                if not call(broker.client.transaction, unused, [*map(Delete, keys[start : start + _AT_ONCE])]):
-                    break
+        found = self._read(self._prefix)
+        used = {row[2] for _, row, is_used in found if is_used} | {*self._consumers.copy().values()}
+        for queue in {row[2] for _, row, _ in found} - used:
+            if not call(self._broker.queue(queue).stats).running:  # else it has a consumer, which could not renew
+                self._delete_queue(queue, [entry for entry, row, _ in found if row[2] == queue])
         return len(found)
+
+    def _delete_queue(self, queue: str, bindings: list[Entry]) -> None:
+        """A declaration or a renewal ends the deletion."""
+        client, name = self._broker.client, self._broker.queue_key(queue).encode()
+        keys = call(client.keys, name + b"/.") + call(client.keys, self._broker.pieces_of(queue))
+        keys += [entry.key for entry in bindings]
+        unused: list[Any] = [Absent(self._key(queue, "", "") + _ALIVE), *map(Unchanged, bindings[: _AT_ONCE - 1])]
+        deleted = 0
+        try:
+            while some := keys[deleted : deleted + _AT_ONCE]:
+                if not call(client.transaction, unused, [*map(Delete, some)]):
+                    break
+                deleted += len(some)
+        finally:
+            if deleted:
+                count = sum(key.startswith((name + JOBS, name + FAILED)) for key in keys[:deleted])
+                text = "raftkv: the queue %r has expired, and is deleted with %d messages"
+                LOG.log(logging.WARNING if count else logging.INFO, text, queue, count)
 
 
 def _renewal_interval(expires: float) -> float:

@@ -24,8 +24,10 @@ from kombu.utils import json
 
 from raftkv import Absent, Client, Delete, OutcomeUnknown, Put, Queue
 from raftkv.contrib.celery import pieces
+from raftkv.contrib.celery.attempts import JOBS, first_id
 from raftkv.contrib.celery.calls import Purpose, call, write
 from raftkv.contrib.common import shared_client
+from raftkv.contrib.eviction import warn_of_eviction
 
 LARGE: Final = "/large"
 """The pointer to a large broadcast has a key of its own, since it would end a worker of 1.1.0."""
@@ -34,7 +36,7 @@ RAW: Final = bytes, bytes
 _UNCLAIMED_S: Final = 3600
 """If a sender dies before it has put the job, the pieces of its message expire after this time."""
 _SENT_S: Final = 300
-"""A task that runs again within this time does not send its retry or its successor again."""
+"""A task that runs again within this time does not send its retry or its successor again. Outages don't count."""
 
 
 @dataclass(frozen=True)
@@ -77,7 +79,8 @@ class Broker:
                         raise OutcomeUnknown("a large message may have expired while it was sent", "DEADLINE_EXCEEDED")
             elif sent and len(data) <= 1 << 20:  # a higher MAX_VALUE_BYTES does not apply to transactions
                 job = queue.putting(data, id=id, **options)
-                client.transaction(Absent(sent), [Put(sent, "", ttl=_SENT_S), job], reserve=reserve)
+                lease = client._touch_lease(f"{self.prefix}sent/{int(time.time())}", _SENT_S)
+                client.transaction(Absent(sent), [Put(sent, "", lease), job], reserve=reserve)
             elif reserve:
                 client.transaction(then=queue.putting(data, id=id, **options), reserve=reserve)
             else:
@@ -88,6 +91,10 @@ class Broker:
             pieces.store(client, prefix, value, _size(message), ttl, reserve, partial(put, reserve, time.time()))
 
         write(_purpose(message), attempt)
+        self.warn_of_eviction()
+
+    def warn_of_eviction(self) -> None:
+        warn_of_eviction(self.client, self.prefix, "queues/", "bindings/", "pieces/", "sent/")
 
     def broadcast(self, exchange: str, message: dict[str, Any]) -> None:
         client, key, value = self.client, self.broadcast_key(exchange), json.dumps(message).encode()
@@ -102,8 +109,9 @@ class Broker:
 
     def purge(self, name: str) -> int:
         queue, prefix, count = self.queue(name), self.pieces_of(name), 0
+        jobs = self.queue_key(name).encode() + JOBS
         for id in {key.removeprefix(prefix).partition(b"/")[0] for key in call(self.client.keys, prefix)}:
-            if call(queue.cancel, id.decode()):
+            if any(call(queue.cancel, key.removeprefix(jobs).decode()) for key in call(self.client.keys, jobs + id)):
                 call(self.client.transaction, then=Delete(prefix=prefix + id))
                 count += 1
         return count + call(queue.clear)
@@ -118,7 +126,7 @@ class Broker:
             successors = filter(None, [*request.raftkv_next, *(request.callbacks or []), request.chord])
             is_retry = (headers["id"], headers["retries"]) == (request.id, request.retries + 1)
             if is_retry or headers["id"] in [each["options"].get("task_id") for each in successors]:
-                identity = repr((request.properties["delivery_tag"], headers["id"], queue))
+                identity = repr((first_id(request.properties["delivery_tag"]), headers["id"], queue))
                 return f"{self.prefix}sent/{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
         return None
 

@@ -17,7 +17,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError
 
 from raftkv import Error
-from raftkv.contrib.common import LOG, PAUSE_S, outlast
+from raftkv.contrib.common import LOG, PAUSE_S, ClusterReplaced, follow_restore, is_outage, outlast
 
 T = TypeVar("T")
 
@@ -54,12 +54,23 @@ def call(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
 
 def _call_unless_full(attempt: Callable[[], T]) -> T:
     try:
-        return _despite_time_limit(outlast, attempt) if current_task or _ENDS_TASK.get() else attempt()
+        return _despite_time_limit(outlast, attempt) if current_task or _ENDS_TASK.get() else _once(attempt)
+    except ClusterReplaced as error:  # kombu would retry a heartbeat for ever, and the worker would never stop
+        raise OperationalError(str(error)) from None
     except Error as error:
         if error.code == "INVALID_ARGUMENT":  # kombu would take an `Error` for a lost connection, and retry for ever
             raise ValueError(str(error)) from None
         if error.code == "RESOURCE_EXHAUSTED":
             raise StoreFull(str(error)) from None
+        raise
+
+
+def _once(attempt: Callable[[], T]) -> T:
+    try:
+        return attempt()
+    except Error as error:
+        if is_outage(error):
+            follow_restore()
         raise
 
 

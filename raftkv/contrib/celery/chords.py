@@ -3,6 +3,8 @@
 A part runs again if its worker dies before the acknowledgement, and must not count twice. So each part has a key
 `part/<id>` with its result, and only the first write of this key also writes `count`, whose version is the count. The
 value of `count` is the id of that part, so that only the last one sends the body. `add_to_chord` raises `added`.
+
+These keys expire when no part has ended for a while. No part can end in an outage, so they have leases.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from celery.exceptions import ChordError
 from celery.result import GroupResult, allow_join_result
 
 from raftkv import Absent, Client, Delete, Entry, Get, NotApplied, Outcome, Put, Unchanged
+from raftkv.contrib.celery import pieces
 from raftkv.contrib.celery.calls import Purpose, StoreFull, call, write
 from raftkv.contrib.common import LOG
 
@@ -32,13 +35,17 @@ class Chord:
         """What the backend's methods take as the beginning of the keys."""
         self._prefix = backend.prefix + self._name
         self._ttl = getattr(backend, "_chord_result_expires", backend.expires) or None  # older Celery lacks it
+        self._unkept: list[bytes] = []
+        """The keys that `_count` has written with a time to live, and not with a shared lease."""
 
     def save_header(self, header: Any) -> None:
         value = self._backend.encode({"result": header.as_tuple()})
         self._backend.put(self._backend.get_key_for_group(self._id), value, self._ttl)
+        self._keep(self._backend.get_key_for_group(self._id))
 
     def set_size(self, size: int) -> None:
         self._backend.put(self._name + b"size", str(size), self._ttl)
+        self._keep(self._name + b"size")
 
     def add(self, task_id: str) -> None:
         marker, added = self._prefix + f"added/{task_id}".encode(), self._prefix + b"added"
@@ -54,6 +61,7 @@ class Chord:
                 self._client.transaction(when, puts, reserve=reserve)
 
         write(Purpose.WORK, count)
+        self._keep(*(key.removeprefix(self._backend.prefix) for key in (marker, added)))
 
     def end_part(self, request: Any, state: str, result: Any, values: dict[bytes, str | bytes]) -> None:
         """`values` are written in the same transaction."""
@@ -66,6 +74,7 @@ class Chord:
             counts, sizes, added = backend.write(Purpose.WORK, self._name + b"part/" + id, value, ttl, count)
         except ValueError:  # with a high MAX_VALUE_BYTES, the task's own key may hold what is too large here
             counts, sizes, added = backend.write(Purpose.WORK, self._name + b"part/" + id, b"", ttl, count)
+        self._keep(*self._unkept)
         size = sum(int(each.value) for each in sizes + added) if sizes else None
         if counts and (counts[0].version, counts[0].value) == (size, id):
             self._finish(maybe_signature(request.chord, app=backend.app), counts[0].version)
@@ -84,12 +93,17 @@ class Chord:
             return self._client.transaction(Absent(part), [*first, *always], always, reserve=reserve)
 
         group_id, lease, until = backend.chord_lease
-        if lease and group_id == self._id and now < until:
+        if lease and group_id == self._id and now < until and not pieces.name_of(value):
             with suppress(NotApplied):  # the lease has ended with its last key
                 return transact(lease=lease).reads
         if outcome := transact(ttl=self._ttl and self._ttl + 1):
             backend.chord_lease = self._id, outcome.reads[0][0].lease, now + 1
+            self._unkept = [self._name + b"part/" + id, self._name + b"count"]
         return outcome.reads
+
+    def _keep(self, *keys: bytes) -> None:
+        if self._ttl:
+            self._backend.keep_through_outages(keys)
 
     def _keys(self, below: bytes) -> list[bytes]:
         return [key.removeprefix(self._backend.prefix) for key in call(self._client.keys, self._prefix + below)]
@@ -132,5 +146,7 @@ class Chord:
         """As with Redis, a chord whose parts keep ending does not expire. The size comes last: it shows the need."""
         backend, parts = self._backend, self._keys(b"part/")
         results = [backend.get_key_for_task(key.removeprefix(self._name + b"part/")) for key in parts]
-        for key in (*parts, *results, *self._keys(b"added"), backend.get_key_for_group(self._id), self._name + b"size"):
+        own = [*parts, *self._keys(b"added"), backend.get_key_for_group(self._id), self._name + b"size"]
+        for key in (*results, *own):
             backend.expire(key, self._ttl)
+        self._keep(*own)

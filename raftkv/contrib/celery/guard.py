@@ -22,6 +22,7 @@ def guard(sender: Any, request: Any, **_: object) -> None:
     """The handler of the signal `task_received`."""
     if isinstance(request.message.channel, Channel):
         request.__class__, request.raftkv_consumer = _guarded(request.__class__), sender
+        request.message.channel.note_waiting(request.message.delivery_tag)
 
 
 @lru_cache(4096)
@@ -40,7 +41,13 @@ def _guarded(base: Any) -> type:
             pool = self.raftkv_consumer.pool
             if not _is_prefork(pool) and _drop_if_lost(self):
                 raise sys.modules["greenlet"].GreenletExit if pool.is_green else TaskRevokedError(self.id)
+            self.message.channel.note_begun(self.message.delivery_tag)
             super().on_accepted(*arguments, **options)
+
+        def on_failure(self, *arguments: Any, **options: Any) -> Any:
+            """A process may die before it has reported that it begins, for example while it unpickles the task."""
+            self.message.channel.note_begun(self.message.delivery_tag)
+            return super().on_failure(*arguments, **options)
 
         def _success_was_stored(self) -> Any:
             """If so, Celery 5.7 acknowledges a task whose process has died. But a chord's body is sent only later."""

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from kombu.utils import json
 
 from raftkv import AsyncClient, AsyncJob, AsyncQueueGroup, AsyncWatch, Delete, Error
-from raftkv.contrib.celery import pieces
+from raftkv.contrib.celery import attempts, pieces
 from raftkv.contrib.celery.broker import LARGE, RAW, Broker
 from raftkv.contrib.celery.calls import UNSTORED
 from raftkv.contrib.celery.loop_thread import LoopThread
@@ -42,6 +42,7 @@ class Delivery:
     job: AsyncJob[bytes] | None = None
     """None for a broadcast."""
     arrived_at: float = field(default_factory=time.monotonic)
+    is_dead_letter: bool = False
 
     @property
     def tag(self) -> str:
@@ -63,8 +64,8 @@ class Delivery:
 class Receiver:
     """The connection's thread calls the plain methods, and hands the coroutines to `run` or `start`."""
 
-    def __init__(self, broker: Broker, ttl: float) -> None:
-        self._broker, self._ttl = broker, ttl
+    def __init__(self, broker: Broker, ttl: float, max_attempts: int | None = None) -> None:
+        self._broker, self._ttl, self._max_attempts = broker, ttl, max_attempts
         self._held: dict[str, Delivery] = {}
         self._settling: set[asyncio.Task[None]] = set()
         self._ended_tasks: deque[tuple[str, bool, bool, float]] = deque()
@@ -125,6 +126,11 @@ class Receiver:
             linger = self._flushed_at + _LINGER_S * min(len(self._held) / 8, 1) - time.monotonic()
             self._loop.call_soon_threadsafe(self._loop.call_later, linger, self._flush)
 
+    def mark_dead_letter(self, tag: str) -> None:
+        """When the delivery is done, it is set aside, and not deleted."""
+        if delivery := self._held.get(tag):
+            delivery.is_dead_letter = True
+
     def holds(self, tag: str) -> bool:
         """Whether it is certain that no other worker has the job."""
         return bool((delivery := self._held.get(tag)) and delivery.job and delivery.job.remaining)
@@ -165,6 +171,7 @@ class Receiver:
             tag = f"{name}/{job.id}"
             try:
                 value = await self._whole(name, job.value)
+                await self._keep_pieces(name, job.value)
             except BaseException:
                 self._finish(Delivery(name, {}, job), False, False)
                 raise
@@ -177,12 +184,29 @@ class Receiver:
                 try:
                     payload = json.loads(value)
                     payload["properties"]["delivery_tag"] = tag
-                    payload["properties"]["delivery_info"]["redelivered"] = job.attempts > 1
-                    return self._held.setdefault(tag, Delivery(name, payload, job))
+                    payload["properties"]["delivery_info"]["redelivered"] = attempts.earlier_attempts(job) > 0
                 except (ValueError, LookupError, TypeError) as error:
                     LOG.error("raftkv: job %s is no message of Celery, and is put off for an hour: %s", tag, error)
                     self._finish(Delivery(name, {}, job), False, delay=3600)
+                else:
+                    if not self._set_aside_at_limit(delivery := Delivery(name, payload, job), job):
+                        return self._held.setdefault(tag, delivery)
         return None
+
+    def _set_aside_at_limit(self, delivery: Delivery, job: AsyncJob[bytes]) -> bool:
+        count = attempts.earlier_attempts(job)
+        if self._max_attempts is None or count < self._max_attempts or delivery.countdown > 0:
+            return False
+        self._move(job, attempts.set_aside(self._client, job, f"task {delivery.task_id} has had {count} attempts"))
+        return True
+
+    async def _keep_pieces(self, queue: str, value: bytes) -> None:
+        """A job that was taken no longer expires. The last piece shows whether any still does."""
+        keys = pieces.keys(self._broker.pieces_of(queue), value)
+        with suppress(Error):  # the task can run all the same
+            if keys and await self._client.ttl(keys[-1]) is not None:
+                for key in keys:
+                    await self._client.expire(key, None)
 
     async def _whole(self, queue: str, value: bytes) -> bytes | None:
         keys = pieces.keys(self._broker.pieces_of(queue), value)
@@ -209,7 +233,10 @@ class Receiver:
             if delivery is None:
                 return False
             arrivals.append(delivery.arrived_at)
-            if len(self._held) > _MOST_HELD and (delay := int(delivery.countdown) - 1) > 0:
+            if delivery.job and attempts.must_give_way(delivery.job):
+                del self._held[delivery.tag]
+                self._move(delivery.job, attempts.move_to_end(self._client, delivery.job))
+            elif len(self._held) > _MOST_HELD and (delay := int(delivery.countdown) - 1) > 0:
                 self.settle(delivery.tag, False, False, delay)
             else:
                 inbox.append(delivery)
@@ -287,9 +314,24 @@ class Receiver:
                 if is_done:
                     LOG.warning("raftkv: a task that is done may run again: %s", error)
 
-        if delivery.job:
-            self._settling.add(task := asyncio.create_task(send(delivery.job)))
-            task.add_done_callback(self._settling.discard)
+        if delivery.job and delivery.is_dead_letter:
+            self._move(delivery.job, attempts.set_aside(self._client, delivery.job, "a consumer has rejected it"))
+        elif delivery.job:
+            self._begin_settling(send(delivery.job))
+
+    def _move(self, job: AsyncJob[bytes], moving: Coroutine[Any, Any, None]) -> None:
+        async def move() -> None:
+            with suppress(Error):
+                try:
+                    await moving
+                finally:
+                    await job.release(count_attempt=False)  # if the job is still there, the next worker moves it
+
+        self._begin_settling(move())
+
+    def _begin_settling(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        self._settling.add(task := asyncio.create_task(coroutine))
+        task.add_done_callback(self._settling.discard)
 
     async def _ack(self, delivery: Delivery, job: AsyncJob[bytes]) -> None:
         while delivery.task_id in UNSTORED.task_ids:

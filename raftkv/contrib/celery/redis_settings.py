@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cache
 from typing import Any
 
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import Purpose, call, write
-from raftkv.contrib.common import LOG
+from raftkv.contrib.common import warn_once
 
 
 def warn_of_redis_settings(transport_options: Mapping[str, Any], use_ssl: object) -> None:
     if transport_options.get("global_keyprefix"):
-        _warn_once("the transport option global_keyprefix has no effect: give each application its own key_prefix")
+        warn_once("the transport option global_keyprefix has no effect: give each application its own key_prefix")
     if use_ssl:
-        _warn_once("broker_use_ssl and redis_backend_use_ssl have no effect: for TLS, add ?tls=true or ?ca= to the URL")
+        warn_once("broker_use_ssl and redis_backend_use_ssl have no effect: for TLS, add ?tls=true or ?ca= to the URL")
 
 
 def claim_queue(broker: Broker, queue: str, global_keyprefix: str) -> None:
@@ -28,8 +27,3 @@ def claim_queue(broker: Broker, queue: str, global_keyprefix: str) -> None:
             f"an application with another global_keyprefix uses the queue {queue!r}, and raftkv ignores that option: "
             "rename it to key_prefix in the transport options of the broker and of the result backend"
         )
-
-
-@cache
-def _warn_once(text: str) -> None:
-    LOG.warning("raftkv: %s", text)

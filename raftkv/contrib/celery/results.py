@@ -19,6 +19,7 @@ from raftkv.contrib.celery.calls import Purpose, call, ends_task, write
 from raftkv.contrib.celery.chords import Chord
 from raftkv.contrib.celery.redis_settings import warn_of_redis_settings
 from raftkv.contrib.common import is_outage, shared_client
+from raftkv.contrib.eviction import warn_of_eviction
 
 _POLL_S: Final = 0.05
 """How often `result.get()` reads a result that is not ready, at first."""
@@ -97,7 +98,9 @@ class Backend(KeyValueStoreBackend):
         def attempt(reserve: int) -> Any:
             return pieces.store(self.client, prefix, data, len(data), ttl, reserve, lambda data: put(data, reserve))
 
-        return write(purpose, attempt)
+        outcome = write(purpose, attempt)
+        warn_of_eviction(self.client, self.prefix.decode().removesuffix("results/"), "results/")
+        return outcome
 
     def put(self, key: bytes, value: str | bytes, ttl: float | None) -> None:
         def put(data: bytes, reserve: int) -> None:
@@ -149,6 +152,15 @@ class Backend(KeyValueStoreBackend):
             self.client.expire(self.prefix + key, value or None)
 
         write(Purpose.WORK, prolong)
+
+    def keep_through_outages(self, keys: Sequence[bytes]) -> None:
+        """Let the time to live of these keys and their pieces stand still while the cluster is down."""
+        for start in range(0, len(keys), _READ_AT_ONCE):
+            some = keys[start : start + _READ_AT_ONCE]
+            names = [self.prefix + key for key in some]
+            for key, value in zip(some, call(self.client.get_many, names), strict=True):
+                names += pieces.keys(self._pieces_of(key), value)
+            call(self.client._make_leases, names)
 
     def wait_for(
         self, task_id: str, timeout: Any = None, interval: float = 0.5, no_ack: bool = True, on_interval: Any = None

@@ -18,8 +18,10 @@ from raftkv import Error, __version__
 from raftkv.contrib.celery.bindings import Bindings
 from raftkv.contrib.celery.broker import Broker
 from raftkv.contrib.celery.calls import call
+from raftkv.contrib.celery.declarations import DEAD_LETTERS, effective_arguments, warn_of_ignored
 from raftkv.contrib.celery.receiver import Delivery, Receiver
 from raftkv.contrib.celery.redis_settings import claim_queue, warn_of_redis_settings
+from raftkv.contrib.common import LOG, become_worker
 
 _MOST_UNDELIVERED: Final = 64
 _UNDELIVERED_S: Final = 1.0
@@ -40,6 +42,10 @@ class Channel(virtual.Channel):
         self._transport, self._broker, self._bindings = connection, connection.broker, connection.bindings
         self._inbox: deque[Delivery] = deque()
         self._unacked: set[str] = set()
+        self._not_begun: set[str] = set()
+        """Tasks that only wait in the worker. Returning one costs it no attempt."""
+        self._dead_lettered: set[str] = set()
+        """The queues with a dead-letter exchange, of those from which the channel has taken."""
         self._no_ack: dict[str, bool] = {}
         self._stops: dict[str, list[Callable[[], None]]] = {}
         self._stop_taking: list[Callable[[], None]] = []
@@ -56,6 +62,10 @@ class Channel(virtual.Channel):
     def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
         return to_rabbitmq_queue_arguments(arguments, **options)
 
+    def exchange_declare(self, exchange: Any = None, *others: Any, **options: Any) -> None:
+        warn_of_ignored(f"the exchange {exchange!r}", options.get("arguments"))
+        super().exchange_declare(exchange, *others, **options)
+
     def queue_declare(self, queue: Any = None, passive: bool = False, **options: Any) -> Any:
         return super().queue_declare(queue, passive, only_asks=passive, **options)
 
@@ -64,11 +74,12 @@ class Channel(virtual.Channel):
             owner = self._transport.client.transport_options.get("global_keyprefix")
             if owner and not (options.get("auto_delete") or options.get("exclusive")):
                 claim_queue(self._broker, queue, str(owner))
-            self._bindings.declare(queue, arguments or {})
+            self._bindings.declare(queue, effective_arguments(queue, arguments or {}, options))
 
     def queue_bind(
         self, queue: str, exchange: Any = None, routing_key: str = "", arguments: Any = None, **_: Any
     ) -> None:
+        warn_of_ignored(f"a binding of the queue {queue!r}", arguments)
         self.state.binding_declare(queue, exchange := exchange or "amq.direct", routing_key, arguments)
         if (kind := self.typeof(exchange)).type != "fanout":
             row = kind.prepare_bind(queue, exchange, routing_key, arguments)
@@ -82,7 +93,8 @@ class Channel(virtual.Channel):
         if not (if_empty and self._size(queue)):
             self.state.queue_bindings_delete(queue)
             self._bindings.forget(queue)
-            self._purge(queue)
+            if count := self._purge(queue):
+                LOG.info("raftkv: the queue %r is deleted on request, with %d messages", queue, count)
 
     def get_table(self, exchange: str) -> list[tuple[Any, ...]]:
         return self._bindings.table(exchange)
@@ -95,7 +107,8 @@ class Channel(virtual.Channel):
         own_ttl = None if "task" in message["headers"] else message["properties"].get("expiration")
         ttls = [max(float(ms) / 1000, 1) for ms in (own_ttl, declared.get("x-message-ttl")) if ms is not None]
         priority = self._priority(message, declared.get("x-max-priority"))
-        self._broker.put(queue, message, priority=priority, expires=min(ttls, default=None))
+        expires = None if DEAD_LETTERS in declared else min(ttls, default=None)
+        self._broker.put(queue, message, priority=priority, expires=expires)
 
     def _priority(self, message: dict[str, Any], highest: int | None) -> int:
         """A queue hands out high numbers first, as RabbitMQ does. Redis begins with 0."""
@@ -110,6 +123,9 @@ class Channel(virtual.Channel):
     # ---- consuming ---------------------------------------------------------------------------------------------------
 
     def basic_consume(self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **options: Any) -> None:
+        become_worker()
+        warn_of_ignored(f"a consumer of the queue {queue!r}", options.get("arguments"))
+        self._use(queue)
         receiver = self._transport.receiver
         super().basic_consume(queue, True, callback, consumer_tag, **options)  # this class tracks acknowledgements
         self._no_ack[queue], stops = no_ack, self._stops.setdefault(consumer_tag, [])
@@ -120,6 +136,11 @@ class Channel(virtual.Channel):
             stops.append(receiver.start(receiver.listen(queue, self._inbox, exchange, watch)))
         stops.append(self._bindings.keep(queue))
         self._queues_changed()
+
+    def _use(self, queue: str) -> None:
+        self._bindings.renew(queue)
+        if DEAD_LETTERS in self._bindings.arguments(queue):
+            self._dead_lettered.add(queue)
 
     def _queues_changed(self) -> None:
         """Taking begins again at the next look for messages, since kombu adds and removes the queues one by one."""
@@ -147,7 +168,7 @@ class Channel(virtual.Channel):
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         receiver = self._transport.receiver
-        self._bindings.renew(queue)
+        self._use(queue)
         if (delivery := receiver.run(receiver.get(queue))) is None:
             return None
         self._hand_over(delivery, no_ack)
@@ -160,10 +181,19 @@ class Channel(virtual.Channel):
             self._transport.receiver.ring()
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
-        self.basic_reject(delivery_tag)
+        self._settle(delivery_tag, is_done=True)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
-        self._settle(delivery_tag, is_done=not requeue)
+        if not requeue and delivery_tag in self._unacked and delivery_tag.rpartition("/")[0] in self._dead_lettered:
+            self._transport.receiver.mark_dead_letter(delivery_tag)
+        self._settle(delivery_tag, is_done=not requeue, count_attempt=delivery_tag not in self._not_begun)
+
+    def note_waiting(self, delivery_tag: str) -> None:
+        if delivery_tag in self._unacked:
+            self._not_begun.add(delivery_tag)
+
+    def note_begun(self, delivery_tag: str) -> None:
+        self._not_begun.discard(delivery_tag)
 
     def confirm(self, delivery_tag: str) -> bool:
         """Whether the message is certain to be still this consumer's. If not, it goes back to its queue."""
@@ -178,6 +208,7 @@ class Channel(virtual.Channel):
     def _settle(self, tag: str, is_done: bool, count_attempt: bool = True) -> None:
         if tag in self._unacked and self._transport.is_receiving:
             self._unacked.discard(tag)
+            self._not_begun.discard(tag)
             self._transport.receiver.settle(tag, is_done, count_attempt)
             if self._inbox:
                 self._transport.receiver.ring()
@@ -249,6 +280,9 @@ class Transport(virtual.Transport):
         warn_of_redis_settings(client.transport_options, client.ssl)
         self.bindings = Bindings(self.broker)
         self._ttl = client.transport_options.get("ttl", 10)
+        limit = self._max_attempts = client.transport_options.get("max_attempts")
+        if limit is not None and (type(limit) is not int or limit < 1):
+            raise ValueError(f"the transport option max_attempts must be a whole number from 1 on, not {limit!r}")
         self._receiver: Receiver | None = None
         self._leave_loop: Callable[[], object] = lambda: None
 
@@ -259,7 +293,7 @@ class Transport(virtual.Transport):
     @property
     def receiver(self) -> Receiver:
         if self._receiver is None or self._receiver.is_inherited:
-            self._receiver = Receiver(self.broker, self._ttl)
+            self._receiver = Receiver(self.broker, self._ttl, self._max_attempts)
         return self._receiver
 
     def driver_version(self) -> str:
@@ -272,6 +306,7 @@ class Transport(virtual.Transport):
 
     def establish_connection(self) -> Any:
         call(lambda: self.broker.client.exists(self.broker.prefix))
+        self.broker.warn_of_eviction()
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:

@@ -9,7 +9,7 @@ from kombu import Connection, Queue
 
 from benchmarks.celery_tasks import fill
 from raftkv import Client, Delete, NotApplied
-from raftkv.contrib.celery.redis_settings import _warn_once
+from raftkv.contrib.common import warn_once
 from raftkv.testing import RaftCluster
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.celery.test_results import work
@@ -83,6 +83,7 @@ def test_task_outlasts_a_read_that_an_overloaded_leader_refuses(app, connection,
         raise NotApplied("the node is overloaded", "RESOURCE_EXHAUSTED")
 
     result = app.tasks["total"].delay([1, 2])
+    Queue("celery")(connection).declare()  # as a worker does; else the refused read would be that of its arguments
     monkeypatch.setattr(Client, "get", refuse)
     assert (work(app, connection), result.get(30)) == (1, 3)
 
@@ -99,7 +100,7 @@ def test_eta_without_a_time_zone_is_in_utc(app, connection, monkeypatch, request
 
 
 def test_key_prefix_and_tls_in_the_form_of_redis_get_a_warning(url, caplog):
-    _warn_once.cache_clear()
+    warn_once.cache_clear()
     with Connection(url, ssl=True, transport_options={"global_keyprefix": "shop"}) as connection:
         connection.connect()
     assert ("its own key_prefix" in caplog.text, "?tls=true" in caplog.text) == (True, True)

@@ -14,6 +14,7 @@ from benchmarks.celery_tasks import fill, run_with_kills
 from raftkv import Client, Delete, Put
 from raftkv.testing import RaftCluster
 from tests.contrib.celery.conftest import jobs
+from tests.contrib.conftest import replace_cluster
 from tests.contrib.programs.celery_app import TTL, make_app
 from tests.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
@@ -225,3 +226,22 @@ def test_workers_of_both_releases_share_all_work_during_a_rolling_upgrade(worker
             assert len(app.control.ping(timeout=30, limit=2)) == 2
             app.pool.force_close_all()
         assert (gate.runs, "Traceback" in old.output() + new.output()) == (50, False)
+
+
+@slow_test
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_worker_follows_a_restore_and_exits_at_an_unrelated_cluster(lone, worker, prefix, tmp_path, pool):
+    running = worker("-P", pool, "-c1", "--without-mingle", RAFTKV_URL=f"{lone.url}?timeout=2")
+    gate = Gate(tmp_path / "gate")
+    with make_app(lone.url, prefix) as app:
+        assert app.tasks["total"].delay([1, 2]).get(30) == 3
+        replace_cluster(lone, tmp_path / "backup")
+        assert app.tasks["retry"].delay().get(60) == 2
+        wait_until(lambda: app.control.ping(timeout=2, limit=1), "the worker answers commands")
+        app.tasks["wait"].delay(gate.name)
+        app.pool.force_close_all()
+    wait_until(lambda: gate.runs, "the task runs")
+    replace_cluster(lone)
+    gate.open()
+    running.process.wait(90)
+    assert "start the worker again" in running.output()

@@ -13,6 +13,8 @@ TTL = 3
 def make_app(url, prefix):
     app = Celery("tests", broker=url, backend=url, set_as_current=False)
     app.conf.broker_transport_options = {"key_prefix": prefix, "ttl": int(os.environ.get("TTL", TTL))}
+    if "MAX_ATTEMPTS" in os.environ:
+        app.conf.broker_transport_options["max_attempts"] = int(os.environ["MAX_ATTEMPTS"])
     app.conf.result_backend_transport_options = {"key_prefix": prefix}
     app.conf.task_acks_late = app.conf.task_track_started = True
     return app
@@ -48,3 +50,9 @@ def echo(value):
 def add_part(self, number):
     self.add_to_chord(self.app.tasks["echo"].s(10 * number))
     return number
+
+
+@shared_task(name="crash", reject_on_worker_lost=True)
+def crash(gate):
+    pass_gate(gate)
+    os.kill(os.getpid(), 9)

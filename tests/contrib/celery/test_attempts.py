@@ -1,0 +1,100 @@
+"""Messages that return to their queue again and again."""
+
+from contextlib import suppress
+
+import pytest
+from kombu import Connection, Queue
+
+from benchmarks.celery_tasks import fill
+from tests.contrib.celery.conftest import jobs
+from tests.contrib.programs.gates import Gate
+from tests.support.long_tests import slow_test
+from tests.support.processes import wait_until
+
+
+def consume(connection, until):
+    """Requeue the messages that begin with `bad`, and acknowledge the others. Returns their beginnings."""
+    got = []
+
+    def handle(body, message):
+        got.append(body[:4].strip())
+        (message.requeue if body.startswith("bad") else message.ack)()
+
+    def is_done():
+        with suppress(TimeoutError):
+            connection.drain_events(timeout=0.1)
+        return until(got)
+
+    with connection.Consumer([Queue("celery")], callbacks=[handle], prefetch_count=1):
+        wait_until(is_done, "the messages arrive")
+    return got
+
+
+def publish(connection, *bodies, **options):
+    for body in bodies:
+        connection.Producer().publish(body, routing_key="celery", **options)
+
+
+@slow_test
+def test_messages_that_always_return_let_the_others_pass_and_stay(connection, client, prefix):
+    publish(connection, "bad1", "bad2".ljust(2**21), "good", "good", priority=3)
+    consume(connection, lambda got: got.count("good") == 2 and min(map(got.count, ["bad1", "bad2"])) > 2)
+    connection.close()
+    assert [value for _, value in client.items(f"{prefix}queues/celery/.taken/.priority/")] == [b"-3"] * 2
+    with connection.clone() as other:
+        assert Queue("celery")(other).purge() == 2
+    assert client.keys(prefix) == []
+
+
+def test_message_that_has_ended_two_workers_lets_the_next_one_pass(connection, client, prefix):
+    publish(connection, "bad", "good")
+    for _ in range(2):
+        jobs(client, prefix).take().release()
+    assert consume(connection, bool) == ["good"]
+
+
+@slow_test
+def test_message_that_always_returns_does_not_block_a_full_quota(url, client):
+    client.set_quota("filler/", 1 << 20)
+    with Connection(url, transport_options={"key_prefix": "filler/x/"}) as connection:
+        publish(connection, "bad".ljust(10_000), "good")
+        fill(client, reserve=2)
+        consume(connection, lambda got: "good" in got)
+    assert jobs(client, "filler/x/").count() == 1
+
+
+@slow_test
+@pytest.mark.parametrize("limit", [1, 2, 5])
+def test_message_is_set_aside_at_the_limit_and_can_be_retried(url, client, prefix, limit):
+    queue = jobs(client, prefix)
+    with Connection(url, transport_options={"key_prefix": prefix, "max_attempts": limit}) as connection:
+        publish(connection, "bad")
+        assert consume(connection, lambda _: queue.stats().failed) == ["bad"] * limit
+        assert (queue.count(), queue.retry(*queue.failed)) == (0, True)
+        assert consume(connection, bool) == ["bad"]
+
+
+@pytest.mark.parametrize("limit", [0, "3", True])
+def test_wrong_limit_is_refused(url, limit):
+    with pytest.raises(ValueError, match="max_attempts"):
+        Connection(url, transport_options={"max_attempts": limit}).connect()
+
+
+@slow_test
+def test_tasks_run_behind_one_that_always_kills_its_process(app, worker, client, prefix, tmp_path):
+    gate = Gate(tmp_path / "gate", is_open=True)
+    crash = app.tasks["crash"].delay(gate.name)
+    results = [app.tasks["total"].delay([number]) for number in range(5)]
+    running = worker("-c1", "--prefetch-multiplier=1", "--without-mingle", MAX_ATTEMPTS="3", TTL="60")
+    assert [result.get(90) for result in results] == [*range(5)]
+    wait_until(lambda: f"set aside: task {crash.id}" in running.output(), "the task is set aside")
+    assert (gate.runs, jobs(client, prefix).stats().failed) == (3, 1)
+
+
+@slow_test
+def test_task_that_only_waits_in_a_worker_that_stops_has_had_no_attempt(app, worker, client, prefix):
+    result, running = app.tasks["total"].apply_async([[1]], countdown=3600), worker("--without-mingle", TTL="60")
+    wait_until(lambda: result.id in running.output(), "the worker has the task")
+    assert app.control.ping(timeout=30, limit=1)
+    running.process.terminate()
+    assert (running.process.wait(60), jobs(client, prefix).take(30).attempts) == (0, 1)
