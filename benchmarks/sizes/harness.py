@@ -23,6 +23,7 @@ from typing import Final
 
 from benchmarks.machine import cpu_seconds, memory_mb
 from raftkv import Error
+from raftkv.local.process import wait_until
 from tests.support.standalone import StandaloneCluster
 
 _PAUSE_S: Final = 0.01
@@ -50,7 +51,10 @@ def fill(cluster: StandaloneCluster, prefix: bytes, keys: int, value_bytes: int)
                 waiting.popleft().result()
         for future in waiting:
             future.result()
-    cluster.wait_caught_up(120.0)
+    # While the observer writes, the members may never be at the same entry.
+    last = wait_until(cluster.leader().status, "the leader responds", 60.0).applied_index
+    nodes = [node for node in cluster.nodes if node.is_running]
+    wait_until(lambda: all((s := node.status()) and s.applied_index >= last for node in nodes), "all have them", 120.0)
 
 
 @dataclass

@@ -61,11 +61,9 @@ def _leave_behind(cluster: StandaloneCluster, keys: int, value_bytes: int) -> St
     """Stop a follower, and write until the leader has dropped the entries that it lacks."""
     leader, behind, _ = cluster.leader_first()
     behind.kill()
-    last, nodes = wait_until(leader.status, "the leader responds", 60.0).last_log_index, cluster.nodes
-    cluster.nodes = [node for node in nodes if node is not behind]
+    last = wait_until(leader.status, "the leader responds", 60.0).last_log_index
     while wait_until(leader.status, "the leader responds", 60.0).first_log_index <= last + 1:
         fill(cluster, b"large/", keys // 2 + 1, value_bytes)
-    cluster.nodes = nodes
     return behind
 
 
