@@ -1,1 +1,1 @@
-"""Starts nodes on this machine: for `raftkv serve`, the playground, `raftkv.testing`, scripts, benchmarks and tests."""
+"""Starts nodes on this machine: for `raftkv serve`, `raftkv.testing`, scripts, benchmarks and tests."""

@@ -45,6 +45,8 @@ _MAX_BYTES: Final = 1000
 """The largest size of a key or a value. The page fetches those of the latest requests ten times a second."""
 _MAX_REQUESTS: Final = 30
 _MAX_EVENTS: Final = 500
+_MAX_FLIGHTS: Final = 200
+"""With so many messages on their way, the learner can begin no further election. The page lists each of them."""
 _MAX_BUFFERED: Final = 8
 """So many messages wait for a paused node. Later ones are lost."""
 _CLUSTER_ID: Final = b"raftkvplayground"
@@ -245,6 +247,8 @@ class Playground:
 
     def expire(self, node: int) -> None:
         """Let the election timer of this node run out now."""
+        if len(self.network.flights) >= _MAX_FLIGHTS:
+            raise ActionError("too many messages are on their way: let time run first")
         self._running(node).expire()
         self._run(self[node])
 

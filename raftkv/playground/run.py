@@ -43,7 +43,6 @@ class Run:
         self._script = script
         self._past: list[tuple[int, Action]] = []
         self._future = deque(script.actions)
-        self._replay_due()
 
     @property
     def script(self) -> Script:
@@ -53,6 +52,10 @@ class Run:
     def is_held(self) -> bool:
         """Whether time stands still, because a lesson waits for the learner."""
         return self.course is not None and self.course.is_held
+
+    @property
+    def has_due_action(self) -> bool:
+        return bool(self._future) and (self._future[0][0] <= self.cluster.now_ms or self.is_held)
 
     @property
     def pace(self) -> float:
@@ -70,7 +73,13 @@ class Run:
         return self.course is not None and self.course.state == "ready"
 
     def advance(self, until_ms: int) -> bool:
-        """Go to the next event, but not beyond `until_ms`. Returns whether time has passed."""
+        """Replay one action, or go to the next event, but not beyond `until_ms`. Returns whether the run went on."""
+        if self.has_due_action:
+            try:
+                self._carry_out(self._future.popleft()[1])
+            except ActionError:
+                self.skipped += 1
+            return True
         if self.is_held or self.cluster.now_ms >= until_ms:
             return False
         alarm_ms = self.course.alarm_ms if self.course else NEVER_MS
@@ -78,15 +87,7 @@ class Run:
         # A lesson must not look at other moments: they depend on how often the page asks.
         if self.course and (has_changed or self.cluster.now_ms == alarm_ms):
             self.course.follow()
-        self._replay_due()
         return True
-
-    def _replay_due(self) -> None:
-        while self._future and (self._future[0][0] <= self.cluster.now_ms or self.is_held):
-            try:
-                self._carry_out(self._future.popleft()[1])
-            except ActionError:
-                self.skipped += 1
 
     def _carry_out(self, action: Action) -> None:
         name, arguments = parse_action(action, RECORDED)

@@ -41,6 +41,8 @@ _MAX_JUMP_MS: Final = 30_000
 _MAX_PERCENT: Final = 100_000
 _REPLAYED_AT_ONCE: Final = 1000
 """A long replay takes several calls, each with so many events, because a browser can't draw during a call."""
+_ACTION_COST: Final = 50
+"""An action counts as so many events: the start of a node, for example, applies its whole log."""
 
 
 class PlaygroundSession:
@@ -63,7 +65,8 @@ class PlaygroundSession:
 
     @property
     def _is_replaying(self) -> bool:
-        return self._run.cluster.now_ms < self._target_ms and not self._run.is_held
+        run = self._run
+        return run.has_due_action or (run.cluster.now_ms < self._target_ms and not run.is_held)
 
     @property
     def _rate(self) -> float:
@@ -76,7 +79,9 @@ class PlaygroundSession:
             passed_ms = round((now - self._synced_at) * 1000 * self._rate)
             self._target_ms = run.cluster.now_ms + min(passed_ms, _MAX_JUMP_MS)
         self._synced_at = now
-        for _ in range(_REPLAYED_AT_ONCE):
+        budget = _REPLAYED_AT_ONCE
+        while budget > 0:
+            budget -= _ACTION_COST if run.has_due_action else 1
             if not run.advance(self._target_ms):
                 self._target_ms = 0
                 break

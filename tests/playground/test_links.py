@@ -65,3 +65,18 @@ def test_link_that_may_give_another_run_says_so(learner):
 def test_run_that_no_link_can_hold_is_not_shared():
     with pytest.raises(ActionError, match="too long to share"):
         encode_link(Script(1, 5), 3_600_001)
+
+
+def test_many_actions_of_one_moment_are_replayed_in_several_calls(learner):
+    writes = [[0, {"do": "write", "node": 1, "key": "pet", "value": f"{number}"}] for number in range(100)]
+    learner.session.act({"do": "open", "link": link(writes, size=1, time=0)})
+    first = learner.session.view()
+    assert first["playground"]["is_replaying"]
+    assert "pet=99" not in first["members"][0]["keys"]
+    assert "pet=99" in learner.view()["members"][0]["keys"]
+
+
+def test_link_does_not_flood_the_page_with_messages(learner):
+    view = learner.do("open", link=link([[9000, {"do": "expire", "node": 2}]] * 1000))
+    assert len(view["flights"]) < 250
+    assert "left out" in view["playground"]["notice"]
