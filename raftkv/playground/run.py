@@ -58,6 +58,11 @@ class Run:
         return bool(self._future) and (self._future[0][0] <= self.cluster.now_ms or self.is_held)
 
     @property
+    def departs_from_lesson(self) -> bool:
+        """Whether more has happened than the lesson's texts know of, such as the loss of a message."""
+        return self.course is not None and any(action["do"] != "step" for _, action in self._past)
+
+    @property
     def pace(self) -> float:
         """How many times as fast as usual to show this part of the run."""
         return self.course.pace if self.course else 1.0

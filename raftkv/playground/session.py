@@ -37,6 +37,7 @@ _ACTIONS: Final[Signatures] = {
 """Those that are not recorded are methods of the session, with an underscore."""
 _SEED: Final = 2
 """The same for every learner, so that a class sees the same lesson."""
+_DEPARTED: Final = "You have changed this run, so the lesson's text may no longer fit what the nodes do."
 _MAX_JUMP_MS: Final = 30_000
 _MAX_PERCENT: Final = 100_000
 _REPLAYED_AT_ONCE: Final = 1000
@@ -122,7 +123,7 @@ class PlaygroundSession:
             "percent": self._percent,
             "span_ms": (run.began_ms, self._horizon_ms),
             "link": self._link,
-            "notice": self._notice or (skipped if run.skipped else ""),
+            "notice": self._notice or (skipped if run.skipped else _DEPARTED if run.departs_from_lesson else ""),
         }
 
     def act(self, action: object) -> None:

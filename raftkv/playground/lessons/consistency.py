@@ -28,6 +28,7 @@ def _steps(cluster: Playground) -> Steps:
     cluster.write(1, "pet", "cat")
     yield silence()
     yield from elect(cluster, 2)
+    term = cluster[2].raft.current_term
     yield Wait(lambda: is_settled(cluster, 1))
     yield Result(
         f"All logs have the same length. But at index {FIRST}, node 1 has pet=cat, and the others have the no-op "
@@ -48,7 +49,7 @@ def _steps(cluster: Playground) -> Steps:
     yield Wait(seconds=0.2)
     yield Result(
         "Node 3 sends only its new entry. Open the message to node 1: prevLogIndex and prevLogTerm say that it "
-        f"follows an entry of term {cluster[3].disk.term(FIRST)} at index {FIRST}.",
+        f"follows an entry of term {term} at index {FIRST}.",
         "A leader never sends its whole log to compare it. If the entry before the new ones matches, so do all "
         "earlier ones, because each of them has passed the same check.",
         ("Leader's state", "AppendEntries 2"),

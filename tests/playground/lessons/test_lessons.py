@@ -116,6 +116,21 @@ def test_node_with_a_lost_disk_has_no_vote_until_it_is_repaired(learner):
     assert marked == ["pet=cat", "members", "members"]
 
 
+def test_lesson_warns_of_its_text_after_a_dropped_message(learner):
+    view = take(learner, "One write", 1)
+    assert view["playground"]["notice"] == ""
+    assert "may no longer fit" in learner.do("drop", message=view["flights"][0]["number"])["playground"]["notice"]
+    assert learner.do("restart")["playground"]["notice"] == ""
+
+
+def test_lesson_goes_on_after_the_entry_that_it_names_is_compacted(learner):
+    take(learner, "Logs that differ", 1)
+    learner.do("write", node=2, key="tea", value="mint")
+    learner.wait(5)
+    learner.do("snapshot", node=3)
+    assert "term 2 at index 3" in learner.take_steps(1)["lesson"]["steps"][1]["result"]
+
+
 def test_step_that_the_learner_has_made_impossible_says_so(learner):
     take(learner, "A split vote", 1)
     for flight in learner.do("step")["flights"]:
