@@ -607,7 +607,7 @@ class AsyncClient(BaseClient):
         """Close the connections. Unfinished calls fail."""
         if self._cluster.worker.loss() is None and self._used_renewer:
             await self._used_renewer.close()
-        await in_thread(self._driver.close)
+        await in_thread(self._close_parts)
         if self._cluster.worker.loss() is None and self._used_store:
             await self._used_store.end_tasks()
 

@@ -1,4 +1,4 @@
-"""Runs the coroutines that a `Client` needs between calls, such as renewals and watches, in turns on one thread."""
+"""The background thread: it runs the renewals of any client, and the watches of a `Client`, one coroutine at a time."""
 
 from __future__ import annotations
 

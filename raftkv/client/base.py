@@ -97,6 +97,11 @@ class BaseClient:
             keep(self)
             self._open(access, old)
 
+    def _close_parts(self) -> None:
+        self._driver.close()
+        if self._used_store and not self._driver.is_nested():
+            self._used_store.background.join()
+
     def _send(self, call: Any) -> Any:
         """Send a call in the session, and return its result; an `AsyncClient` returns a coroutine."""
         raise NotImplementedError

@@ -705,9 +705,7 @@ class Client(BaseClient):
         if self._cluster.worker.loss() is None and self._used_renewer:
             with suppress(Error):
                 self._portal.run(self._used_renewer.close())
-        self._driver.close()
-        if self._used_store and self._used_store.background and not self._driver.is_nested():
-            self._used_store.background.join()
+        self._close_parts()
 
     # ---- primitives, which async_client.py explains ------------------------------------------------------------------
 

@@ -30,7 +30,7 @@ from raftkv.client.keys.lost_response import read_again
 from raftkv.client.keys.transactions import puts_in
 from raftkv.client.pipeline.calls import CALL, PendingCall, RequestOutcome
 from raftkv.client.pipeline.driver import Driver
-from raftkv.client.tasks import Home, Signal, Task, home
+from raftkv.client.tasks import Scheduler, Signal, Task, current_scheduler
 from raftkv.client.waiting import NEVER
 from raftkv.protocol import errors
 from raftkv.protocol.operations import MAX_TTL_S, Operation
@@ -89,9 +89,8 @@ class RemoteStore:
         self.outage = driver.outage
         start_over = WeakMethod(self.start_over)  # else the driver's thread would keep a dropped client alive
         self.outage.start_over = lambda: (start_over() or driver.start_over)()
-        self.background = Background(cluster.worker) if self.is_blocking else None
-        self._home: Home | None = self.background
-        self.hubs: dict[bool, Any] = {}
+        self.background = Background(cluster.worker)
+        self.hubs: dict[tuple[Scheduler, bool], Any] = {}
         """The connections for watches (`hub_of`)."""
         self.turns: dict[bytes, list[Any]] = {}
         """Key -> the calls of `update` that take turns (updates.py)."""
@@ -99,16 +98,13 @@ class RemoteStore:
         """The shortest time to live of a lease that the client renews, so that it outlasts an election; 0: unknown."""
         self.last_return: Signal | None = None
         """Is set when the latest return of a large job has ended (queues.py)."""
-        self._tasks: set[Task] = set()
+        self._tasks: dict[Task, Scheduler] = {}
         """An event loop keeps no reference to its tasks."""
         self._tokens = itertools.count(1)
 
     def start_over(self) -> None:
         """As `Driver.start_over`, from any thread. The leases count as lost before a call reaches the new cluster."""
-        if self._home is None or self._home.is_closed():
-            self._start_over()
-        else:
-            self._home.call_soon(self._start_over)
+        self.background.call_soon(self._start_over)
 
     def _start_over(self) -> None:
         for forget in self.at_start_over:
@@ -341,23 +337,29 @@ class RemoteStore:
         return self._driver.finish(call)
 
     def spawn(self, coroutine: Coroutine[Any, Any, object], task: Task | None = None) -> Task:
-        """Run the coroutine in the background. All those of a client run on one thread. Raises NotApplied."""
+        """Run the coroutine beside the caller: in its event loop, or on the background thread. Raises NotApplied."""
+        if self.is_blocking:
+            return self.spawn_in_background(coroutine, task)
         task = task or Task()
-        if self.background is None:
-            self._tasks.add(task)
-            task.ended.wakers[partial(self._tasks.discard, task)] = None
-        self._home = self.background or home()
-        self._home.spawn(coroutine, task)
+        scheduler = self._tasks[task] = current_scheduler()
+        task.ended.wakers[partial(self._tasks.pop, task, None)] = None
+        scheduler.spawn(coroutine, task)
+        return task
+
+    def spawn_in_background(self, coroutine: Coroutine[Any, Any, object], task: Task | None = None) -> Task:
+        """Run the coroutine on the background thread, which outlives any event loop. Raises NotApplied."""
+        self.background.spawn(coroutine, task := task or Task())
         return task
 
     async def end_tasks(self) -> None:
         """Cancel the tasks of a closed `AsyncClient`, whose loop may stop next. One of them may be the caller."""
-        if self._home is not None and not self._home.is_closed():
-            own = getattr(asyncio.current_task(), "cancel", None)
-            for task in self._tasks.copy():
-                if task.cancel != own:
-                    task.cancel()
-            await asyncio.sleep(0)
+        own = getattr(asyncio.current_task(), "cancel", None)
+        for task, scheduler in self._tasks.copy().items():
+            if scheduler != current_scheduler():
+                scheduler.call_soon(task.cancel)
+            elif task.cancel != own:
+                task.cancel()
+        await asyncio.sleep(0)
 
     async def gather(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> list[Any]:
         """Run the coroutines at once, so that their calls share requests, and return their results."""

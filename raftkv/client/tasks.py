@@ -1,8 +1,8 @@
 """What a coroutine of the client may wait for, so that `Client` and `AsyncClient` can share it.
 
 Such a coroutine awaits only the store's calls and the functions of this module. Then it runs in three places: in a task
-of asyncio, on a caller's thread, where each wait blocks (`run_blocking`), and on the background thread of a `Client`,
-where coroutines take turns (background.py). A `Client` has no event loop of asyncio: under gevent, that would have to
+of asyncio, on a caller's thread, where each wait blocks (`run_blocking`), and on the client's background thread,
+one at a time (background.py). A `Client` has no event loop of asyncio: under gevent, that would have to
 share one thread of the system with the program's loop, which asyncio does not allow.
 """
 
@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from contextvars import ContextVar, copy_context
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar, cast
 
@@ -31,7 +31,7 @@ class Runner(Protocol):
         """Return when the signal is set, or after this time."""
 
 
-class Home(Protocol):
+class Scheduler(Protocol):
     """An event loop, or the background thread. Its coroutines and functions run one at a time."""
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None: ...
@@ -100,21 +100,21 @@ class Task:
         return self.ended.value
 
 
-def home() -> Home:
+def current_scheduler() -> Scheduler:
     """Where the current coroutine runs, which must not be a caller's thread."""
     runner = RUNNER.get()
-    return _LoopHome(asyncio.get_running_loop()) if runner is EVENT_LOOP else cast(Home, runner)
+    return _LoopScheduler(asyncio.get_running_loop()) if runner is EVENT_LOOP else cast(Scheduler, runner)
 
 
 def spawn(coroutine: Coroutine[Any, Any, Any]) -> Task:
     """Start a task beside the current one. A caller's thread uses `RemoteStore.spawn`."""
-    home().spawn(coroutine, task := Task())
+    current_scheduler().spawn(coroutine, task := Task())
     return task
 
 
-class _LoopHome:
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
+@dataclass(frozen=True)
+class _LoopScheduler:
+    _loop: asyncio.AbstractEventLoop
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], task: Task) -> None:
         def end(done: asyncio.Task[Any]) -> None:
@@ -147,12 +147,15 @@ class _EventLoop:
                 timer.cancel()
 
 
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """The event loop that is certain to be running the caller. Under gevent, one that sleeps counts as running in all
+    greenlets."""
+    return None if has_greenlets() else asyncio._get_running_loop()
+
+
 def wake_tasks(futures: list[asyncio.Future[None]]) -> None:
     """Complete the futures, from any thread. An event loop is woken only once."""
-    running = None
-    if not has_greenlets():  # under gevent, a loop that sleeps counts as running in all greenlets
-        with suppress(RuntimeError):
-            running = asyncio.get_running_loop()
+    running = running_loop()
     others: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
     for future in futures:
         if future.get_loop() is not running:

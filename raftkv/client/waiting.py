@@ -6,7 +6,6 @@ wait lets the other greenlets run.
 
 from __future__ import annotations
 
-import socket
 import sys
 import threading
 from collections import deque
@@ -18,7 +17,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from raftkv.rpc.clock import monotonic
-from raftkv.rpc.sockets.portable import has_green_threads, has_greenlets
+from raftkv.rpc.sockets.portable import green_library, thread_has_hub
 
 if TYPE_CHECKING:
     import asyncio  # which a node that only looks for its cluster does not need
@@ -82,9 +81,9 @@ class _EventletWakeup(Wakeup):
 
 def callers_wakeup() -> Wakeup:
     """If a program patches sockets but not threads, a wait for a lock would block all greenlets of the thread."""
-    if not has_greenlets() or has_green_threads():
+    if not (library := green_library()) or not thread_has_hub(library):
         return Wakeup()
-    return _GeventWakeup() if socket.socket.__module__.startswith("gevent") else _EventletWakeup()
+    return _GeventWakeup() if library == "gevent" else _EventletWakeup()
 
 
 class Mailbox(Generic[T]):

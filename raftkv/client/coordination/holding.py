@@ -1,6 +1,6 @@
 """The methods that locks, elections and jobs share. Below, "the lock" stands for all three.
 
-Such an object is a line of tickets (tickets.py), one for each thread or task that wants it. The first one stays there
+Such an object is a queue of tickets (tickets.py), one for each thread or task that wants it. The first one stays there
 until its release, even if its lease is lost. So a late `release` can't release the lock of the next thread.
 """
 
@@ -10,11 +10,12 @@ import asyncio
 import math
 import threading
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from raftkv.client.arguments import Seconds, as_bytes, checked_wait
 from raftkv.client.coordination.leases import INHERITED, LeaseRenewer, OnLost
-from raftkv.client.coordination.tickets import Line, Stop, Ticket
+from raftkv.client.coordination.tickets import Stop, Ticket, WaitQueue
 from raftkv.client.errors import Error, NotHeld
 from raftkv.client.inheritance import keep, renewal_lock
 from raftkv.client.interrupts import call_locked
@@ -61,8 +62,8 @@ class AsyncHolding(AsyncReleasing):
     _is_reentrant = False
 
     def __init__(self, renewer: LeaseRenewer, name: bytes, on_lost: OnLost | None) -> None:
-        self._line, self._epoch = Line(1), renewer.epoch
-        self.lost = cast(asyncio.Event, renewer.new_loss(self._line.has_run_out))
+        self._wait_queue, self._epoch = WaitQueue(1), renewer.epoch
+        self.lost = cast(asyncio.Event, renewer.new_loss(self._wait_queue.has_run_out))
         """An event. It is set when the lock is lost, because its lease has ended or its key was deleted. It is cleared
         when the lock is held again."""
         self._renewer, self._name, self._on_lost = renewer, name, on_lost
@@ -71,7 +72,7 @@ class AsyncHolding(AsyncReleasing):
         return f"<{type(self).__name__} {self._name!r}, {self._describe()}>"
 
     def _describe(self) -> str:
-        ticket = self._line.held()
+        ticket = self._wait_queue.held()
         return "not held" if ticket is None else f"held, token {ticket.revision}" if ticket.lease.is_alive else "lost"
 
     @property
@@ -83,7 +84,7 @@ class AsyncHolding(AsyncReleasing):
     @property
     def remaining(self) -> float:
         """For how many seconds the lock will be held without another renewal, unless somebody deletes its key."""
-        return ticket.lease.remaining if (ticket := self._line.held()) else 0.0
+        return ticket.lease.remaining if (ticket := self._wait_queue.held()) else 0.0
 
     async def set(self, key: str | bytes, value: str | bytes) -> None:
         """Set the key to this value, but only if the lock is still held. Otherwise raise NotHeld."""
@@ -107,7 +108,7 @@ class AsyncHolding(AsyncReleasing):
         raise NotImplementedError
 
     def holder(self) -> Ticket:
-        if (ticket := self._line.held()) is None:
+        if (ticket := self._wait_queue.held()) is None:
             raise NotHeld("not held: it was never acquired, or has been released")
         if self._renewer.is_inherited(self._epoch):
             raise NotHeld(INHERITED)
@@ -117,18 +118,18 @@ class AsyncHolding(AsyncReleasing):
 
     def is_held(self) -> bool:
         """Whether the lock is held and its lease has not expired by now."""
-        return (ticket := self._line.held()) is not None and ticket.lease.is_alive
+        return (ticket := self._wait_queue.held()) is not None and ticket.lease.is_alive
 
     def is_lost(self) -> bool:
         """Whether the lock was lost, and has not been released yet."""
-        return (ticket := self._line.held()) is not None and not ticket.lease.is_alive
+        return (ticket := self._wait_queue.held()) is not None and not ticket.lease.is_alive
 
     def is_sent(self) -> bool:
-        return any(ticket.is_sent() for ticket in self._line.front())
+        return any(ticket.is_sent() for ticket in self._wait_queue.front())
 
-    def _report_loss(self) -> None:
+    def _report_loss(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self.lost.set()
-        self._renewer.call_back(self._on_lost)
+        self._renewer.call_back(self._on_lost, loop)
 
     async def take(
         self, owner: object, blocking: bool, timeout: Seconds | None, value: bytes = b"", stop: Stop | None = None
@@ -137,7 +138,7 @@ class AsyncHolding(AsyncReleasing):
         timeout = checked_wait(timeout)
         if self._renewer.is_inherited(self._epoch):
             call_locked(renewal_lock(), self._forget_parent)
-        if (held := self._line.held()) and held.owner == owner:
+        if (held := self._wait_queue.held()) and held.owner == owner:
             if self._is_reentrant:
                 if held.is_void():  # acquiring it anew would hide the loss from the outer `with` block
                     raise NotHeld("lost: release the lock before you acquire it again")
@@ -147,11 +148,13 @@ class AsyncHolding(AsyncReleasing):
                 held.close()
         ticket = self._new_ticket(value)
         try:
-            if not await ticket.acquire(self._line, 0 if not blocking else math.inf if timeout < 0 else timeout, stop):
+            if not await ticket.acquire(
+                self._wait_queue, 0 if not blocking else math.inf if timeout < 0 else timeout, stop
+            ):
                 return False
             if self.lost.is_set():
                 self.lost.clear()
-            ticket.hold(owner, self._report_loss)
+            ticket.hold(owner, partial(self._report_loss, ticket.lease.loop))
             return True
         except BaseException:
             ticket.close()
@@ -159,8 +162,8 @@ class AsyncHolding(AsyncReleasing):
 
     def _forget_parent(self) -> None:
         if self._epoch != self._renewer.epoch:
-            keep(self._line)
-            self._line.tickets, self._epoch = [], self._renewer.epoch
+            keep(self._wait_queue)
+            self._wait_queue.tickets, self._epoch = [], self._renewer.epoch
 
     async def release(self) -> None:
         """Release the lock. Raises NotHeld if it is not held. This includes a lock that was lost before the release:
@@ -174,19 +177,19 @@ class AsyncHolding(AsyncReleasing):
 
     def check_owner(self, owner: object) -> None:
         """Raise NotHeld if the lock is reentrant and another thread holds it, as `threading.RLock` does."""
-        if self._is_reentrant and (ticket := self._line.held()) and ticket.owner != owner:
+        if self._is_reentrant and (ticket := self._wait_queue.held()) and ticket.owner != owner:
             raise NotHeld("not held by this thread: a reentrant lock is released by the thread that acquired it")
 
     def check_resigned(self, owner: object) -> None:
         """Raise NotHeld if another thread or task led, has lost its lease, and has not resigned yet. It may still act
         as the leader, and another campaign with the same object would hide the loss from it."""
-        ticket = self._line.held()
+        ticket = self._wait_queue.held()
         if ticket and ticket.is_void() and ticket.owner != owner and not self._renewer.is_inherited(self._epoch):
             raise NotHeld("lost: the thread or task that led must resign first; until then use another election object")
 
     def give_back(self) -> None:
         """Release the lock without waiting for the cluster."""
-        if ticket := self._line.held():
+        if ticket := self._wait_queue.held():
             ticket.close()
 
     async def undo(self, is_held: bool) -> None:
@@ -194,7 +197,7 @@ class AsyncHolding(AsyncReleasing):
         self._unwind(self._holds() - is_held)
 
     def _own_tickets(self) -> list[Ticket]:
-        return [ticket for ticket in self._line.front() if ticket.owner == self._caller()]
+        return [ticket for ticket in self._wait_queue.front() if ticket.owner == self._caller()]
 
     def _holds(self) -> int:
         return sum([each.depth for each in self._own_tickets() if self._is_reentrant or not each.is_void()])

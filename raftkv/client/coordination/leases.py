@@ -3,13 +3,16 @@
 When a lease ends, the cluster deletes the keys that were written with it. Unless a client revokes the lease, it lasts
 for at least `ttl` seconds after the cluster has received the last renewal. The client counts this time from the moment
 when it sent the renewal, less a margin, on a clock that also runs while the machine is suspended. So the program learns
-that the lease of a lock is lost before another client can get the lock. Timers are late if the process was stopped or
-its event loop was blocked. So `is_alive` and `lost.is_set()` read the clock themselves.
+that the lease of a lock is lost before another client can get the lock. Timers are late if the process was stopped, so
+`is_alive` and `lost.is_set()` read the clock themselves.
 
-Any thread may be interrupted at any line, so nothing here has a lock. Instead each piece of state has one owner:
+The background thread renews the leases of both kinds of client. A lease that a task has begun is renewed only while the
+task's event loop runs: once that has stopped for a whole `ttl`, the lease is lost, and runs out.
+
+Nothing here has a lock (interrupts.py). Instead each piece of state has one owner:
 
 * The *holder*, a thread or task of the program, begins a `KeptLease`, and retires it. No other holder gets this object.
-* The *background* (`RemoteStore.spawn`) times the renewals, and only it extends a lease.
+* The *background* thread times the renewals, and only it extends a lease.
 * Leases pass between them through dicts. Removing an item is atomic, and the thread that succeeds owns the next step.
 """
 
@@ -24,15 +27,18 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from heapq import heappop, heappush
-from typing import Any, Final, Literal, cast
+from typing import Any, Final, cast
 
 from raftkv.client.clock import now
+from raftkv.client.coordination.loop_monitor import LoopMonitor
+from raftkv.client.coordination.loss import AsyncLoss, Loss
 from raftkv.client.errors import NOT_DONE, Error, NotApplied, NotHeld
 from raftkv.client.failures import REFUSALS
 from raftkv.client.outage import STALL
 from raftkv.client.portal import Blocking, Portal
 from raftkv.client.store import RemoteStore, new_lease_id
-from raftkv.client.tasks import Signal, sleep
+from raftkv.client.tasks import Signal, running_loop, sleep
+from raftkv.client.waiting import call_soon
 from raftkv.rpc import StatusCode
 from raftkv.rpc.sockets.portable import start_thread
 
@@ -56,6 +62,7 @@ _AGAIN_S: Final = 0.2
 _CLOSE_S: Final = 1.0
 """How long a client that is closed waits for its leases to be revoked."""
 _LOG: Final = logging.getLogger(__name__)
+_LOST: Final = "raftkv: a lock, job or lease with a ttl of %d s is lost after %.1f s; %s. Choose a longer ttl"
 
 INHERITED: Final = (
     "not held: it was acquired before a fork (or a patch by gevent or eventlet), "
@@ -68,34 +75,6 @@ Undo = Callable[[], Awaitable[object]]
 """A write that precedes the revocation of a lease."""
 
 
-class AsyncLoss(asyncio.Event):
-    """An event that is set when a lease is lost."""
-
-    def __init__(self, is_lost: Callable[[], bool]) -> None:
-        super().__init__()
-        self._is_lost = is_lost
-
-    def is_set(self) -> bool:
-        return super().is_set() or self._is_lost()
-
-    async def wait(self) -> Literal[True]:
-        return self.is_set() or await super().wait()
-
-
-class Loss(threading.Event):
-    """Like AsyncLoss, for threads."""
-
-    def __init__(self, is_lost: Callable[[], bool]) -> None:
-        super().__init__()
-        self._is_lost = is_lost
-
-    def is_set(self) -> bool:
-        return super().is_set() or self._is_lost()
-
-    def wait(self, timeout: float | None = None) -> bool:
-        return self.is_set() or super().wait(timeout) or self.is_set()
-
-
 class KeptLease:
     """One holder's use of a lease."""
 
@@ -105,6 +84,8 @@ class KeptLease:
     renew_at = 0.0
     trusts_clock = True
     """If not, the lease counts as alive until the cluster says that it has ended."""
+    loop: asyncio.AbstractEventLoop | None = None
+    """The holder's event loop; None for a thread."""
     _is_lost = False
 
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
@@ -151,6 +132,7 @@ class KeptLease:
     def begin(self, id: int, ttl: int, sent: float) -> None:
         """Keep a lease alive whose time to live counts from `sent`."""
         self._id, self._ttl, self._sent, self.renew_at = id, ttl, sent, sent + ttl / _RENEWALS
+        self.loop = None if self._renewer.for_threads else asyncio.get_running_loop()
         self._renewer.keep(self)
 
     async def begin_granted(self, ttl: int, sent: float) -> None:
@@ -162,7 +144,7 @@ class KeptLease:
 
     def retire(self, has_keys: bool = True, undo: Undo | None = None) -> None:
         """Stop the renewals. Revoke the lease in the background, or keep one without keys for the next holder. This
-        never waits, and may be repeated after an interrupt."""
+        never waits, and is idempotent."""
         if not self._id or self._renewer.is_inherited(self._epoch):
             return
         if self.has_run_out():
@@ -191,7 +173,10 @@ class KeptLease:
     def end(self) -> bool:
         """Stop the renewals. Only the first call returns True."""
         self._renewer.new.pop(self, None)
-        return self._renewer.kept.pop(self, False)
+        was_kept = self._renewer.kept.pop(self, False)
+        if self.loop is not None and (monitor := self._renewer.monitors.get(self.loop)):
+            monitor.leases.pop(self, None)
+        return was_kept
 
     def lose(self) -> None:
         """Report that the cluster has ended the lease, or may end it from now on, unless it has ended here before."""
@@ -231,17 +216,18 @@ class LeaseRenewer:
         """Work that the background begins two ticks after this one, unless it is removed before."""
         self.sleepers: dict[Signal, None] = {}
         """`close` sets these."""
-        self.lines: dict[object, Any] = {}
-        """The `Line` of each lock or queue for which the client waits (tickets.py)."""
+        self.wait_queues: dict[object, Any] = {}
+        """The `WaitQueue` of each lock or queue for which the client waits (tickets.py)."""
         self._spares: defaultdict[int, dict[int, float]] = defaultdict(dict)
-        """Leases without keys: time to live -> id -> when its last renewal was sent. They are not renewed, so an
-        interrupt that makes the client forget one does no harm."""
+        """Leases without keys: time to live -> id -> when its last renewal was sent. They are not renewed, so it
+        does no harm if the client forgets one."""
         self._revocations: dict[int, Signal] = {}
         self._ran_at = self._warned_of = 0.0
         """The time of the last tick, and of that before the last stall. They only serve a warning."""
         # Only the background changes these.
         self._timers: list[tuple[float, int, int, KeptLease]] = []
         """A heap of the time of each lease's next event, a number that breaks ties, and the lease's id."""
+        self.monitors: dict[asyncio.AbstractEventLoop, LoopMonitor[KeptLease]] = {}
         self._numbers = itertools.count()
         self._due: dict[KeptLease, None] = {}
         self.ticks = self._senders = 0
@@ -283,7 +269,7 @@ class LeaseRenewer:
     def revoke(self, id: int, undo: Undo | None = None) -> None:
         if self.store.cluster.worker.refusal() is None:
             try:
-                self.store.spawn(self._revoke(id, undo, self._revocations.setdefault(id, Signal())))
+                self.store.spawn_in_background(self._revoke(id, undo, self._revocations.setdefault(id, Signal())))
             except BaseException as error:
                 self._revocations.pop(id, None)
                 if not isinstance(error, NotApplied):  # else there is no thread, and the lease expires
@@ -305,14 +291,20 @@ class LeaseRenewer:
             signal.set()
         await self.await_revocations(_CLOSE_S + self.store.cluster.search.distance_s)
 
-    def call_back(self, on_lost: OnLost | None) -> None:
-        """With a `Client`, the function gets a thread of its own, since it may block."""
+    def call_back(self, on_lost: OnLost | None, loop: asyncio.AbstractEventLoop | None) -> None:
+        """Call the function in the holder's event loop, or else in a thread of its own, since it may block."""
         if on_lost is None:
             return
-        if self.for_threads:
+        if loop is None:
             with suppress(RuntimeError):  # the system cannot start another thread
                 start_thread("on_lost", on_lost)
                 return
+        elif loop is not running_loop():
+            call_soon(loop, self._call, on_lost)
+            return
+        self._call(on_lost)
+
+    def _call(self, on_lost: OnLost) -> None:
         try:
             if asyncio.iscoroutine(outcome := on_lost()):
                 self.store.spawn(outcome)
@@ -323,13 +315,12 @@ class LeaseRenewer:
         ran_at = self._ran_at
         if (stall := now() - ran_at) > _TICK_S + ttl / 2 and ran_at != self._warned_of:
             self._warned_of = ran_at
-            text = "raftkv: a lock, job or lease with a ttl of %d s is lost after %.1f s; %s. Choose a longer ttl"
-            _LOG.warning(text, ttl, stall, STALL)
+            _LOG.warning(_LOST, ttl, stall, STALL)
 
     def _start(self) -> None:
         if not self._is_running:
             self._ran_at = now()
-            self.store.spawn(self._run())
+            self.store.spawn_in_background(self._run())
 
     # ---- in the background -------------------------------------------------------------------------------------------
 
@@ -341,6 +332,7 @@ class LeaseRenewer:
                 while self._has_leases():
                     await sleep(self._tick(now()))
                 self._timers.clear()
+                self.monitors.clear()
             finally:
                 self._is_running = False
 
@@ -350,6 +342,7 @@ class LeaseRenewer:
     def _tick(self, at: float) -> float:
         """Returns the seconds until the next call."""
         timers, leases = self._timers, [lease for lease in self.new.copy() if self.new.pop(lease, True) is None]
+        self._monitor_loops(leases, at)
         if len(timers) > 2 * len(self.kept):
             timers[:] = sorted(timer for timer in timers if timer[3] in self.kept)
         # Renewals that are due soon share the request of the first one.
@@ -367,13 +360,32 @@ class LeaseRenewer:
                 heappush(timers, (lease.next_event(), next(self._numbers), lease.id, lease))
         for _ in range(min(math.ceil(len(self._due) / self.store.max_renewals), _MAX_SENDERS - self._senders)):
             self._senders += 1
-            self.store.spawn(self._send_renewals())
+            self.store.spawn_in_background(self._send_renewals())
         for work, since in self.later.copy().items():
             if self.ticks > since and self.later.pop(work, None) is not None:
-                self.store.spawn(work())
+                self.store.spawn_in_background(work())
         self._revoke_spares(at)
         self._ran_at, self.ticks = at, self.ticks + 1
         return min(max(timers[0][0] - at, 0.0), _TICK_S) if timers else _TICK_S
+
+    def _monitor_loops(self, new: list[KeptLease], at: float) -> None:
+        for lease in new:
+            if (loop := lease.loop) is not None:
+                monitor = self.monitors.setdefault(loop, LoopMonitor(loop, at))
+                monitor.leases[lease] = None
+                if lease not in self.kept:  # its holder has ended it meanwhile
+                    monitor.leases.pop(lease, None)
+        for loop, monitor in self.monitors.copy().items():
+            monitor.check(at)
+            if monitor.stalled_s and (
+                lost := [each for each in monitor.leases.copy() if each.ttl <= monitor.stalled_s]
+            ):
+                for lease in lost:
+                    lease.lose()
+                    monitor.leases.pop(lease, None)
+                _LOG.warning(_LOST, lost[0].ttl, monitor.stalled_s, "its event loop was blocked, or has ended")
+            if not monitor.leases:
+                del self.monitors[loop]
 
     async def _send_renewals(self) -> None:
         try:
@@ -492,7 +504,7 @@ class AsyncLease(KeptLease):
 
     def _tell_program(self) -> None:
         self.lost.set()
-        self._renewer.call_back(self.on_lost)
+        self._renewer.call_back(self.on_lost, self.loop)
 
 
 class Lease(Blocking[AsyncLease]):

@@ -325,7 +325,7 @@ class AsyncJob(AsyncHolding, Generic[V]):
 
     def _own_tickets(self) -> list[Ticket]:
         """Any thread may finish a job."""
-        return self._line.front()
+        return self._wait_queue.front()
 
 
 class Job(Holding[AsyncJob[V]]):

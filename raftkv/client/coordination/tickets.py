@@ -4,8 +4,8 @@ A subclass says which operations take the key, and give it up (locks.py, queues.
 waiting, timeouts, the proof that the key is still held, and the cleanup.
 
 A ticket is used once, and belongs to the thread or task that acquires it, and later to the one that releases it. Others
-only wake it, or mark its lease as lost. Every path out of a ticket ends in `close`, which never waits and may be
-repeated. So the answer to an interrupt at any line is to call `close`.
+only wake it, or mark its lease as lost. Every path out of a ticket ends in `close`, which never waits and is
+idempotent (interrupts.py, rule 3).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class _GivenUp(Exception):
     """The attempt's time is over, or it was stopped."""
 
 
-class Line:
+class WaitQueue:
     """Tickets of one client, of which the first `width` may go on. Each use of the list is atomic."""
 
     def __init__(self, width: int) -> None:
@@ -100,15 +100,15 @@ class Ticket:
     depth = 0
     """How often the owner has acquired the ticket; 0 before that, and once it has begun to release it."""
     report_loss: Callable[[], None] | None = None
-    waits_in: Line | None = None
+    waits_in: WaitQueue | None = None
     _has_key = False
     """Whether the lease may have a key."""
     _undo: Undo | None = None
     _is_behind = False
     """The cluster has said that the lock is held by another client, or that there is no job."""
     _call: StoreCall | None = None
-    _waiters: Line | None = None
-    _own_line: Line | None = None
+    _waiters: WaitQueue | None = None
+    _own_queue: WaitQueue | None = None
     _stop: Stop | None = None
     _began, _timeout = 0.0, math.inf
 
@@ -131,11 +131,11 @@ class Ticket:
         """Whether the attempt waits for a response that is worth exceeding its timeout. Otherwise it has to end."""
         return False
 
-    async def acquire(self, line: Line, timeout: float, stop: Stop | None) -> bool:
-        """Wait until this ticket is the first of the `line`, and has the key. The timeout 0 means to ask once."""
-        self._began, self._timeout, self._stop, self._own_line = monotonic(), timeout or math.inf, stop, line
+    async def acquire(self, queue: WaitQueue, timeout: float, stop: Stop | None) -> bool:
+        """Wait until this ticket is the first of the `queue`, and has the key. The timeout 0 means to ask once."""
+        self._began, self._timeout, self._stop, self._own_queue = monotonic(), timeout or math.inf, stop, queue
         try:
-            if await (self._wait_and_take(line) if timeout else self._take_if_free(line)):
+            if await (self._wait_and_take(queue) if timeout else self._take_if_free(queue)):
                 self._store.outage.end()
                 return True
         except _GivenUp:
@@ -146,10 +146,10 @@ class Ticket:
             await self._renewer.await_revocations(_WITHDRAWAL_S)
         return False
 
-    async def _take_if_free(self, line: Line) -> bool:
+    async def _take_if_free(self, queue: WaitQueue) -> bool:
         await self._renewer.await_revocations(_RESPONSE_S)
-        line.tickets.append(self)
-        if self not in line.front():
+        queue.tickets.append(self)
+        if self not in queue.front():
             if not self._is_taken():  # another task has only asked for it: False would hide an outage
                 await self._ask(WaitRequest())
             return False
@@ -159,10 +159,10 @@ class Ticket:
             self._replace_lease()
         return True
 
-    async def _wait_and_take(self, line: Line) -> bool:
-        if not line.join(self):
-            await self._wait_in(line)
-        waiters = self._waiters = self._renewer.lines.setdefault(self._target, Line(MAX_WAITERS))
+    async def _wait_and_take(self, queue: WaitQueue) -> bool:
+        if not queue.join(self):
+            await self._wait_in(queue)
+        waiters = self._waiters = self._renewer.wait_queues.setdefault(self._target, WaitQueue(MAX_WAITERS))
         if not waiters.join(self):
             await self._wait_in(waiters)
         backoff = Backoff()
@@ -179,9 +179,9 @@ class Ticket:
                 await self._store.outage.pause(error, backoff)
             self._is_behind, self.revision = False, 0
 
-    async def _wait_in(self, line: Line) -> None:
-        self.waits_in, line.has_overflowed = line, True
-        await self._sleep_until(lambda: self in line.front())
+    async def _wait_in(self, queue: WaitQueue) -> None:
+        self.waits_in, queue.has_overflowed = queue, True
+        await self._sleep_until(lambda: self in queue.front())
         self.waits_in = None
 
     async def _attach(self, operation: Callable[..., tuple[Any, ...]], may_queue: bool = False) -> Applied:
@@ -288,8 +288,8 @@ class Ticket:
         """Whether it is known that this ticket has to wait, from the cluster or from the tickets before it."""
         if self._is_behind or self.revision:
             return True
-        line = self.waits_in or self._own_line
-        front = line.front() if line else []
+        queue = self.waits_in or self._own_queue
+        front = queue.front() if queue else []
         return self not in front and any(each._is_taken() for each in front)
 
     def _no_response(self) -> Error:
@@ -391,12 +391,12 @@ class Ticket:
         if self._renewer.later.pop(self._guard, None) is None:
             self.wake()
         self._leave_waiters()
-        if self._own_line is not None:
-            self._own_line.remove(self)
+        if self._own_queue is not None:
+            self._own_queue.remove(self)
 
     def _leave_waiters(self) -> None:
         if (waiters := self._waiters) is not None:
             waiters.remove(self)
             if not waiters.tickets:  # a ticket that joins it just now only escapes the limit
-                self._renewer.lines.pop(self._target, None)
+                self._renewer.wait_queues.pop(self._target, None)
             self._waiters = None

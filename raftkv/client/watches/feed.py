@@ -182,7 +182,7 @@ class Feed(RemoteWatcher):
 def feed_opener(
     store: RemoteStore, keys: tuple[bytes, bytes], revision: int | None, previous: bool, state: bool
 ) -> Callable[[], Feed]:
-    """Return a function that begins a watch. The hub's `Home` has to call it."""
+    """Return a function that begins a watch. The hub's `Scheduler` has to call it."""
     if revision is not None:
         checked_number("revision", revision)
     return lambda: Feed(hub_of(store), *keys, revision, previous, state)

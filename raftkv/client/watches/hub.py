@@ -15,6 +15,7 @@ import logging
 import random
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 from weakref import WeakMethod
 
@@ -26,7 +27,7 @@ from raftkv.client.known_member import Route
 from raftkv.client.outage import STALL
 from raftkv.client.search import OTHER_CLUSTER, Backoff
 from raftkv.client.store import RemoteStore
-from raftkv.client.tasks import Signal, Task, home, sleep, spawn
+from raftkv.client.tasks import Signal, Task, current_scheduler, sleep, spawn
 from raftkv.client.watches.stream import MemberStream, StreamEnded
 from raftkv.protocol.key_ranges import describe_keys, quoted
 from raftkv.protocol.operations import DENIED
@@ -61,7 +62,7 @@ class Replaced(NotApplied):
 
 
 class RemoteWatcher:
-    """One watch of a key or a range. The hub calls the methods in its `Home`, so they must not block."""
+    """One watch of a key or a range. The hub calls the methods in its `Scheduler`, so they must not block."""
 
     def __init__(
         self, key: bytes, end: bytes, next_revision: int, with_previous: bool = False, no_puts: bool = False
@@ -108,14 +109,14 @@ class RemoteWatcher:
 
 
 class RemoteWatchHub:
-    """The watches that share a connection. They belong to the `Home` (tasks.py) that creates the hub."""
+    """The watches that share a connection. They belong to the `Scheduler` (tasks.py) that creates the hub."""
 
     def __init__(self, store: RemoteStore, prefers_leader: bool = False) -> None:
         """`prefers_leader`: use the leader if possible, because it applies changes first. By default any member is
         used, so that the leader does not have to serve thousands of watches."""
         self._store = store
         self._prefers_leader = prefers_leader
-        self._home = home()
+        self._scheduler = current_scheduler()
         self._watchers: dict[int, RemoteWatcher] = {}
         """Id -> watcher."""
         self._last_id = 0
@@ -140,7 +141,8 @@ class RemoteWatchHub:
         self._has_reported_outage = False
         self.worker = store.cluster.worker
         client_ended = WeakMethod(self._client_ended)  # else `at_end` would keep a client alive that is never closed
-        store.cluster.worker.at_end.append(lambda: (end := client_ended()) and end())
+        self._at_end = lambda: (end := client_ended()) and end()
+        self.worker.at_end.append(self._at_end)
 
     @property
     def timeout(self) -> float:
@@ -209,9 +211,15 @@ class RemoteWatchHub:
 
     def _client_ended(self) -> None:
         """End all watches, because the client has been closed. Any thread may call this."""
-        self._home.call_soon(self._close)
-        if self._home.is_closed() and self._stream is not None:
+        self._scheduler.call_soon(self._close)
+        if self._scheduler.is_closed() and self._stream is not None:
             self._stream.cancel()
+
+    def discard(self) -> None:
+        """Free what the hub of a closed event loop has left."""
+        with suppress(ValueError):  # the client has been closed
+            self.worker.at_end.remove(self._at_end)
+        self._client_ended()
 
     def _close(self) -> None:
         self._is_closed = True
@@ -472,10 +480,13 @@ def _closed() -> NotApplied:
 
 
 def hub_of(store: RemoteStore, prefers_leader: bool = False) -> RemoteWatchHub:
-    """Return the hub that all watches of a client share. With `prefers_leader`, return a second one, for watches that
-    the leader should serve. Don't call this on a caller's thread."""
+    """Return the hub that a client's watches share in this event loop, or on the background thread. With
+    `prefers_leader`, return a second one, for watches that the leader should serve."""
     store.renew()
-    if prefers_leader not in store.hubs:
-        store.hubs[prefers_leader] = RemoteWatchHub(store, prefers_leader)
-    hub: RemoteWatchHub = store.hubs[prefers_leader]
+    if (key := (current_scheduler(), prefers_leader)) not in store.hubs:
+        for other in store.hubs.copy():
+            if other[0].is_closed() and (unused := store.hubs.pop(other, None)):
+                unused.discard()
+        store.hubs[key] = RemoteWatchHub(store, prefers_leader)
+    hub: RemoteWatchHub = store.hubs[key]
     return hub

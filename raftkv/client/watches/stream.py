@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from raftkv.client.tasks import Signal, home
+from raftkv.client.tasks import Signal, current_scheduler
 from raftkv.client.waiting import Wakeup
 from raftkv.protocol.member_call import CONNECT_S, OpenStream
 from raftkv.rpc.errors import RpcError
@@ -29,7 +29,7 @@ class MemberStream:
     def __init__(self, address: str, open_stream: OpenStream) -> None:
         """Begin a call of the member at `address`. The caller has to end it with `cancel`."""
         self.address = address
-        self._home = home()
+        self._scheduler = current_scheduler()
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
         """The size of all messages so far. Only the thread changes it."""
@@ -78,7 +78,7 @@ class MemberStream:
             self._stream.cancel()
 
     def _is_over(self) -> bool:
-        return bool(self._why_ended) or self._home.is_closed()
+        return bool(self._why_ended) or self._scheduler.is_closed()
 
     def _ended(self, status: RpcError) -> None:
         self._why_ended = self._why_ended or status.details or status.code.name

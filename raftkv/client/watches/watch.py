@@ -10,7 +10,7 @@ from typing import Any, cast
 from raftkv.client.arguments import Seconds, as_seconds
 from raftkv.client.errors import NotApplied
 from raftkv.client.portal import Blocking, Portal
-from raftkv.client.tasks import Home, home
+from raftkv.client.tasks import Scheduler, current_scheduler
 from raftkv.client.watches.feed import Event, Feed
 from raftkv.rpc.clock import monotonic
 
@@ -29,7 +29,7 @@ class AsyncWatch:
     def __init__(self, begin: Callable[[], Feed]) -> None:
         self._begin = begin
         self._feed: Feed | None = None
-        self._home: Home | None = None
+        self._scheduler: Scheduler | None = None
 
     def __await__(self) -> Generator[Any, None, AsyncWatch]:
         return self.__aenter__().__await__()
@@ -78,7 +78,7 @@ class AsyncWatch:
     def _opened(self, outlasts_outage: bool = False) -> Feed:
         self._check_process()
         if self._feed is None:
-            self._feed, self._home = self._begin(), home()
+            self._feed, self._scheduler = self._begin(), current_scheduler()
             self._feed.outlasts_outage = outlasts_outage
         return self._feed
 
@@ -90,8 +90,12 @@ class AsyncWatch:
             raise NotApplied(f"the watch has ended: {loss[1]}; begin a new one", loss[0])
 
     def __del__(self) -> None:
-        if self._feed is not None and self._home is not None and not (self._feed.is_closed or self._is_inherited()):
-            self._home.call_soon(self._feed.close)
+        if (
+            self._feed is not None
+            and self._scheduler is not None
+            and not (self._feed.is_closed or self._is_inherited())
+        ):
+            self._scheduler.call_soon(self._feed.close)
 
     async def read_into(self, events: deque[Event], timeout: float | None = None) -> bool:
         """Wait for events, and move all that have arrived to `events`. Returns False if there are none within `timeout`

@@ -23,7 +23,7 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from raftkv.rpc.clock import monotonic
-from raftkv.rpc.sockets.portable import start_thread, wait_for
+from raftkv.rpc.sockets.portable import for_this_thread, start_thread, wait_for
 
 _HEAD_START_S: Final = 0.25
 """If an address is silent for this long, the next one is tried in parallel."""
@@ -103,7 +103,7 @@ def _race(places: list[SocketAddress], deadline: float) -> socket.socket:
 
 def _begin(place: SocketAddress) -> socket.socket:
     family, kind, protocol, _, address = place
-    attempt = socket.socket(family, kind, protocol)
+    attempt: socket.socket = for_this_thread(socket, "socket")(family, kind, protocol)
     attempt.setblocking(False)
     code = attempt.connect_ex(address)
     if code not in (0, errno.EINPROGRESS, errno.EWOULDBLOCK):  # the last one on Windows
@@ -197,7 +197,7 @@ class _Name:
 
 
 def _look_up(host: str, port: int, flags: int = 0) -> list[SocketAddress]:
-    return [*socket.getaddrinfo(system_host(host), port, type=socket.SOCK_STREAM, flags=flags)]
+    return [*for_this_thread(socket, "getaddrinfo")(system_host(host), port, type=socket.SOCK_STREAM, flags=flags)]
 
 
 _names = _Names()

@@ -15,7 +15,7 @@ import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from types import BuiltinFunctionType
+from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final
 
 DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
@@ -33,9 +33,34 @@ def has_greenlets() -> bool:
     return socket.socket.__module__.startswith(_GREEN) or has_green_threads()
 
 
+def green_library() -> str:
+    """Return "gevent" or "eventlet" if it has patched sockets but not threads, and otherwise an empty text."""
+    module = socket.socket.__module__
+    return module.partition(".")[0] if module.startswith(_GREEN) and not has_green_threads() else ""
+
+
+def thread_has_hub(library: str) -> bool:
+    """Whether the calling thread runs greenlets of this library."""
+    if library == "gevent":
+        return sys.modules["gevent._hub_local"].get_hub_if_exists() is not None
+    return hasattr(sys.modules["eventlet.hubs"]._threadlocal, "hub")
+
+
+def for_this_thread(module: ModuleType, name: str) -> Any:
+    """Return an attribute of `socket` or `select`, or None. A real thread without greenlets gets the unpatched one:
+    the other would create a hub, whose descriptors stay open when the thread ends."""
+    if not (library := green_library()) or thread_has_hub(library):
+        return getattr(module, name, None)
+    if library == "eventlet":
+        return getattr(sys.modules["eventlet.patcher"].original(module.__name__), name, None)
+    with suppress(AttributeError):
+        return sys.modules["gevent.monkey"].get_original(module.__name__, name)
+    return None
+
+
 def current_caller() -> int:
     """The id of the calling thread, or greenlet."""
-    if has_greenlets() and not has_green_threads():
+    if green_library():
         return id(sys.modules["greenlet"].getcurrent())
     return threading.get_ident()
 
@@ -64,8 +89,11 @@ def release_if_held(lock: threading.RLock) -> None:
 def wait_for(descriptors: Collection[int], seconds: float, to_write: bool = False) -> list[int]:
     """Wait until some of these sockets can be read (or written), or have failed. Returns those; none after
     `seconds`."""
-    if hasattr(select, "poll"):  # select() can't handle descriptors above 1023, except on Windows
-        poll = select.poll()
+    new_poll = getattr(select, "poll", None)  # select() can't handle descriptors above 1023, except on Windows
+    if type(new_poll) is not BuiltinFunctionType:
+        new_poll = for_this_thread(select, "poll")
+    if new_poll is not None:
+        poll = new_poll()
         for descriptor in descriptors:
             poll.register(descriptor, select.POLLOUT if to_write else select.POLLIN)
         return [descriptor for descriptor, _ in poll.poll(seconds * 1000)]

@@ -101,6 +101,8 @@ class FakeStore:
     def spawn(self, coroutine):
         self.tasks.append(asyncio.create_task(coroutine))
 
+    spawn_in_background = spawn
+
     async def renew_leases(self, ids):
         self.requests.append(ids)
         return [await self.keep_alive(id) for id in ids]

@@ -490,8 +490,7 @@ def test_calls_that_time_out_do_not_disturb_the_others(cluster: FakeCluster, way
 
 
 def test_call_beside_a_slow_response_is_sent_without_a_tick(cluster, monkeypatch) -> None:
-    for name in "LONG_TICK_S":
-        monkeypatch.setattr(f"raftkv.client.pipeline.driver.{name}", 600.0)
+    monkeypatch.setattr("raftkv.client.pipeline.driver.LONG_TICK_S", 600.0)
     monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", 600.0)
     with Client(cluster.addresses, timeout=60) as client:
         client.set("key", "1")

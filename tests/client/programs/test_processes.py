@@ -259,6 +259,76 @@ def test_clients_work_if_gevent_leaves_threads_alone(addresses):
     run(addresses, "from gevent import monkey; monkey.patch_all(thread=False, queue=False)", IMPORT, CREATE, EVERYTHING)
 
 
+ONLY_SOCKETS = {
+    "gevent": "import gevent as green; from gevent import monkey; monkey.patch_all(thread=False); join = 'get'",
+    "eventlet": "import eventlet as green; green.monkey_patch(thread=False); join = 'wait'",
+}
+
+
+@pytest.mark.parametrize("library", ONLY_SOCKETS)
+@slow_test
+def test_greenlets_of_one_real_thread_wait_for_each_others_locks(addresses, library):
+    program = """
+        def count(lock):
+            for _ in range(3):
+                with lock:
+                    value = one.get(name) or b""
+                    green.sleep(0.001)
+                    one.set(name, value + b"+")
+
+        locks = [one.lock(name, reentrant=True)] * 3 + [one.lock(name), two.lock(name)]
+        for greenlet in [green.spawn(count, lock) for lock in locks]:
+            getattr(greenlet, join)()
+        assert two.get(name) == b"+" * 15
+
+        green.spawn(one.queue(name + "-jobs").put, "late")
+        job = one.queue(name + "-jobs").take()
+        green.spawn(two.delete_prefix, name + "-jobs")
+        assert job.lost.wait()
+
+        descriptors = len(os.listdir("/dev/fd"))
+        for _ in range(20):
+            assert len(one.status()) == 3
+        until(lambda: len(os.listdir("/dev/fd")) < descriptors + 20)
+    """
+    run(addresses, ONLY_SOCKETS[library], IMPORT, CREATE, program)
+
+
+# ---- frozen clocks ---------------------------------------------------------------------------------------------------
+
+FREEZERS = {
+    "freezegun": "import freezegun; frozen = freezegun.freeze_time('2024-01-01', real_asyncio=True)",
+    "time-machine": "import time_machine; frozen = time_machine.travel(1704067200, tick=False)",
+}
+
+
+@pytest.mark.parametrize("is_imported_first", [True, False])
+@pytest.mark.parametrize("library", FREEZERS)
+@slow_test
+def test_clients_work_while_the_clock_is_frozen_and_afterwards(addresses, library, is_imported_first):
+    program = """
+        async def use_asyncio():
+            async with AsyncClient(addresses, timeout=30) as client:
+                assert await client.get(name) == b"value"
+                assert not await client.lock(name).acquire(timeout=0.1)
+
+        def use():
+            one.set(name, "value")
+            with one.lock(name):
+                assert not two.lock(name).acquire(timeout=0.1)
+                asyncio.run(use_asyncio())
+            assert len(one.members()) == 3
+
+        use()
+        frozen.stop()
+        use()
+        frozen.start()
+        one.delete(name)
+    """
+    start = [IMPORT, "frozen.start()"] if is_imported_first else ["frozen.start()", IMPORT]
+    run(addresses, FREEZERS[library], *start, CREATE, program, EVERYTHING)
+
+
 # ---- macOS -----------------------------------------------------------------------------------------------------------
 
 

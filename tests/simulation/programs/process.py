@@ -64,6 +64,7 @@ class Process:
         self._missed: list[Action] = []
         """What was due while the process was paused."""
         self._turn_at = math.inf
+        self.at_end: list[Action] = []
         self.loop = SimulatedLoop(clock.monotonic, self._wake)
         self.main = self.loop.create_task(main(self))
 
@@ -129,3 +130,5 @@ class Process:
             self.connections.process_ended(self)
             with inside(self):
                 self.loop.end()
+                for action in self.at_end:
+                    action()

@@ -9,9 +9,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import Context
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+import raftkv.client.background
 import raftkv.client.clock
 import raftkv.client.cluster
 import raftkv.client.pipeline.driver
@@ -63,6 +65,7 @@ def client_surroundings(world: World) -> Iterator[None]:
     changes += [
         (raftkv.client.clock, "_CLOCK", "boot time"),
         (raftkv.client.cluster, "Worker", ClientThread),
+        (raftkv.client.background, "Worker", ClientThread),
         (raftkv.client.search, "avoid", lambda _: None),  # a simulated name has one address
         (raftkv.client.pipeline.driver, "TICK_S", _WORKER_TICK_S),
         *((module, "Stream", SimulatedStream) for module in modules if hasattr(module, "Stream")),
@@ -78,10 +81,11 @@ def client_surroundings(world: World) -> Iterator[None]:
 
 
 class ClientThread(Worker):
-    """The client's thread, in steps."""
+    """A thread of the client, in steps."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, sibling: Worker | None = None) -> None:
+        super().__init__(sibling)
+        self.context = Context()
         self._process = present()
         self._turn = 0
         self._is_woken = False
@@ -99,7 +103,7 @@ class ClientThread(Worker):
     def _go_on(self, turn: int) -> None:
         if turn == self._turn and not self.is_over:
             self._is_woken = False
-            seconds = self._work()
+            seconds = self.context.run(self._work)
             if seconds != NEVER and not self._is_woken:
                 self._schedule(seconds + 1e-6)  # rounding must not end the sleep too early
 

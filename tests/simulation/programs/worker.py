@@ -20,6 +20,7 @@ from tests.simulation.programs.everyday_rules import EverydayRules
 from tests.simulation.programs.everyday_work import EverydayWork
 from tests.simulation.programs.process import Process
 from tests.simulation.programs.rules import ELECTIONS, FENCED, LOCKS, LONG_TTL_S, Rules
+from tests.simulation.programs.surroundings import present
 from tests.simulation.programs.users import token_header
 from tests.simulation.world import World
 
@@ -36,6 +37,13 @@ class SimulatedClient(AsyncClient):
         self._timeout = _TIMEOUT_S
         self._cluster = Cluster(members, _TIMEOUT_S, Access(metadata=metadata))
         self._driver = self._driver_type(self._cluster, False)
+        present().at_end.append(self._end_background)
+
+    def _end_background(self) -> None:
+        """Otherwise the garbage collector would end the coroutines, at some time of its own."""
+        background = self._store.background
+        while background._tasks:
+            background.thread.context.run(background._discard, next(iter(background._tasks)))
 
     def __del__(self) -> None:
         """A simulated process that dies closes nothing."""

@@ -1,0 +1,32 @@
+"""Measures from the background thread for how long an event loop has not run a callback."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, Generic, TypeVar
+
+from raftkv.client.waiting import call_soon
+
+T = TypeVar("T")
+
+_LONGEST_INTERVAL_S: Final = 0.5
+"""Of a longer time between two checks, only this much counts: the whole process was paused, not just the loop."""
+
+
+class LoopMonitor(Generic[T]):
+    def __init__(self, loop: asyncio.AbstractEventLoop, at: float) -> None:
+        self.leases: dict[T, None] = {}
+        """Those that depend on the loop."""
+        self.stalled_s = 0.0
+        self._loop, self._checked_at = loop, at
+        self._unanswered: list[None] = []
+
+    def check(self, at: float) -> None:
+        """Update `stalled_s`. Call this several times a second."""
+        if self._unanswered:
+            self.stalled_s += min(at - self._checked_at, _LONGEST_INTERVAL_S)
+        else:
+            self.stalled_s = 0.0
+            self._unanswered.append(None)
+            call_soon(self._loop, self._unanswered.clear)
+        self._checked_at = at
