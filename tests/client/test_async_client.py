@@ -106,7 +106,7 @@ async def test_calls_of_one_round_are_sent_together_and_each_response_is_one_wak
         await client.set("first", "")
         loop, wake_ups, requests = asyncio.get_running_loop(), [], cluster.leader.calls
         wake_up = loop.call_soon_threadsafe
-        monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *words: wake_ups.append(wake_up(*words)))
+        monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *a, **k: wake_ups.append(wake_up(*a, **k)))
         await asyncio.gather(*(client.set(f"{i:03}", "") for i in range(400)))
         assert await asyncio.gather(*(client.get(f"{i:03}") for i in range(400))) == [b""] * 400
         # The client's thread may have sent some of them before the round was over.

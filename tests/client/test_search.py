@@ -15,7 +15,6 @@ import pytest
 
 from raftkv.client.client import Client, NotApplied
 from raftkv.client.failures import member_failure
-from raftkv.client.pipeline import driver
 from raftkv.client.search import NOT_ASKED, Search
 from raftkv.client.worker import Worker
 from raftkv.rpc import StatusCode
@@ -83,8 +82,8 @@ def test_client_follows_after_the_leader_stepped_down(cluster: FakeCluster, clie
 def asked_at(client: Client, monkeypatch: pytest.MonkeyPatch) -> Callable[[], float]:
     """When the client last asked all members who leads. They may hear of it later. On a machine that is overloaded it
     would have other reasons to ask than those of the test."""
-    for name in "_SLOW_S", "_MEMBERS_INTERVAL_S":
-        monkeypatch.setattr(driver, name, 60.0)
+    for name in "SLOW_S", "_MEMBERS_INTERVAL_S":
+        monkeypatch.setattr(f"raftkv.client.pipeline.connection.{name}", 60.0)
     return lambda: client._cluster.search.asked_at
 
 

@@ -74,15 +74,15 @@ SESSION = [
     ),
     _mutant(
         "a client reports a write as not applied after its connection broke",
-        *("ClientSession.disconnect", "if was_refused and not stream.is_accepted:", "if True:"),
+        *("ClientSession.disconnect", "if was_refused and stream.responded_at == inf:", "if True:"),
     ),
     _mutant(
         "a client believes a refusal from a stream that has already given responses",
-        *("ClientSession.disconnect", "and not stream.is_accepted", ""),
+        *("ClientSession.disconnect", "and stream.responded_at == inf", ""),
     ),
     _mutant(
         "a client leaves writes in doubt although their stream was refused",
-        *("ClientSession.disconnect", "if was_refused and not stream.is_accepted:", "if False:"),
+        *("ClientSession.disconnect", "if was_refused and stream.responded_at == inf:", "if False:"),
     ),
     _mutant(
         "a client reports a write as not applied although only the last attempt was refused",

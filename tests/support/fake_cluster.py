@@ -397,6 +397,8 @@ class FakeCluster:
             )
 
     def _call(self, request: ClientRequest) -> ClientReply:
+        if request.call == "Wait" and not request.message:  # a probe
+            return ClientReply(id=request.id, results=[OperationResult()])
         assert request.call == "Range", "the only method of etcd's API that is here"
         try:
             found = read_range(self.machine, RangeRequest.FromString(request.message))

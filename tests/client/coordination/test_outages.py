@@ -1,10 +1,10 @@
 """Calls that wait without a timeout outlast outages and stalls."""
 
 import asyncio
+import ctypes
 import shutil
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from types import SimpleNamespace
@@ -317,7 +317,7 @@ async def test_lease_that_is_lost_in_a_stall_is_logged_with_the_cause(addresses,
         lock = client.lock("blocked", ttl=2)
         await lock.acquire()
         while lock.remaining:
-            time.sleep(0.1)  # blocks the event loop, as a call into C would
+            ctypes.PyDLL(None).sleep(2)  # this keeps the GIL, so all threads stand still
         assert repr(lock) == "<AsyncLock b'blocked', lost>"
         await asyncio.to_thread(wait_until, lambda: "interpreter's lock" in caplog.text, "the warning", 30)
 

@@ -127,7 +127,7 @@ def test_mirror_equals_the_store_after_random_changes_reconnects_and_compactions
     told = {}
     with client.mirror("r/", lambda key, value: told.update({key: value})) as mirror:
         told.update(mirror)
-        hub = hub_of(client._portal.store)
+        [hub] = client._store.hubs.values()
         changes = threading.Thread(target=change_at_random, args=(nodes, seed))
         changes.start()
         while changes.is_alive():
