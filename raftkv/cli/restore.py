@@ -59,6 +59,15 @@ from raftkv.storage.segment_format import decode_segment_header
 from raftkv.storage.segmented_log import SegmentedLog
 from raftkv.storage.snapshot_file import SnapshotFile
 
+_WRAPPERS: Final = {
+    b"\x1f\x8b": "gzip",
+    b"BZh": "bzip2",
+    b"\xfd7zXZ": "xz",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"age-encryption.org/": "age",
+}
+"""How a backup begins that was piped through one of these programs. It must not be reported as damaged."""
+
 UNFINISHED: Final = "unfinished-restore"
 IS_COPY: Final = (
     "the new cluster has none of the original's addresses, so it is a copy: nothing will report it if both serve"
@@ -113,6 +122,9 @@ def read_backup(path: str, progress: Progress, fingerprint: bytes = b"") -> Back
     elif os.path.isdir(path):
         advice = "name one of the backup files in it"
     with _advising(advice), disk_errors(path), _locked(path), closing(SnapshotFile.open(OS_DISK, path)) as file:
+        for start, program in _WRAPPERS.items():
+            if file.read(0, len(start)) == start:
+                raise Failed(f"{path}: written by {program}; unpack it with `{program} -d` first")
         fingerprint = fingerprint or _hash(file, progress)
         if not is_database(file.read(0, PAGE_BYTES)):
             progress("reading", 0, 0)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import bz2
+import gzip
+import lzma
 import os
 import re
 import shutil
@@ -395,6 +398,12 @@ def test_backup_of_a_later_version_is_refused(admin: Admin, backup: Path, monkey
     monkeypatch.setattr("raftkv.state.snapshot_format.FORMAT_VERSION", 0)
     error = admin.refused("restore", "backup", "1", *ADDRESSES)
     assert re.search(r"backup: written by another version \([^;]*\); run that version, not [\d.]+$", error)
+
+
+@pytest.mark.parametrize(("program", "module"), [("gzip", gzip), ("bzip2", bz2), ("xz", lzma)])
+def test_compressed_backup_is_not_called_damaged(admin: Admin, backup: Path, program, module):
+    Path("packed").write_bytes(module.compress(backup.read_bytes()))
+    assert f"unpack it with `{program} -d` first" in admin.refused("restore", "packed", "1", *ADDRESSES)
 
 
 def test_file_of_another_type_is_refused(admin: Admin, tmp_path: Path):
