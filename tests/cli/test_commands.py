@@ -64,6 +64,7 @@ def test_blank_line_is_no_command(line):
         ("backup kv1:50051 monday", r"expected BACKUP path .*; the address goes before .* kv1:50051 BACKUP path;"),
         ("GET 127.0.0.1:50051 k", r"expected GET key; the address goes before .* 127.0.0.1:50051 GET key;"),
         ("ADD 4 10.0.0.4:50051", "expected ADD id=address, as in ADD 4=10.0.0.4:50051;"),
+        ("EXPORT app/ --revision 7 > lost", "expected EXPORT .*; to write a file, run this in your shell: .* > FILE"),
         ("GET user:1 user:2", "expected GET key, and quotes around a word with blanks in it"),
         ("BACKUP /my disk/monday", "expected BACKUP path .*, and quotes around a word with blanks in it"),
         # Habits from redis-cli, etcdctl and others, and slips:

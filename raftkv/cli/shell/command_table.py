@@ -508,6 +508,8 @@ def advice(command: Command, given: Sequence[str]) -> str:
         return "; KEYS prefix lists the keys that begin with the prefix"
     if command.last_is_raw and _OPTIONS_OF_SET.search(" ".join(given)):
         return f"; {_NO_OPTIONS}"
+    if command.name == "EXPORT" and any(word.startswith(">") for word in given):
+        return f"; to write a file, run this in your shell: {program_name()} ADDRESS EXPORT ... > FILE"
     if command.name == "DEL":
         has_option = any(word.startswith("--") for word in given)
         return ("" if has_option else ", and quotes around a key with blanks in it") + f"; {_DELETE_SEVERAL}"
