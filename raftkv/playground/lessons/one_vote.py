@@ -53,7 +53,7 @@ def _steps(cluster: Playground) -> Steps:
     cluster.expire(5)
     yield Wait(seconds=1.0, pace=0.5)
     yield Result(
-        "Node 3 has ignored the vote on its disk, and voted again. Nodes 2 and 5 both lead term 2."
+        "Node 3 has voted again, although its disk still says “voted for 2”. Nodes 2 and 5 both lead term 2."
         if cluster[5].leads
         else "Node 5 does not get the vote of node 3, which has given it to node 2. Term 2 has only one leader.",
         "Two leaders of one term could make different entries with the same index and term, and no follower "
