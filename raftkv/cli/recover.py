@@ -125,7 +125,7 @@ def _run(argv: Sequence[str]) -> list[str]:
         with disk_errors(str(node.directory)):
             name = "" if arguments.confirm is None else use_up(node.directory, arguments.confirm)
             if arguments.confirm is not None and not name:
-                raise Failed(f"{node.directory}: the token is used up, or is that of another directory; {_AGAIN}")
+                raise Failed(f"{node.directory}: the token is mistyped, used up, or for another directory; {_AGAIN}")
             _require_directory(node.directory, bool(arguments.backup))
         with locked(node.directory):
             return _report_or_act(arguments, node, name)
