@@ -8,6 +8,7 @@ times of leases (version 6 of the log, format 4 of snapshots) and the members' n
 operations of times to live, locks and queues, and the times of revisions. `machine-9` is the first with deadlines and
 quotas (version 7 of the log, format 5 of snapshots). `machine-10` is the first with the settings of the wall clocks
 (format 6 of snapshots). `identities` has the file `identity` of node 1 of `log-5` with each optional field.
+`recovery` has that node in the middle of `raftkv recover --replaces-original`, with ancestors in identity and snapshot.
 
 The other samples are single directories of versions before the first release:
 
@@ -27,7 +28,9 @@ from random import Random
 
 import pytest
 
+from raftkv.cli.restore import read_survivor
 from raftkv.config import load_config
+from raftkv.peers.belonging.start import is_former_list
 from raftkv.peers.membership import hash_token
 from raftkv.protocol.operations import Batch, Code, Operation, Result, Status, encode_batch
 from raftkv.raft.configuration import decode_configuration
@@ -42,6 +45,7 @@ from raftkv.state.snapshot_format import decode
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
+from raftkv.storage.replacement import complete_replacement
 from raftkv.storage.snapshot_file import SnapshotFile
 from tests.support.machines import digest_of
 from tests.support.snapshots import NoSaver
@@ -56,7 +60,7 @@ def unpack(archive, target):
         for file in files:
             if file.isfile():
                 path = target / file.name
-                path.parent.mkdir(exist_ok=True)
+                path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_bytes(files.extractfile(file).read())
 
 
@@ -156,6 +160,16 @@ def test_optional_fields_of_the_identity_keep_their_meaning(name, fields, state,
     with closing(Storage(tmp_path / "n1", member_id=1, members=earlier.members)) as storage:
         assert storage.identity == replace(earlier, **fields)
         assert state_of(storage) is state
+
+
+def test_sample_of_an_interrupted_recovery_is_completed_and_has_its_lineage(tmp_path):
+    unpack(SAMPLES / "recovery/interrupted.tar.xz", tmp_path)
+    complete_replacement(tmp_path / "n1")
+    new, old = (read_survivor(str(tmp_path / name)) for name in ("n1", "n1/replaced-1"))
+    assert dict(new.state.records.items()) == dict(old.state.records.items()) != {}
+    assert new.state.ancestors == new.identity.ancestors == (old.identity.cluster_id,)
+    assert new.identity.replaces_original
+    assert is_former_list(new.identity, old.identity.members)
 
 
 def test_sample_of_format_4_has_the_times_of_leases_and_the_names_of_members(tmp_path):
