@@ -57,8 +57,8 @@ from raftkv.raft.types import Configuration
 from raftkv.state.machine import FrozenState
 
 CONFIRMATION: Final = "--accept-that-acknowledged-writes-may-be-lost"
-_MAX_BUMP: Final = 10**12 - 1
-"""Small enough that the revision still fits into 64 bits after many restores."""
+_MAX_BUMP: Final = 10**16 - 1
+"""Above the revisions that `raftkv recover` sets, and small enough for 64 bits after hundreds of restores."""
 
 
 def main(argv: Sequence[str] | None = None, program: str = ADMIN) -> int:

@@ -39,17 +39,19 @@ from raftkv.peers.belonging.types import Peers, Stop
 from raftkv.protocol.addresses import parse_members
 from raftkv.raft.types import NO_MEMBERS, ORIGIN, Configuration, LogPosition
 from raftkv.state.machine import FrozenState
+from raftkv.storage.damage import is_damage
 from raftkv.storage.data_directory import (
     RECOVERY,
     DataDirectory,
     NoStoppedNode,
     files_of,
+    is_replaced,
     make_directories,
     read_identity,
 )
 from raftkv.storage.disk import OS_DISK, disk_errors
 from raftkv.storage.diverged import DIVERGED
-from raftkv.storage.interface import Damaged, Identity, StorageError
+from raftkv.storage.interface import Identity, StorageError
 from raftkv.storage.replacement import locked, member_files, replace_files, share_access
 from raftkv.storage.superseded import SUPERSEDED
 
@@ -59,6 +61,7 @@ After the loss of a majority: makes a new cluster of this member alone, from its
 the arguments or the environment of the stopped node. It only reports, until you repeat it with the token of that
 report. Recover exactly one member, and run it with --set-aside for all others. The old files are kept."""
 _AGAIN: Final = "run the command without --confirm for a new report"
+_MAY_SERVE: Final = "the old cluster may still serve there: stop it, or give this command the node's TLS settings"
 _OWNED_BY_ROOT: Final = (
     "the directory and its files belong to root; if the node has another user, give them to that one"
 )
@@ -165,7 +168,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
     """`name` is that of the directory in the token; empty for a report."""
     config = load_config(arguments.config, os.environ)
     tls = server_tls(config)
-    peers = RemotePeers(tls.members if tls else None, config.transport)
+    refusals: list[str] = []
+    peers = RemotePeers(tls.members if tls else None, config.transport, refusals.append)
     old, has_files = _read(node), bool(member_files(node.directory))
     if arguments.set_aside and not has_files:
         return [*old.report, "there is nothing to set aside"]
@@ -178,6 +182,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
         return [
             *old.report,
             *plan.report,
+            # This is no reason to refuse: a stranger that has got an old address would prevent the recovery for ever.
+            *(f"warning: {refusal}; {_MAY_SERVE}" for refusal in refusals),
             *_warn_of_founding(arguments, node),
             f"no data has been changed; to go ahead, repeat this command with --confirm {token}",
         ]
@@ -209,20 +215,28 @@ def _read(node: _Node) -> _Contents:
     if identity is not None and identity.member_id != node.id:
         raise Failed(f"{node.directory}: belongs to node {identity.member_id}, not to node {node.id}; correct the id")
     if not member_files(node.directory):
-        return _Contents([f"{member} has no data"])
+        return _Contents([f"{member} has no data{_except_set_aside(node.directory)}"])
     try:
         found = read_until_damage(DataDirectory(str(node.directory)))
-    except Damaged as error:
+    except StorageError as error:
+        if not is_damage(error):
+            raise
         return _Contents([f"{member} can't be read: {error.problem}"], identity)
     last, state = found.last, found.state
     if not last.index:
-        return _Contents([f"{member} has no data{found.damage and f' before its damage: {found.damage}'}"], identity)
+        rest = f" before its damage: {found.damage}" if found.damage else _except_set_aside(node.directory)
+        return _Contents([f"{member} has no data{rest}"], identity)
     summary = (
         f"{member} has {shown_keys(len(state.records))} of cluster {state.cluster_id.hex()[:8]}, and its log ends with "
         f"entry {last.index} of term {last.term}"
     )
     report = [summary, *_doubts(found, node.directory)]
     return _Contents(report, identity, found.configuration, last, found.term, state.revision, state)
+
+
+def _except_set_aside(directory: Path) -> str:
+    names = sorted(name for name in os.listdir(directory) if is_replaced(name) and any((directory / name).glob("*")))
+    return f", except those that were set aside in {', '.join(names)}" if names else ""
 
 
 def _doubts(found: Survivor, directory: Path) -> Iterator[str]:
@@ -257,8 +271,11 @@ def _plan_setting_aside(node: _Node, old: _Contents, peers: Peers) -> _Plan:
         except Stop as reason:
             raise Failed(f"{directory}: is not set aside, since {reason}") from None
     address = stored.own_address if stored and not _is_elsewhere(node, old) else node.address or "<address>"
+    report = ["its files would move into a folder of that directory; do this only if you recover another member"]
+    if old.configuration.voters == {node.id}:
+        report.append("warning: it is the only voter of its cluster, so these files may be the only copy of its writes")
     return _Plan(
-        ["its files would move into a folder of that directory; do this only if you recover another member"],
+        report,
         "set aside",
         lambda folder: None,
         [f"when the recovered member serves, run ADD {node.id}={address} in the client, and start this node"],

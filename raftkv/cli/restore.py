@@ -21,7 +21,7 @@ import fcntl
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
@@ -44,6 +44,7 @@ from raftkv.state.machine import FrozenState, StateMachine
 from raftkv.state.snapshot_format import decode, encode, meta_of
 from raftkv.state.sorting import replay
 from raftkv.storage import Storage
+from raftkv.storage.damage import is_damage
 from raftkv.storage.data_directory import (
     IDENTITY,
     METADATA,
@@ -53,7 +54,7 @@ from raftkv.storage.data_directory import (
     without_system_files,
 )
 from raftkv.storage.disk import OS_DISK, READ_BYTES, disk_errors, read_file
-from raftkv.storage.interface import Damaged, Identity, OtherVersion, StorageError
+from raftkv.storage.interface import Identity, OtherVersion, StorageError
 from raftkv.storage.metadata import Metadata
 from raftkv.storage.segment_format import decode_segment_header
 from raftkv.storage.segmented_log import SegmentedLog
@@ -229,17 +230,22 @@ def _readable_log(node: DataDirectory, identity: Identity, metadata: Metadata) -
         log = node.open_log(identity)
         try:
             log.recover(metadata.segments, first, previous, metadata.padded_segment)
-        except Damaged as error:
+        except StorageError as error:
+            if not is_damage(error):
+                raise
             return log, error.problem
         return log, ""
 
     log, damage = read_from(metadata.first_segment, metadata.previous)
     for number in range(metadata.first_segment + 1, metadata.segments + 1):
         if damage and not _continues(log, metadata):
-            with suppress(Damaged):
+            try:
                 header = decode_segment_header(read_file(OS_DISK, log.path(number)), log.path(number))
                 if _continues((later := read_from(number, header.previous))[0], metadata):
                     return later
+            except StorageError as error:
+                if not is_damage(error):
+                    raise
     return log, damage
 
 

@@ -40,10 +40,16 @@ class RemotePeers:
 
     tls: Connector | None = None
     transport: str = BUILTIN
+    on_refusal: Callable[[str], None] | None = None
+    """`statuses` calls it with the address and the error of each peer that runs, but does not accept this caller."""
 
     def statuses(self, addresses: Collection[str]) -> dict[str, wire.StatusReply]:
         with closing(self._connect(addresses, AGAIN_S)) as cluster:
-            return _statuses_of(cluster)
+            responses = _statuses_of(cluster)
+            for member in cluster.search.members:
+                if self.on_refusal and member.refusals:
+                    self.on_refusal(f"{member.address}: {member.error}")
+            return responses
 
     def leader(self, addresses: Collection[str], search: Search, confirms: int = 0) -> tuple[str, wire.StatusReply]:
         timeout = {Search.FIRST_TIME: FIRST_TIME_S, Search.AGAIN: AGAIN_S, Search.REPAIR: REPAIR_S}[search]

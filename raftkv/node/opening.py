@@ -30,7 +30,10 @@ from raftkv.storage.interface import Damaged, Identity
 from raftkv.storage.replacement import locked, was_replaced
 from raftkv.storage.superseded import mark_superseded, refuse_superseded
 
-_ALONE: Final = "start the node with --join and the addresses of other members, or restore a backup"
+_ALONE: Final = (
+    "start the node with --join and the addresses of other members, or restore a backup; `raftkv recover` offers what "
+    "precedes the damage of a log"
+)
 _SET_ASIDE: Final = "starts no new cluster while its directory has a folder replaced-* with data that were set aside"
 _BY_HAND: Final = "switch it on, or REMOVE and ADD the member, and start it with --join and a new directory"
 

@@ -20,7 +20,7 @@ from typing import Final
 from raftkv.protocol.checksum import crc32c
 from raftkv.storage.data_directory import IDENTITY, DataDirectory
 from raftkv.storage.disk import READ_BYTES, Disk, File, disk_errors, replace_file
-from raftkv.storage.interface import SnapshotReader, StorageError
+from raftkv.storage.interface import Damaged, SnapshotReader, StorageError
 from raftkv.storage.metadata import decode_identity
 from raftkv.storage.quarantine import is_quarantine, set_aside
 from raftkv.storage.segment_format import HEADER_BYTES, SegmentHeader, damaged, decode_frame, decode_frame_header
@@ -31,6 +31,11 @@ _DAMAGE: Final = {errno.ENOENT, errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEA
 _STEP_BATCHES: Final = 200
 """Checking this many small batches takes about a millisecond."""
 _LOOK_AHEAD: Final = 1 << 16
+
+
+def is_damage(error: StorageError) -> bool:
+    """For an error in reading. A bad sector, or a file system with checksums, reports damage as an I/O error."""
+    return isinstance(error, Damaged) or (isinstance(error.__cause__, OSError) and error.__cause__.errno in _DAMAGE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.cli import recover
+from raftkv.cli import admin, recover
 from raftkv.cli.restore import read_survivor
 from raftkv.node.joining import RemotePeers
 from raftkv.raft.configuration import encode_configuration
@@ -20,6 +20,7 @@ from raftkv.state.machine import StateMachine
 from raftkv.state.snapshot_format import encode, meta_of
 from raftkv.storage import Storage
 from raftkv.storage.data_directory import read_identity
+from raftkv.storage.disk import OS_DISK
 from raftkv.storage.replacement import complete_replacement
 from tests.support.long_tests import slow_test
 from tests.support.snapshots import file_with
@@ -179,6 +180,66 @@ def test_unreadable_directory_can_still_be_replaced(run, name, option):
     run.confirmed(option)
     with opened(None):
         assert files(DATA / "replaced-1") == before
+
+
+@pytest.mark.parametrize("option", ["--set-aside", "--backup=backup"])
+def test_directory_with_a_damaged_snapshot_can_still_be_replaced(run, option):
+    run.confirmed()
+    [path] = DATA.glob("snapshot-*")
+    data = bytearray(path.read_bytes())
+    data[100] ^= 0x40
+    path.write_bytes(data)
+    assert "give --backup" in run(status=1)
+    run.confirmed(option)
+    assert files(DATA / "replaced-2")[path.name] == data
+
+
+def fail_to_read(path, number, patch):
+    original, inode = OS_DISK.open, path.stat().st_ino
+
+    def open(name, **options):
+        if os.stat(name).st_ino == inode:
+            raise OSError(number, os.strerror(number))
+        return original(name, **options)
+
+    patch.setattr(OS_DISK, "open", open)
+
+
+def test_log_is_offered_up_to_a_segment_that_the_disk_cannot_read(run, log, monkeypatch):
+    path = max(DATA.glob("log-*"))
+    lost = path.read_bytes().count(b"key-")
+    fail_to_read(path, errno.EIO, monkeypatch)
+    assert f"lost the committed entries {log[-lost].index} to {log[-1].index}" in run()
+    run.confirmed()
+    assert len(state().records) == 10 - lost
+
+
+def test_file_that_the_disk_cannot_read_is_set_aside(run, monkeypatch):
+    fail_to_read(DATA / "metadata", errno.EIO, monkeypatch)
+    run.confirmed("--set-aside")
+    assert not files()
+
+
+def test_missing_permission_is_no_damage(run, monkeypatch):
+    fail_to_read(max(DATA.glob("log-*")), errno.EACCES, monkeypatch)
+    assert "no data is lost" in run(status=1)
+
+
+def test_setting_aside_warns_of_the_only_copy_and_later_reports_name_it(run):
+    assert "only voter" not in run("--set-aside")
+    run.confirmed()
+    with opened(None) as storage:
+        storage.persist(HardState(8, voted_for=2), [], storage.commit_index)
+    assert "only voter" in run("--set-aside")
+    run.confirmed("--set-aside")
+    assert "set aside in replaced-1, replaced-2" in run(status=1)
+
+
+def test_restore_can_pass_the_revisions_of_a_recovered_cluster(run, monkeypatch):
+    monkeypatch.setattr("time.time", lambda: 2e9)
+    run.confirmed()
+    assert not admin.main(["restore", "backup", "2", "2=b:1", "--data-dir=new", f"--bump-revision={state().revision}"])
+    assert read_survivor("new").state.revision > state().revision
 
 
 def test_copy_with_the_settings_of_another_site_never_contacts_the_original(run, asked):

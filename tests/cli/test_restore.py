@@ -423,7 +423,7 @@ def test_file_of_another_type_is_refused(admin: Admin, tmp_path: Path):
         (["restore", "backup", "1", "nowhere"], "'nowhere' is not of the form"),
         (["restore", "backup", "1", *ADDRESSES, "--cluster-id", "12"], "'12' is not a cluster id"),
         (["restore", "backup", "1", *ADDRESSES, "--bump-revision", "-1"], "--bump-revision"),
-        (["restore", "backup", "1", *ADDRESSES, "--bump-revision", "1" * 13], "from 0 to 999999999999"),
+        (["restore", "backup", "1", *ADDRESSES, "--bump-revision", "1" * 17], "from 0 to 9999999999999999"),
         (["force-new-cluster", "old"], "--data-dir"),
         (["explode"], "explode"),
     ],

@@ -8,6 +8,7 @@ from raftkv import Client
 from raftkv.cli import admin, recover
 from raftkv.doctor.diagnosis import diagnose
 from raftkv.storage.data_directory import read_identity
+from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
@@ -77,6 +78,20 @@ def test_refusal_beside_the_serving_cluster_uses_the_token_up(stopped, run):
         assert (status, "is running at" in text) == (1, True)
     stopped.kill()
     assert "used up" in run(2, "--confirm", token)[1]
+
+
+def test_report_without_the_tls_settings_says_that_it_cannot_see_the_cluster(stopped, run, tmp_path, monkeypatch):
+    authority = Authority(tmp_path, "members")
+    files, stopped.ca = authority.issue("member"), authority.ca
+    stopped.configure(settings := {"TLS_CERT": files.cert, "TLS_KEY": files.key, "TLS_CA": authority.ca})
+    assert "may still serve" not in run(2)[1]
+    stopped.start([stopped[1], stopped[3]])
+    stopped.leader(60)
+    for options in (), ("--set-aside",):
+        wait_until(lambda options=options: "may still serve" in run(2, *options)[1], "it warns")
+    for name, value in settings.items():
+        monkeypatch.setenv(f"RAFTKV_{name}", str(value))
+    wait_until(lambda: "is running at" in run(2)[1], "it refuses")
 
 
 def test_old_member_that_was_added_to_its_successor_stays_stopped_until_it_is_set_aside(stopped, run):
