@@ -44,7 +44,7 @@ from raftkv.client.inheritance import TEST_ADDRESSES
 from raftkv.client.keys.codecs import Choice, Functions, V
 from raftkv.client.keys.entries import Entries, Entry, checked_number, entries_of, items_of, range_request
 from raftkv.client.keys.many_keys import read_at_one_revision
-from raftkv.client.keys.signs_of_life import make_leases, touch_lease
+from raftkv.client.keys.signs_of_life import has_lease, make_leases, touch_lease
 from raftkv.client.keys.space import Quota, Usage, change_quota, delete_in_steps, read_usage
 from raftkv.client.keys.transactions import (
     Condition,
@@ -665,6 +665,9 @@ class Client(BaseClient):
 
     def _touch_lease(self, name: str, ttl: Seconds) -> int:
         return self._run(touch_lease(self._store, name, checked_ttl(ttl)))
+
+    def _has_lease(self, name: str, ttl: Seconds) -> bool:
+        return self._run(has_lease(self._store, name, checked_ttl(ttl)))
 
     def _make_leases(self, keys: Iterable[bytes]) -> None:
         self._run(make_leases(self._store, keys))

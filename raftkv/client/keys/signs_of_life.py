@@ -17,8 +17,7 @@ from raftkv.wire.etcd.rpc_pb2 import RangeRequest
 
 async def touch_lease(store: RemoteStore, name: str, ttl: int) -> int:
     """Renew or grant the lease that all clients share for this name and `ttl`, and return its id."""
-    digest = hashlib.sha256(f"{ttl}/{name}".encode()).digest()
-    id = 10**16 + (int.from_bytes(digest[:8], "big") >> 2)  # in the range of `new_lease_id`
+    id = _lease_id(name, ttl)
     if not await store.keep_alive(id):
         try:
             await store.grant_as(id, ttl)
@@ -26,6 +25,16 @@ async def touch_lease(store: RemoteStore, name: str, ttl: int) -> int:
             if error.code != LEASE_EXISTS.code.name or not await store.keep_alive(id):
                 raise
     return id
+
+
+async def has_lease(store: RemoteStore, name: str, ttl: int) -> bool:
+    """Whether the lease of `touch_lease` has not run out."""
+    return await store.time_to_live(_lease_id(name, ttl)) is not None
+
+
+def _lease_id(name: str, ttl: int) -> int:
+    digest = hashlib.sha256(f"{ttl}/{name}".encode()).digest()
+    return 10**16 + (int.from_bytes(digest[:8], "big") >> 2)  # in the range of `new_lease_id`
 
 
 async def make_leases(store: RemoteStore, keys: Iterable[bytes]) -> None:

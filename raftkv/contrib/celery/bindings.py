@@ -118,7 +118,6 @@ class Bindings:
     def _write(self, queue: str, rows: dict[bytes, tuple[Any, ...]]) -> None:
         """An empty row gives only a sign of life, for a queue that another connection has declared."""
         expires = self._expires(queue)
-        ttl = expires + 2 * _renewal_interval(expires)  # a consumer ends between two renewals, which take time too
 
         def attempt(reserve: int) -> None:
             client, lease, unwritten = self._broker.client, 0, [*rows.items()]
@@ -126,7 +125,7 @@ class Bindings:
                 key, row = unwritten[-1]
                 puts = [Put(key, json.dumps([*row, expires or None]))] if row else []
                 if expires:
-                    lease = lease or client._touch_lease(self._broker.queue_key(queue), ttl)
+                    lease = lease or client._touch_lease(self._broker.queue_key(queue), _lease_ttl(expires))
                     puts.append(Put(key + _ALIVE, "", lease))
                 try:
                     client.transaction(then=puts, reserve=reserve)
@@ -159,9 +158,16 @@ class Bindings:
         found = self._read(self._prefix)
         used = {row[2] for _, row, is_used in found if is_used} | {*self._consumers.copy().values()}
         for queue in {row[2] for _, row, _ in found} - used:
-            if not call(self._broker.queue(queue).stats).running:  # else it has a consumer, which could not renew
-                self._delete_queue(queue, [entry for entry, row, _ in found if row[2] == queue])
+            bindings = [entry for entry, row, _ in found if row[2] == queue]
+            has_consumer = call(self._broker.queue(queue).stats).running  # one that could not renew
+            if not (has_consumer or self._has_lease(queue, bindings)):
+                self._delete_queue(queue, bindings)
         return len(found)
+
+    def _has_lease(self, queue: str, bindings: list[Entry]) -> bool:
+        """The undo of a deletion brings back the bindings and the jobs, but no key that has a lease."""
+        ttls = {_lease_ttl(json.loads(entry.value)[3]) for entry in bindings}
+        return any(call(self._broker.client._has_lease, self._broker.queue_key(queue), ttl) for ttl in ttls)
 
     def _delete_queue(self, queue: str, bindings: list[Entry]) -> None:
         """A declaration or a renewal ends the deletion."""
@@ -180,6 +186,10 @@ class Bindings:
                 count = sum(key.startswith((name + JOBS, name + FAILED)) for key in keys[:deleted])
                 text = "raftkv: the queue %r has expired, and is deleted with %d messages"
                 LOG.log(logging.WARNING if count else logging.INFO, text, queue, count)
+
+
+def _lease_ttl(expires: float) -> float:
+    return expires + 2 * _renewal_interval(expires)  # a consumer ends between two renewals, which take time too
 
 
 def _renewal_interval(expires: float) -> float:

@@ -5,6 +5,7 @@ import time
 import pytest
 from kombu import Exchange, Queue
 
+from raftkv.cli.client import main
 from raftkv.contrib.common import close_clients
 from tests.client.real_nodes import call_lease
 from tests.contrib.celery.conftest import jobs
@@ -12,6 +13,7 @@ from tests.contrib.celery.test_results import send_chord, work
 from tests.contrib.programs.celery_app import make_app
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
+from tests.support.programs import run_main
 from tests.support.releases import program_of
 
 
@@ -66,6 +68,18 @@ def test_expired_queue_is_logged_unless_a_consumer_that_declares_nothing_keeps_i
         queue(connection).declare()
     assert jobs(client, prefix, "orders").count() == 70 * is_consumed
     assert ("'orders' has expired, and is deleted with 70 messages" in caplog.text) != is_consumed
+
+
+def test_queue_that_an_undo_has_brought_back_does_not_count_as_expired(connection, client, nodes, prefix):
+    queue = Queue("orders", expires=600)
+    connection.Producer().publish("order", routing_key="orders", declare=[queue])
+    revision = client.range(prefix=prefix).revision
+    client.delete_prefix(prefix)
+    lines = run_main(main, *nodes.addresses, "EXPORT", prefix, "--revision", revision, "--jobs").out
+    run_main(main, *nodes.addresses, "IMPORT", "--missing", stdin=lines)
+    assert jobs(client, prefix, "orders").count() == 1
+    queue(connection).declare()
+    assert jobs(client, prefix, "orders").count() == 1
 
 
 @slow_test
