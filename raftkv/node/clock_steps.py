@@ -11,10 +11,12 @@ from raftkv.state.deadlines.wall_settings import STEP_MS
 log = logging.getLogger("raftkv")
 
 
-def log_steps(before: Clock, after: Clock) -> None:
+def log_steps(before: Clock, after: Clock, has_deadlines: bool = True) -> None:
     """Takes the clock before and after a clock entry, which has deleted no key yet."""
     counted_ms = after.counted_since(before)
-    if counted_ms > STEP_MS:
+    if counted_ms > STEP_MS and not has_deadlines:  # then an idle leader writes no entries, so the gap may be no outage
+        log.info("the deadlines' clock steps ahead by %s, while no key has a deadline", _show(counted_ms))
+    elif counted_ms > STEP_MS:
         log.warning(
             "the deadlines' clock steps ahead by %s, since the members' clocks show an outage of that length: "
             "keys and jobs whose time ran out in it expire now, and delayed jobs become due",

@@ -518,7 +518,7 @@ class NodeRuntime:
 
     def _clock_advanced(self, before: Clock, after: Clock) -> None:
         if self._has_started:  # else the log is being replayed, and its steps are no news
-            log_steps(before, after)
+            log_steps(before, after, self.state.leases.deadlines.count > 0)
 
     def _session_observer(self) -> SessionObserver | None:
         return self.server.link if self._has_started else None

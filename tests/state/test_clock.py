@@ -9,7 +9,7 @@ from raftkv.node.clock_steps import log_steps
 from raftkv.protocol.operations import Code
 from raftkv.protocol.versions import DEADLINES_VERSION, STATE_VERSION
 from raftkv.raft.types import EntryKind
-from raftkv.state.deadlines.clock import ClockEntry, clock_to_json
+from raftkv.state.deadlines.clock import Clock, ClockEntry, clock_to_json
 from raftkv.state.term_settings import encode_version
 from tests.support.workers import Workplace
 
@@ -176,3 +176,10 @@ def test_expired_keys_and_jobs_are_counted_but_not_delays_and_priorities():
     site.machine.put_jobs(b"delayed", delay=5)
     site.serve(0, seconds=5)
     assert (site.machine.activity.expired_keys, site.machine.activity.expired_jobs) == (2, 1)
+
+
+def test_step_without_deadlines_is_logged_but_not_as_an_outage(caplog):
+    caplog.set_level("INFO", "raftkv")
+    log_steps(Clock(), Clock(skipped_ms=1000 * HOUR), has_deadlines=False)
+    [record] = caplog.records
+    assert (record.levelname, "by 1:00:00" in record.message, "outage" in record.message) == ("INFO", True, False)
