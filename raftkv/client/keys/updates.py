@@ -58,7 +58,7 @@ class Update:
         self._last_start = self._deadline - store.timeout * _RESERVE
         self._conflicts = 0
         self._may_skip_turn = may_skip_turn
-        self._line: list[Update] = []
+        self._waiters: list[Update] = []
         """The updates of the key that this one has joined. The first has the turn."""
         self._turn_ends_at = self._deadline
         self._has_turn = Signal()
@@ -66,7 +66,7 @@ class Update:
     async def read(self) -> bytes | None:
         """Begin an attempt: wait for the turn, and return the key's value."""
         self._turn_ends_at = self._deadline
-        if self not in self._line and (self._conflicts or self._key in self._store.turns or not self._may_skip_turn):
+        if self not in self._waiters and (self._conflicts or self._key in self._store.turns or not self._may_skip_turn):
             await self._wait_for_turn()
         found = entries_of(await self._store.range(RangeRequest(key=self._key), self._deadline))
         self._entry = found[0] if found else None
@@ -98,19 +98,19 @@ class Update:
 
     def end(self) -> None:
         """End the turn, so that the next caller has its own. May be called more than once, and by any caller."""
-        line = self._line
+        waiters = self._waiters
         with suppress(ValueError):
-            line.remove(self)
-        if first := line[:1]:
+            waiters.remove(self)
+        if first := waiters[:1]:
             first[0]._has_turn.set()
-        elif self._store.turns.get(self._key) is line:
+        elif self._store.turns.get(self._key) is waiters:
             self._store.turns.pop(self._key, None)
 
     async def _wait_for_turn(self) -> None:
         self._has_turn.clear()
-        line = self._line = self._store.turns.setdefault(self._key, [])
-        line.append(self)
-        while not self._has_turn.is_set() and (first := next(iter(line), self)) is not self:
+        waiters = self._waiters = self._store.turns.setdefault(self._key, [])
+        waiters.append(self)
+        while not self._has_turn.is_set() and (first := next(iter(waiters), self)) is not self:
             if (now := monotonic()) >= self._last_start:
                 raise _late("earlier updates of the key took all the time")
             if now >= first._turn_ends_at:
