@@ -273,3 +273,10 @@ def test_replacement_that_has_grown_reports_the_original_and_stops_nobody(progra
     assert len(site.running) == 5
     assert len(site["d"].process.raft.configuration.voters) == 2
     assert "two clusters" in site["d"].process.cluster.errors[0]
+
+
+@pytest.mark.parametrize("program", ["etcd", "node"])
+def test_late_survivor_reports_the_cluster_that_empty_members_have_founded(program):
+    site = play(program, "stop a b c, wipe a, wipe c, recover b, stop b, start a c, start b")
+    assert len(site.leaders) == 2
+    assert all(each.cluster.errors for each in site.running)

@@ -27,9 +27,10 @@ def _is_rival(membership: Membership, peer: int, address: str, status: wire.Stat
     if not (ours and status.last_log_index) or theirs in (b"", ours):
         return False
     if peer not in membership.addresses:  # a former peer's machine is free for other uses, such as a test of a backup
-        is_copy = is_marked_as_copy(theirs) and entry_at(membership.address_of(membership.me), status) is None
+        if entry_at(membership.address_of(membership.me), status) is not None:
+            return bool(status.leader_id)  # of any origin: empty members may have founded it
         is_original = membership.replaces_original and theirs in membership.ancestors
-        return share_origin(ours, theirs) and bool(status.leader_id) and (is_original or not is_copy)
+        return share_origin(ours, theirs) and bool(status.leader_id) and (is_original or not is_marked_as_copy(theirs))
     # A cluster that the founding members have begun anew lacks the members that were added later.
     return is_related(membership, status) or has_member(status, status.id, address)
 
