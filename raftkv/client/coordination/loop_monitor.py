@@ -20,13 +20,18 @@ class LoopMonitor(Generic[T]):
         self.stalled_s = 0.0
         self._loop, self._checked_at = loop, at
         self._unanswered: list[None] = []
+        self._task_id = 0
 
     def check(self, at: float) -> None:
         """Update `stalled_s`. Call this several times a second."""
         if self._unanswered:
-            self.stalled_s += min(at - self._checked_at, _LONGEST_INTERVAL_S)
+            # The callback waits behind all tasks that are ready, so a change of the running task counts as well.
+            before, self._task_id = self._task_id, id(asyncio.current_task(self._loop))
+            earlier_s = self.stalled_s if self._task_id == before else 0.0
+            self.stalled_s = earlier_s + min(at - self._checked_at, _LONGEST_INTERVAL_S)
         else:
             self.stalled_s = 0.0
-            self._unanswered.append(None)
-            call_soon(self._loop, self._unanswered.clear)
+            self._unanswered = [None]
+            for _ in range(2):  # interrupts.py, rule 6
+                call_soon(self._loop, self._unanswered.clear)
         self._checked_at = at
