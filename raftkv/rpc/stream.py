@@ -142,8 +142,9 @@ class Stream(Channel):
         self._is_cancelled = False
         self._has_writer = False
         """While the socket's buffer is full, a thread waits until it has space."""
-        self._is_polled = False
-        """That thread polls the descriptor, which a new connection could get after `close`. So it closes the socket."""
+        self._polls: set[object] = set()
+        """The waits for the descriptor. After `finish`, the last of them closes it: a new connection could get its
+        number, and gevent aborts the process if it finds it closed."""
         self._sent = self._response_count = 0
         """The number of messages sent, and how many of them have their responses."""
         self._asked_at = 0.0
@@ -221,13 +222,29 @@ class Stream(Channel):
 
     def wait(self, seconds: float) -> bool:
         """Wait until there is something to `read`, or the call has ended. Any thread may call this."""
-        descriptor = self._plain.fileno()
         try:
-            return descriptor < 0 or bool(wait_for((descriptor,), seconds))
+            return self._poll(seconds)
         except (OSError, ValueError):
             if not self.is_broken:  # else another thread has closed the socket
                 raise
             return True
+
+    def _poll(self, seconds: float, to_write: bool = False) -> bool:
+        poll = object()
+        try:
+            self._polls.add(poll)
+            descriptor = self._plain.fileno()
+            is_ready = self._is_finished or descriptor < 0 or bool(wait_for((descriptor,), seconds, to_write))
+            self._end_poll(poll)
+        except BaseException:
+            self._end_poll(poll)
+            raise
+        return is_ready
+
+    def _end_poll(self, poll: object) -> None:
+        self._polls.discard(poll)
+        if self._is_finished and not self._polls:
+            self.close()
 
     def duplicate_socket(self) -> socket.socket | None:
         """A socket for an event loop to watch. If there is none, the call ends."""
@@ -279,18 +296,9 @@ class Stream(Channel):
                 if self.is_broken or not self.out.is_blocked:
                     self._has_writer = False
                     return
-            if self._poll_writable():
+            if self._poll(self._listen_s, to_write=True) and not self.is_broken:
                 self._asked_at = monotonic()  # the server reads, so it is alive
                 self.resume()
-
-    def _poll_writable(self) -> bool:
-        self._is_polled = True
-        try:
-            return not self.is_broken and bool(wait_for([self.socket.fileno()], self._listen_s, to_write=True))
-        finally:
-            self._is_polled = False
-            if self._is_finished:
-                self.close()
 
     # ---- the stream's thread -----------------------------------------------------------------------------------------
 
@@ -316,7 +324,7 @@ class Stream(Channel):
         """Close the connection, and call `ended` once. It waits for no lock and no thread, and may be repeated."""
         self.break_off()
         was_finished, self._is_finished = self._is_finished, True
-        if not self._is_polled:
+        if not self._polls:
             self.close()
         _HANDED_OVER.discard(self._plain)
         if was_finished:

@@ -1,5 +1,7 @@
 """A dead connection is replaced, a slow one is not, and no write enters a long-idle one before it is proven."""
 
+import subprocess
+import sys
 import threading
 import time
 
@@ -12,7 +14,7 @@ from tests.client.pipeline.together import LONG, script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import wait_for
 from tests.support.long_tests import slow_test, slow_variants
-from tests.support.processes import wait_until
+from tests.support.processes import ROOT, wait_until
 from tests.support.stalling_proxy import stalling_proxy
 
 
@@ -81,3 +83,31 @@ def test_connection_to_a_slow_leader_stays(cluster):
         finally:
             release.set()
         assert (slow.result(LONG), driver._connection) == (None, first)
+
+
+ENDED_BY_ANOTHER_THREAD = """
+from gevent import monkey; monkey.patch_all(thread=False)
+import gevent, sys, threading
+from raftkv import Client
+
+def end_in_a_thread():
+    thread = threading.Thread(target=driver.run_step, args=(False, driver._disconnect, -1))
+    thread.start()
+    thread.join()
+
+with Client(sys.argv[1:], 60, transport="builtin") as client:
+    driver = client._driver
+    while (stream := driver._readable) is None:
+        client.set("key", "1")
+    # Both run before the hub passes the descriptor to the system.
+    gevent.joinall([gevent.spawn(stream.wait, 60), gevent.spawn(end_in_a_thread)], raise_error=True)
+    assert stream.socket.fileno() < 0
+    assert client.get("key") == b"1"
+"""
+
+
+@slow_test
+def test_connection_may_end_while_a_greenlet_waits_for_it(cluster):
+    command = [sys.executable, "-c", ENDED_BY_ANOTHER_THREAD, *cluster.addresses]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
