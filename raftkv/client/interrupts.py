@@ -15,6 +15,7 @@ and its block (CPython issue 148874). Therefore:
 6. An event loop gets a callback twice if others depend on it, since an interrupt may end one before its first line.
 
 The locks of `concurrent.futures` are beyond this rule: pipeline/futures.py replaces a thread that is stuck at one.
+So are those of `logging`, which the program shares.
 """
 
 from __future__ import annotations

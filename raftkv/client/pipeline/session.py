@@ -367,10 +367,11 @@ class ClientSession:
         return self._stream is not None and self._stream.probe_id in self._stream.in_flight
 
     def upload_s(self) -> float:
-        """How long the link may need for the requests in flight, behind which a ping has to wait."""
+        """How long the link may need for the requests in flight, behind which a ping has to wait. A node reports
+        its progress after each frame, which is at most twice `link_bytes`."""
         if (stream := self._stream) is None:
             return 0.0
-        return stream.bytes_in_flight() / stream.link_bytes * min(self._timeout, _SLOWEST_REQUEST_S)
+        return min(stream.bytes_in_flight() / stream.link_bytes, 2) * min(self._timeout / 3, _SLOWEST_REQUEST_S)
 
     # ---- requests ----------------------------------------------------------------------------------------------------
 

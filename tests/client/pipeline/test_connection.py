@@ -54,6 +54,14 @@ def test_write_moves_from_a_dropped_connection_to_a_new_one(node, proxy, transpo
         assert client.incr("count") == 1
 
 
+def test_large_write_moves_too(node, proxy, monkeypatch):
+    monkeypatch.setattr(session, "_SLOWEST_REQUEST_S", 0.1)
+    with connect(node, proxy, "builtin") as client:
+        client._driver._session._stream.link_bytes = 100
+        proxy.stall()
+        assert client.set_if_absent("large", bytes(500_000))
+
+
 def test_write_that_times_out_at_an_idle_connection_is_not_in_doubt(node, proxy):
     with connect(node, proxy, "builtin") as client:
         proxy.stall()
