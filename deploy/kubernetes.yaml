@@ -94,9 +94,9 @@ spec:
             - { name: monitoring, containerPort: 2381 }
           resources:
             # By docs/operating/sizing.md, a full node needs 2.2 times the sum of RAFTKV_MAX_STATE_BYTES and 576 MiB of
-            # history, and 100 MB for itself. Responses that clients do not read may take 1.1 GB more.
-            requests: { cpu: 500m, memory: 3712Mi }
-            limits: { memory: 4864Mi }
+            # history, and 400 MB for itself. Responses that clients do not read may take 1.1 GB more.
+            requests: { cpu: 500m, memory: 3968Mi }
+            limits: { memory: 5120Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

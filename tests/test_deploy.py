@@ -78,7 +78,7 @@ def test_pods_have_the_memory_that_the_manual_gives_a_full_node():
     [container] = pods["spec"]["template"]["spec"]["containers"]
     config = load_config(None, environment_of(container))
     request, limit = (parse_bytes(container["resources"][each]["memory"] + "B") for each in ("requests", "limits"))
-    assert request >= 2.2 * (config.max_state_bytes + 1.125 * config.max_history_bytes) + 100e6
+    assert request >= 2.2 * (config.max_state_bytes + 1.125 * config.max_history_bytes) + 400e6
     assert limit >= request + 1.1e9, "responses that clients do not read"
 
 

@@ -15,7 +15,7 @@ from raftkv.local.process import wait_until
 from tests.support.standalone import StandaloneCluster, StandaloneNode
 
 _KEY_BYTES: Final = 13 + 160
-_NODE_MB: Final = 100
+_NODE_MB: Final = 400
 _STATES: Final = 2.2
 
 
