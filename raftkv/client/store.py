@@ -84,7 +84,6 @@ class RemoteStore:
 
     def reset(self, cluster: Cluster, driver: Driver) -> None:
         """Begin with these parts of the client, and without calls. After a fork, the client has new ones."""
-        self.cluster = cluster
         self._driver = driver
         self.outage = driver.outage
         start_over = WeakMethod(self.start_over)  # else the driver's thread would keep a dropped client alive
@@ -101,6 +100,7 @@ class RemoteStore:
         self._tasks: dict[Task, Scheduler] = {}
         """An event loop keeps no reference to its tasks."""
         self._tokens = itertools.count(1)
+        self.cluster = cluster  # last: other threads see by it that the store is no longer the parent's
 
     def start_over(self) -> None:
         """As `Driver.start_over`, from any thread. The leases count as lost before a call reaches the new cluster."""

@@ -169,6 +169,29 @@ def test_threads_of_a_child_may_all_be_the_first_to_use_the_client(addresses):
     assert run(addresses, IMPORT, program) == "++++++++\n"
 
 
+def test_thread_of_a_child_waits_while_another_replaces_the_parts_of_the_client(addresses):
+    program = """
+        from raftkv.client import base, store
+        client = Client(addresses, timeout=30)
+        mirror = client.mirror(name)
+
+        def child():
+            def create_late(worker, create=store.Background, lock=base.renewal_lock):
+                base.renewal_lock = lambda: waits.set() or lock()
+                other.start()
+                assert waits.wait(30)
+                return create(worker)
+
+            waits, other = threading.Event(), threading.Thread(target=lambda: print(len(mirror)), daemon=True)
+            store.Background = create_late
+            client.get(name)
+            other.join()
+
+        in_child(child)
+    """
+    assert run(addresses, IMPORT, program) == "0\n"
+
+
 # ---- gevent and eventlet ---------------------------------------------------------------------------------------------
 
 CREATE = """
