@@ -174,7 +174,8 @@ class Search:
         accept them."""
         if any(text in member.error for member in self.members for text in _CLOCK_IS_BEHIND):
             return False
-        has_all_responses = all(member.call is None for member in self.members)
+        # A round may still wait for a relay. If it ended after `reset`, the next call would fail without a new attempt.
+        has_all_responses = self._round is None and all(member.call is None for member in self.members)
         # Not the property `has_found_none`: it is False while a leader is known, even one that refuses the client now.
         return self._has_found_none and has_all_responses and self._refusing() is not None
 
