@@ -103,7 +103,7 @@ class Identity:
         """Releases up to 1.2.0 recorded no ancestors, but the founded cluster of an origin is always one."""
         ours = self.cluster_id
         is_first = share_origin(ours, cluster_id) and is_derived(ours) and not is_derived(cluster_id)
-        return not is_first and cluster_id not in (ours, *self.ancestors, *self.rivals)
+        return not (is_first or cluster_id == ours or cluster_id in self.ancestors or cluster_id in self.rivals)
 
     @property
     def own_address(self) -> str:

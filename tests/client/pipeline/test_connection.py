@@ -9,6 +9,7 @@ import pytest
 
 from raftkv import Client, NotApplied
 from raftkv.client.pipeline import connection, session
+from raftkv.rpc.stream import Stream
 from raftkv.testing import RaftCluster
 from tests.client.pipeline.together import LONG, script
 from tests.client.timeouts import timeout_of
@@ -28,7 +29,7 @@ def node():
 def proxy(node, monkeypatch):
     monkeypatch.setattr(connection, "_SILENCE_S", 0.2)
     monkeypatch.setattr("raftkv.client.search.Search.learn", lambda *_: None)  # the proxy is the only route
-    monkeypatch.setattr("raftkv.rpc.stream.Stream._max_silent_intervals", 10**6)  # the transport's own, later timeout
+    monkeypatch.setattr(Stream, "_max_silent_intervals", 10**6)  # the transport's own, later timeout
     monkeypatch.setattr("raftkv.rpc.grpcio.stream._PING_TIMEOUT_MS", 10**6)
     with stalling_proxy(node.addresses[0]) as proxy:
         yield proxy
