@@ -24,7 +24,7 @@ from tests.support.copies import ROOT, copy_project
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import free_port, run, wait_until
 
-SECONDS = 600.0
+SECONDS = 1200.0  # beside other tests on two cores, compiling the wheel can take eight minutes
 """Environments are made, packages downloaded, and modules compiled."""
 
 pytestmark = pytest.mark.timeout(SECONDS)
