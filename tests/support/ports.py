@@ -11,7 +11,7 @@ import socket
 import tempfile
 from functools import cache
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 _FIRST_PORT: Final = 15000
 _END_PORT: Final = 32000
@@ -49,10 +49,11 @@ def _take_port(port: int) -> bool:
 
 
 @cache
-def _port_locks() -> IO[bytes]:
+def _port_locks() -> int:
     """One file in which each process locks a byte for each of its ports, since a file for each port would take too many
     descriptors. The locks end when the process closes the file, so it never does."""
-    return (Path(tempfile.gettempdir()) / f"raftkv-test-ports-{os.getuid()}.locks").open("wb")
+    path = Path(tempfile.gettempdir()) / f"raftkv-test-ports-{os.getuid()}.locks"
+    return os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)  # a file object would warn at exit
 
 
 def free_addresses(count: int) -> list[str]:
