@@ -76,6 +76,7 @@ class NodeConfig:
     peer_timeout: float = seconds(3.0, 0.01, 3600, "a silent connection to a member is replaced after this time")
     peer_backoff: float = seconds(1.0, 0.001, 60, "the longest pause before an unreachable member is tried again")
     repair: bool = switch(True, "whether the leader repairs a member that has lost its data")
+    founding: str = choice(("auto", "init"), "init: only `raftkv init` starts a new cluster")
 
     # Changes of the membership through etcd's API
     max_learners: int = number(0, 0, 1000, "learners that wait for MemberPromote; 0: none waits", "learners")
@@ -198,6 +199,12 @@ class NodeConfig:
         for name in ("tls_crl", "tls_client_names"):
             if getattr(self, name) and not (self.tls_cert and self.tls_ca and self.client_certs != "off"):
                 raise ConfigError(f"{name.upper()} needs TLS_CERT and TLS_CA: without them, no certificate is checked")
+        knows_clients = self.tls_cert and self.tls_ca and self.client_certs != "off" and self.cert_login
+        if self.founding == "init" and not knows_clients:
+            raise ConfigError(
+                "FOUNDING = init knows the administrator by a certificate: set TLS_CERT and TLS_CA, and leave "
+                "CLIENT_CERTS and CERT_LOGIN on"
+            )
         if self.peer_tls_client_key and not self.peer_tls_client_cert:
             raise ConfigError("PEER_TLS_CLIENT_KEY is set, but PEER_TLS_CLIENT_CERT is not: name that file too")
         if self.peer_tls_verify == "off":
