@@ -24,7 +24,7 @@ LAYERS = {
         *("state", "storage", "raft", "protocol", "rpc", "wire"),
     ),
     "api": ("http", "standard", "relay", "native", "etcd"),
-    "cli": ("shell", "top", "commands", "etcd", "daemon"),
+    "cli": ("cluster", "shell", "top", "commands", "etcd", "daemon"),
     "client": ("coordination", "watches", "keys", "pipeline", "access"),
     "contrib": ("celery", "django"),
     "rpc": ("grpcio", "counting", "tls", "sockets"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from ipaddress import ip_address
 from pathlib import Path
@@ -15,10 +16,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+
 
 class CertifiedKey(NamedTuple):
     certificate: x509.Certificate
-    key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+    key: PrivateKey
 
     def days_left(self) -> float:
         return (self.certificate.not_valid_after_utc - datetime.now(timezone.utc)) / timedelta(days=1)
@@ -37,6 +40,14 @@ class CertifiedKey(NamedTuple):
                 file.write(content)
 
 
+def load_key(pem: bytes) -> PrivateKey:
+    """Raises ValueError."""
+    with suppress(ValueError, TypeError, UnsupportedAlgorithm):
+        if isinstance(key := serialization.load_pem_private_key(pem, None), PrivateKey):
+            return key
+    raise ValueError("it is not a key for ECDSA or RSA without a password, in PEM")
+
+
 def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
     """Raises ValueError."""
     try:
@@ -44,7 +55,7 @@ def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
         key = serialization.load_pem_private_key(key_pem, None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         raise ValueError("they are not a certificate and a key without a password, in PEM") from None
-    if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+    if not isinstance(key, PrivateKey):
         raise ValueError("the key is neither for ECDSA nor for RSA")
     if key.public_key() != certificate.public_key():
         raise ValueError("the key belongs to another certificate")
@@ -56,20 +67,22 @@ def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
     return ca
 
 
-def new_ca(name: str, days: float, issuer: CertifiedKey | None = None) -> CertifiedKey:
-    """With `issuer`, it is an intermediate CA."""
+def new_ca(name: str, days: float, issuer: CertifiedKey | None = None, key: PrivateKey | None = None) -> CertifiedKey:
+    """With `issuer`, it is an intermediate CA. Without `key`, it gets a new one."""
     signs = x509.KeyUsage(False, False, False, False, False, True, True, False, False)  # certificates and CRLs
-    return _sign(name, days, issuer, critical=[x509.BasicConstraints(ca=True, path_length=None), signs])
+    return _sign(name, days, issuer, key, critical=[x509.BasicConstraints(ca=True, path_length=None), signs])
 
 
-def new_certificate(name: str, hosts: Sequence[str], days: float, issuer: CertifiedKey | None) -> CertifiedKey:
+def new_certificate(
+    name: str, hosts: Sequence[str], days: float, issuer: CertifiedKey | None, key: PrivateKey | None = None
+) -> CertifiedKey:
     """With hosts, it is for a server, which is a client too; without, for a client. Without `issuer` it is self-signed.
-    Raises ValueError."""
+    Without `key`, it gets a new one. Raises ValueError."""
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
     others: list[x509.ExtensionType] = [x509.ExtendedKeyUsage(usages)]
     if hosts:
         others.append(x509.SubjectAlternativeName(map(_alternative_name, hosts)))
-    return _sign(name, days, issuer, [x509.BasicConstraints(ca=False, path_length=None)], others)
+    return _sign(name, days, issuer, key, [x509.BasicConstraints(ca=False, path_length=None)], others)
 
 
 def _alternative_name(host: str) -> x509.GeneralName:
@@ -83,10 +96,11 @@ def _sign(
     name: str,
     days: float,
     issuer: CertifiedKey | None,
+    key: PrivateKey | None,
     critical: Sequence[x509.ExtensionType],
     others: Sequence[x509.ExtensionType] = (),
 ) -> CertifiedKey:
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(timezone.utc)
+    key, now = key or ec.generate_private_key(ec.SECP256R1()), datetime.now(timezone.utc)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     end = now + timedelta(days=days)
     others = [*others, x509.SubjectKeyIdentifier.from_public_key(key.public_key())]
