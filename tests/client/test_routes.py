@@ -1,7 +1,9 @@
 """One reachable member is enough: behind a port-forward, a published port or a load balancer."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 
 import pytest
 
@@ -11,10 +13,13 @@ from raftkv.client.pipeline import connection
 from raftkv.doctor.diagnosis import diagnose
 from tests.client.timeouts import times_out
 from tests.support.certificates import Authority
+from tests.support.fake_cluster import FakeCluster
 from tests.support.hidden_cluster import hidden_cluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.releases import program_of
+from tests.support.stalling_proxy import stalling_proxy
+from tests.support.state_driver import SETTINGS, Driver
 
 BEFORE_RELAYS = "9ffadf2e1d0d"
 ENTRIES = pytest.mark.parametrize("ids", [(1,), (2, 1, 3)], ids=["port-forward", "load balancer"])
@@ -100,6 +105,26 @@ def test_writes_are_applied_once_and_in_order_while_the_leader_changes(hidden, i
             hidden.lead(leader)
         assert [future.result() for future in futures] == [*range(1, 301)]
         assert [int(event.value) for _, event in zip(futures, watch, strict=False)] == [*range(1, 301)]
+
+
+def test_write_waits_for_a_new_cluster_whose_first_leader_is_replaced(monkeypatch):
+    """The stream goes to the first leader by an address that it does not advertise."""
+    settings = replace(SETTINGS, max_history_changes=100, max_history_bytes=1 << 20)
+    with FakeCluster(driver=Driver(settings)) as cluster, stalling_proxy(cluster.leader.address) as proxy:
+        first, status_of = cluster.leader, cluster.status_of
+
+        def status(member):
+            reply = status_of(member)
+            reply.reachability.SetInParent()
+            reply.serves_requests = reply.leader_id != first.id
+            return reply
+
+        monkeypatch.setattr(cluster, "status_of", status)
+        with Client(proxy.address, 30) as client, ThreadPoolExecutor() as threads:
+            written = threads.submit(client.put, "key", "value")
+            wait_until(lambda: first.streams, "the client has a stream")
+            cluster.elect(first.id % 3 + 1)
+            assert written.result() > 0
 
 
 @slow_test

@@ -479,8 +479,9 @@ class Driver(ABC):
     def _check_connection(self, connection: Connection, now: float) -> float:
         """Returns when to call this again."""
         session, search, leader = self._session, self._search, connection.leader
-        if leader.status is not None and leader.status.serves_requests:
-            session.etcd_api_enabled, session.state_version = True, leader.status.state_version
+        status = (search.leader or leader).status  # the search renews no status of a route that it has left
+        if status is not None and status.serves_requests:
+            session.etcd_api_enabled, session.state_version = True, status.state_version
         elif search.trusted() is leader:  # a cluster without etcd's API can't respond to a probe
             self._breaker.why_open = ""
         match self._health.check(connection, now):
