@@ -54,7 +54,8 @@ class UserService:
         user = auth.users.get(request.name)
         if user is not None and not user.password:
             return NO_PASSWORD
-        is_correct = yield partial(self._passwords.check, request.password, None if user is None else user.password)
+        hashed = None if user is None else user.password
+        is_correct = yield partial(self._passwords.check, request.name, request.password, hashed)
         if not is_correct:
             return WRONG_PASSWORD
         return rpc.AuthenticateResponse(header=self._backend.header(), token=self._tokens.make(request.name, auth))
@@ -64,9 +65,8 @@ class UserService:
         """For a member without a leader. A password that it does not know may be new, so only a leader refuses it."""
         auth = caller.state.auth
         user = auth.users.get(request.name)
-        if auth.enabled and (
-            yield partial(self._passwords.check, request.password, user.password or None if user else None)
-        ):
+        hashed = user.password or None if user else None
+        if auth.enabled and (yield partial(self._passwords.check, request.name, request.password, hashed)):
             token = self._tokens.make(request.name, auth, TOKEN_PREFIX)
             return rpc.AuthenticateResponse(header=self._backend.header(), token=token)
         return (yield partial(self.authenticate, request, caller))

@@ -121,8 +121,13 @@ ACCESS = [
     ),
     _mutant(
         "the empty password logs in",
-        *(_PASSWORDS, "Passwords.check", " and not _is_empty(given)", ""),
+        *(_PASSWORDS, "Passwords._matches", " and not _is_empty(given)", ""),
         _TEST_PASSWORDS,
+    ),
+    _mutant(
+        "a cached login outlasts the change of the password",
+        *(_PASSWORDS, "Passwords.check", 'hashed or b"", ', ""),
+        "tests/api/access/test_passwords.py",
     ),
     _mutant(
         "any bytes are stored as the hash of a password",

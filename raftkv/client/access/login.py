@@ -28,7 +28,9 @@ from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 _AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 _STATUS: Final = "/RaftNode/Status"
 _TOKEN_WAIT_S: Final = 0.3
-"""How long to wait for the token that another stream has asked for."""
+"""How long to wait for another refused stream to ask for a token."""
+_LOGIN_WAIT_S: Final = 3.0
+"""How long to wait for that token. Its member has just responded, so it is more likely busy than gone."""
 _NEW_PASSWORD_S: Final = 120.0
 """How long after a change of the password its file may follow. Kubernetes takes a minute or more to update a secret."""
 
@@ -80,7 +82,7 @@ class Login:
         def open_with(token: str) -> OpenedStream:
             def ended_with_token(status: RpcError) -> None:
                 if is_token_refused(status.details):
-                    self._token_refused(token, address)
+                    self._token_refused(token, address, method)
                 ended(status)
 
             metadata = (("token", token),) if token else ()
@@ -97,22 +99,24 @@ class Login:
         """Forget the token, so that the next stream gets a new one."""
         self._token = None
 
-    def _token_refused(self, token: str, address: str) -> None:
+    def _token_refused(self, token: str, address: str, method: str) -> None:
         """Forget a token that the member at `address` has refused. The first thread that calls this returns at once,
         and the client then asks for a new token. The others wait here a moment for that token, so that the client does
         not ask their members too. They may block, since each is the thread of a single stream, which has ended."""
         with self._lock:
             if self._token == token:
                 self._token = None
-            if self._token is not None:
+            if self._token is not None or (method == _STATUS and not token and self._status_token):
                 return  # another stream has got a new one
             self._refused.add(address)
-            is_first = monotonic() >= self._asks_until
+            now = monotonic()
+            is_first = now >= self._asks_until
             if is_first:  # the client will open this stream again, and ask for a token first
-                self._responded.clear()
-                self._asks_until = monotonic() + _TOKEN_WAIT_S
-        if not is_first:
-            self._responded.wait(_TOKEN_WAIT_S)
+                self._asks_until = now + _TOKEN_WAIT_S
+        while not is_first and monotonic() < now + _LOGIN_WAIT_S:
+            self._responded.clear()
+            if monotonic() >= self._asks_until or self._responded.wait(_TOKEN_WAIT_S):
+                break
 
     def authenticate(
         self, address: str, method: str, done: Callable[[str | None, RpcError], object]
@@ -126,7 +130,6 @@ class Login:
                 token = AuthenticateResponse.FromString(message).token
                 if token.startswith(status_login.TOKEN_PREFIX):
                     self._status_token = token
-                    self._refused.clear()
                 else:
                     self._token = token
             elif kind_of(status.details) is FailureKind.AUTH_DISABLED:
@@ -135,6 +138,7 @@ class Login:
                 status = RpcError(StatusCode.UNAUTHENTICATED, f"wrong name or password of user {self._user!r}")
                 self._fails_since = self._fails_since or monotonic()
             if token is not None:
+                self._refused.clear()
                 self._has_logged_in, self._fails_since = True, None
             self.asked.discard(address)
             self._asks_until = 0.0
@@ -149,6 +153,7 @@ class Login:
             done(None, RpcError(StatusCode.UNAUTHENTICATED, str(error)))
             return None
         self.asked.add(address)
+        self._asks_until = monotonic() + _LOGIN_WAIT_S
         request = AuthenticateRequest(name=self._user, password=password).SerializeToString()
         open_stream = partial(self._open, metadata=((status_login.HEADER, "1"),)) if method == _STATUS else self._open
         return MemberCall(address, _AUTHENTICATE, request, on_response, open_stream=open_stream)

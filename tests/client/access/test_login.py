@@ -4,6 +4,7 @@ import asyncio
 import logging
 import pickle
 import threading
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -44,6 +45,25 @@ def test_one_login_serves_all_calls(cluster, users, monkeypatch):
         assert [member.id for member in client.members()] == [1, 2, 3]
         assert {row.role for row in client.status()} == {"leader", "follower"}
     assert users.logins == ["alice"]
+
+
+def test_one_member_is_asked_each_time_that_the_token_ends(cluster, users, monkeypatch):
+    monkeypatch.setattr(login, "_TOKEN_WAIT_S", 60.0)
+    monkeypatch.setattr(login, "_LOGIN_WAIT_S", 60.0)
+    with Client(cluster.addresses, user="alice", password=SECRET) as client:
+        for _ in range(4):
+            wait_until(lambda: not any(row.error for row in client.status()), "all members accept the token")
+            users.end_tokens()
+    assert users.logins == ["alice"] * 4
+
+
+def test_another_member_is_asked_if_the_first_hangs(cluster, users, monkeypatch):
+    monkeypatch.setattr(login, "_LOGIN_WAIT_S", 0.1)
+    attempts = count()
+    users.before_login = lambda: next(attempts) or cluster.released.wait()
+    followers = [address for address in cluster.addresses if address != cluster.leader.address]
+    with Client(followers, 30, user="alice", password=SECRET) as client:
+        assert client.get("key") is None
 
 
 def test_asyncio_client_logs_in(cluster, users):
