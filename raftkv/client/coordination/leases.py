@@ -371,7 +371,8 @@ class LeaseRenewer:
     def _monitor_loops(self, new: list[KeptLease], at: float) -> None:
         for lease in new:
             if (loop := lease.loop) is not None:
-                monitor = self.monitors.setdefault(loop, LoopMonitor(loop, at))
+                if (monitor := self.monitors.get(loop)) is None:
+                    monitor = self.monitors[loop] = LoopMonitor(loop, at)
                 monitor.leases[lease] = None
                 if lease not in self.kept:  # its holder has ended it meanwhile
                     monitor.leases.pop(lease, None)
