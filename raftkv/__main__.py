@@ -17,7 +17,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     match [word.lower() for word in words[:2]]:
         case ["help"]:
             words = ["--help"]
-        case ["help", "serve" | "playground" | "restore" | "recover" | "cert" as name]:
+        case ["help", "serve" | "playground" | "restore" | "recover" | "cert" | "setup" as name]:
             words = [name, "--help"]
     match [word.lower() for word in words[:1]]:
         case ["serve"]:
@@ -30,6 +30,11 @@ def main(argv: Sequence[str] | None = None) -> int:
             from raftkv.playground.main import main as playground
 
             return playground(words[1:])
+        case ["setup"]:
+            startup.require_packages_of_node()
+            from raftkv.cli.cluster.setup import main as setup
+
+            return setup(words[1:])
         case ["restore"]:
             startup.require_packages_of_node()
             from raftkv.cli.admin import main as admin

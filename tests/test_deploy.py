@@ -50,7 +50,11 @@ def test_image_starts_a_node_and_asks_for_its_health():
 
 def test_image_gets_every_file_that_the_package_needs():
     names = re.findall(r"^!(.*)$", (ROOT / ".dockerignore").read_text(), re.M)
-    needed = ["README.md", *re.findall(r'^license-files = \["(.*?)"', (ROOT / "pyproject.toml").read_text(), re.M)]
+    needed = [
+        "README.md",
+        "deploy",
+        *re.findall(r'^license-files = \["(.*?)"', (ROOT / "pyproject.toml").read_text(), re.M),
+    ]
     needed += re.findall(r"scripts/\S+", (ROOT / "MANIFEST.in").read_text())
     assert {*names} == {"raftkv", "pyproject.toml", "setup.py", "scripts/build_wheel.sh", "scripts/lib.sh", *needed}
     assert all((ROOT / name).exists() for name in names)

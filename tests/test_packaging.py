@@ -245,6 +245,15 @@ def test_an_installed_package_serves_and_its_client_reads_what_it_wrote(
 
 
 @long_test
+@pytest.mark.parametrize("form", ["systemd", "compose", "kubernetes"])
+def test_an_installed_package_sets_up_a_cluster(environment: Environment, form: str, tmp_path: Path) -> None:
+    done = run(
+        [str(environment.programs / "raftkv"), "setup", "c", "kv-0", "kv-1", "kv-2", "--for", form], tmp_path, 60
+    )
+    assert (done.stderr, done.status) == ("", 0)
+
+
+@long_test
 def test_the_installed_library_warns_of_nothing(environment: Environment, tmp_path: Path) -> None:
     program = (
         "import sys, raftkv\n"

@@ -1,0 +1,128 @@
+"""Adapts the manifests in deploy/ to a cluster's description.
+
+All pods of a StatefulSet mount the same Secret, so they share one folder and its certificates.
+"""
+
+from __future__ import annotations
+
+import shlex
+from base64 import b64encode
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from raftkv.cli.cluster.folder import ADMIN, Description, read_file
+from raftkv.cli.cluster.node_settings import BACKUP_PROFILE, INSTALLED, TLS_FILES, common_settings
+from raftkv.cli.cluster.plan import CLIENT_PORT
+from raftkv.cli.cluster.templates import as_yaml, documents_in, template
+
+FOLDER: Final = "kubernetes"
+_PORTS: Final = {"grpc": CLIENT_PORT, "members": CLIENT_PORT + 1, "monitoring": CLIENT_PORT + 2}
+_NODE_SECRET: Final = "kv-tls"
+_BACKUP_SECRET: Final = "kv-backup"
+
+
+def peer_hosts(cluster: Description) -> list[str]:
+    return [f"*.{_domain(cluster)}"]
+
+
+def server_hosts(cluster: Description) -> list[str]:
+    service = [f"kv-client.{cluster.namespace}{end}" for end in ("", ".svc", ".svc.cluster.local")]
+    return [*peer_hosts(cluster), "kv-client", *service, "localhost", "127.0.0.1"]
+
+
+def _domain(cluster: Description) -> str:
+    return cluster.members[0].host.partition(".")[2]
+
+
+def files(cluster: Description) -> dict[str, str]:
+    """Path in DIR -> text. The Job lies elsewhere, so that `kubectl apply` can take the whole folder."""
+    forwards = [f"{each.name}={each.admin_address.rpartition(':')[2]}:{CLIENT_PORT}" for each in cluster.members]
+    return {
+        f"{FOLDER}/nodes.yaml": _nodes(cluster),
+        f"{FOLDER}/backup.yaml": _backup(cluster),
+        f"{ADMIN}/recover.yaml": _recover(cluster),
+        f"{ADMIN}/forward.sh": template("forward.sh") + shlex.join(["forward", cluster.namespace, *forwards]) + "\n",
+    }
+
+
+def secrets(cluster: Description, folder: Path) -> str:
+    """Raises Failed."""
+    profile = "ca.pem", "client.pem", "client.key", "addresses"
+    parts = [
+        _secret(_NODE_SECRET, folder, TLS_FILES.values()),
+        _secret(_BACKUP_SECRET, folder / BACKUP_PROFILE, profile),
+    ]
+    return _manifest(cluster, "The certificates and keys in this folder. Keep this file secret.", parts)
+
+
+def _secret(name: str, folder: Path, names: Iterable[str]) -> dict[str, object]:
+    data = {each: b64encode(read_file(folder / each)).decode() for each in names}
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}
+
+
+def _nodes(cluster: Description) -> str:
+    parts = documents_in("deploy/kubernetes.yaml")
+    for service in (part for part in parts if part["kind"] == "Service"):
+        for port in service["spec"]["ports"]:
+            port["port"] = _PORTS[port["name"]]
+    [pods] = [part["spec"] for part in parts if part["kind"] == "StatefulSet"]
+    pods["replicas"] = len(cluster.members)
+    _set_storage(pods["volumeClaimTemplates"][0], cluster.volume_bytes)
+    for port in _as_node(cluster, pods["template"]["spec"])["ports"]:
+        port["containerPort"] = _PORTS[port["name"]]
+    return _manifest(cluster, "The members. No pod is ready until the administrator has founded the cluster.", parts)
+
+
+def _backup(cluster: Description) -> str:
+    claim, schedule = parts = documents_in("deploy/kubernetes-backup.yaml")
+    _set_storage(claim, cluster.volume_bytes * 25 // 10)  # 25 backups, where a node's volume has ten snapshots
+    _adapt(cluster, schedule["spec"]["jobTemplate"]["spec"]["template"]["spec"], _BACKUP_SECRET, {"PROFILE": INSTALLED})
+    return _manifest(cluster, "Hourly backups.", parts)
+
+
+def _recover(cluster: Description) -> str:
+    [job] = documents_in("deploy/kubernetes-recover.yaml")
+    _as_node(cluster, job["spec"]["template"]["spec"])["args"] = "THE_OPTIONS"
+    text = _manifest(cluster, 'The Job for "Loss of a majority" in the manual.', [job])
+    for key, indent, entry in (
+        ("volumeMounts", 8, "mountPath: /backups, readOnly: true"),
+        ("volumes", 6, "persistentVolumeClaim: { claimName: kv-backup }"),
+    ):
+        text = text.replace(f" {key}:\n", f" {key}:\n{' ' * indent}# - {{ name: backups, {entry} }}\n")
+    return text.replace("args: THE_OPTIONS", "args: [THE_OPTIONS]")
+
+
+def _as_node(cluster: Description, pod: Any) -> Any:
+    settings = {
+        "MEMBERS": f"kv-{{0..{len(cluster.founders) - 1}}}.{_domain(cluster)}:{_PORTS['members']}",
+        "LISTEN": f":{_PORTS['members']}",
+        "CLIENT_LISTEN": f":{_PORTS['grpc']}",
+        "MONITORING_LISTEN": f":{_PORTS['monitoring']}",
+        **common_settings(cluster.memory_bytes),
+    }
+    container = _adapt(cluster, pod, _NODE_SECRET, settings)
+    for amounts in container["resources"].values():
+        amounts["memory"] = f"{cluster.memory_bytes >> 20}Mi"
+    return container
+
+
+def _adapt(cluster: Description, pod: Any, secret: str, settings: Mapping[str, str]) -> Any:
+    """Returns the pod's container."""
+    [container] = pod["containers"]
+    container["image"] = cluster.image
+    container["env"] = [{"name": f"RAFTKV_{key}", "value": value} for key, value in settings.items()]
+    container["volumeMounts"].append({"name": "tls", "mountPath": INSTALLED, "readOnly": True})
+    # The files belong to root, and to the pod's fsGroup.
+    pod.setdefault("volumes", []).append({"name": "tls", "secret": {"secretName": secret, "defaultMode": 0o440}})
+    return container
+
+
+def _set_storage(claim: Any, size: int) -> None:
+    claim["spec"]["resources"]["requests"]["storage"] = f"{(size >> 30) + 1}Gi"
+
+
+def _manifest(cluster: Description, comment: str, parts: list[Any]) -> str:
+    for part in parts:
+        part["metadata"]["namespace"] = cluster.namespace  # the certificates fit no other
+    return as_yaml(comment, *parts)

@@ -1,0 +1,58 @@
+"""The settings that the nodes of `raftkv setup` have in every form."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raftkv.cli.cluster.folder import CLIENT_CA, PEER_CA
+
+INSTALLED: Final = "/etc/raftkv"
+"""Where a node finds the files of its folder."""
+BACKUP_PROFILE: Final = "backup"
+TLS_FILES: Final = {
+    "TLS_CERT": "server.pem",
+    "TLS_KEY": "server.key",
+    "TLS_CA": f"{CLIENT_CA}.pem",
+    "PEER_TLS_CERT": "peer.pem",
+    "PEER_TLS_KEY": "peer.key",
+    "PEER_TLS_CA": f"{PEER_CA}.pem",
+}
+MIN_MEMORY: Final = 768 << 20
+MAX_MEMORY: Final = 2 << 40
+
+
+class Limits(NamedTuple):
+    """In bytes."""
+
+    state: int
+    history: int
+    unsent: int
+
+    @property
+    def snapshot(self) -> int:
+        return self.state + self.history
+
+    @property
+    def disk(self) -> int:
+        return 10 * self.snapshot
+
+
+def limits_for(memory: int) -> Limits:
+    """Solves the sum in docs/operating/sizing.md: memory = 2.2 (state + 1.125 history) + 400 MB + 4 unsent."""
+    unsent = min(memory // 32, 256 << 20)
+    data = (memory - 400_000_000 - 4 * unsent) / 2.2
+    history = min(data / 5, 512 << 20)
+    return Limits(*(int(size) >> 20 << 20 for size in (data - 1.125 * history, history, unsent)))
+
+
+def common_settings(memory: int) -> dict[str, str]:
+    limits = limits_for(memory)
+    return {
+        "FOUNDING": "init",
+        "CLIENT_CERTS": "required",
+        **{key: f"{INSTALLED}/{name}" for key, name in TLS_FILES.items()},
+        "MAX_STATE_BYTES": f"{limits.state >> 20}MiB",
+        "MAX_HISTORY_BYTES": f"{limits.history >> 20}MiB",
+        "HISTORY_RETENTION": "10min",  # the default, but a limit without it would keep the history full
+        "MAX_UNSENT_BYTES": f"{limits.unsent >> 20}MiB",
+    }

@@ -1,0 +1,35 @@
+"""Reads the files from which `raftkv setup` starts. In the repository, `deploy` beside this module is a link."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from raftkv.cli.cluster.folder import file_errors
+
+
+def template(name: str) -> str:
+    with file_errors(path := Path(__file__).parent / name, "install raftkv again"):
+        return path.read_text(encoding="utf-8")
+
+
+def documents_in(name: str) -> list[Any]:
+    return [*yaml.safe_load_all(template(name))]
+
+
+class _Dumper(yaml.SafeDumper):
+    def represent_text(self, text: str) -> yaml.ScalarNode:
+        # PyYAML does not quote `y` or `1e3`, which Kubernetes and Compose take for a boolean and a number.
+        is_ambiguous = len(text) == 1 or text[:1].isdigit()
+        return self.represent_scalar("tag:yaml.org,2002:str", text, '"' if is_ambiguous else None)
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+
+
+def as_yaml(comment: str, *documents: object) -> str:
+    without_aliases = json.loads(json.dumps(documents))
+    return f"# {comment}\n" + yaml.dump_all(without_aliases, Dumper=_Dumper, sort_keys=False, width=120)
