@@ -110,7 +110,8 @@ def _serve(launcher: Launcher, arguments: argparse.Namespace, signals: Sequence[
             with suppress(OSError):  # a closed pipe must not stop the nodes
                 print(node.output, end="", flush=True)
         first = arguments.addresses[0]
-        client = program_name() if first == client_arguments.DEFAULT_ADDRESS else f"{program_name()} {first}"
+        is_default = first == client_arguments.DEFAULT_ADDRESS and not os.environ.get("RAFTKV_PROFILE")
+        client = program_name() if is_default else f"{program_name()} {first}"
         _note(f"The data is in {arguments.data_dir}. Ctrl-C stops. In another terminal, try: {client} SET colour blue")
         while nodes and not signals:
             time.sleep(_POLL_S)

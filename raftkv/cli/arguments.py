@@ -98,6 +98,9 @@ def add_access(parser: argparse.ArgumentParser) -> None:
     """Add the options for TLS and users. Most have the same names as in etcdctl."""
     variables = "RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY, RAFTKV_USER, RAFTKV_PASSWORD and RAFTKV_PASSWORD_FILE"
     group = parser.add_argument_group("TLS and users", f"Environment variables for these options: {variables}.")
+    group.add_argument(
+        "--profile", type=path, metavar="FOLDER", help="has the addresses and TLS files (default: RAFTKV_PROFILE)"
+    )
     group.add_argument("--cacert", type=path, metavar="FILE", help="use TLS, and trust the CAs in this file")
     group.add_argument("--cert", type=path, metavar="FILE", help="the client's certificate")
     group.add_argument("--key", type=path, metavar="FILE", help="its key")
@@ -114,8 +117,12 @@ def access_in(
     kinds: dict[str, Callable[[str], Any]] = {"user": str, "password": str}
     kinds |= dict.fromkeys(("cacert", "cert", "key", "password_file"), path)
     not_empty = {variable: text for variable, text in environment.items() if text}
+    if arguments.profile:  # the option has priority over the variables for all that a profile stands for
+        not_empty = {variable: text for variable, text in not_empty.items() if variable.startswith("RAFTKV_PASSWORD")}
     given = {name: getattr(arguments, name) or from_variable(name, parse, not_empty) for name, parse in kinds.items()}
     access = {"ca": given["cacert"], "cert": given["cert"], "key": given["key"]}
+    if arguments.profile:
+        access["profile"] = arguments.profile
     if given["user"]:
         user, has_password, password = given["user"].partition(":")
         option = arguments.password or arguments.password_file

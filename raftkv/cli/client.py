@@ -38,7 +38,16 @@ from raftkv.protocol.text_file import NotText, has_foreign_bytes, read_lines
 from raftkv.version import __version__
 
 _HELP: Final = ["--help"], ["-h"]
-_OPTIONS_WITH_VALUES: Final = ("--timeout", "--cacert", "--cert", "--key", "--user", "--password", "--password-file")
+_OPTIONS_WITH_VALUES: Final = (
+    "--timeout",
+    "--profile",
+    "--cacert",
+    "--cert",
+    "--key",
+    "--user",
+    "--password",
+    "--password-file",
+)
 _START: Final = """\
 start a server:
   serve                 one node on this machine, at {address}; --nodes 3: a cluster of three
@@ -63,7 +72,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         arguments = _parse_arguments(program, sys.argv[1:] if argv is None else argv)
         access = access_in(arguments, os.environ, _password_of)
-        shell = Shell(Client(arguments.addresses, arguments.timeout, **access), sys.stdout, arguments.json)
+        shell = Shell(Client(arguments.addresses or None, arguments.timeout, **access), sys.stdout, arguments.json)
     except (Error, WrongUsage) as error:
         print(f"{program}: {error}", file=sys.stderr)
         return 2
@@ -107,7 +116,7 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         "addresses",
         nargs="*",
         metavar="address",
-        help=f"host:port of any member (default: those in RAFTKV_ADDRESSES, or {client_arguments.DEFAULT_ADDRESS})",
+        help=f"host:port of any member (default: RAFTKV_ADDRESSES, the profile, or {client_arguments.DEFAULT_ADDRESS})",
     )
     parser.add_argument(
         "-c",
@@ -137,7 +146,6 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         given: list[str] = arguments.commands or []
         arguments.addresses = [word for word in given[1:] if _is_address(word)]
         arguments.commands = [word for word in given if word not in arguments.addresses]
-    arguments.addresses = arguments.addresses or client_arguments.default_addresses()
     non_address = next((word for word in arguments.addresses if ":" not in word), None)
     if non_address is not None and not arguments.commands:
         parser.error(unknown(non_address, may_be_address=non_address == arguments.addresses[0]))

@@ -108,22 +108,21 @@ def checked_range(key: str | bytes | None, end: str | bytes | None, prefix: str 
     return start, range_end
 
 
-def default_addresses() -> list[str]:
-    """The addresses of a client that is given none."""
-    return _split(os.environ.get("RAFTKV_ADDRESSES", "")) or [DEFAULT_ADDRESS]
+def addresses_in_environment() -> tuple[list[str], dict[str, Any]]:
+    """Like `checked_addresses`, for RAFTKV_ADDRESSES. Both are empty if that is not set."""
+    addresses = _split(os.environ.get("RAFTKV_ADDRESSES", ""))
+    try:
+        return checked_addresses(addresses) if addresses else ([], {})
+    except WrongValue as error:
+        raise WrongValue(f"RAFTKV_ADDRESSES: {error}") from None
 
 
 def _split(addresses: str) -> list[str]:
     return [addresses] if is_url(addresses) else addresses.replace(",", " ").split()
 
 
-def checked_addresses(addresses: str | Iterable[str] | None) -> tuple[list[str], dict[str, Any]]:
+def checked_addresses(addresses: str | Iterable[str]) -> tuple[list[str], dict[str, Any]]:
     """Return the addresses as `host:port`, and the arguments of the client that their URL or `https://` stands for."""
-    if addresses is None:
-        try:
-            return checked_addresses(default_addresses())
-        except WrongValue as error:
-            raise WrongValue(f"RAFTKV_ADDRESSES: {error}") from None
     if isinstance(addresses, str):
         addresses = _split(addresses)
     if not isinstance(addresses, Iterable):

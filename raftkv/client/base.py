@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterable
-from typing import Any, ClassVar, cast
+from pathlib import Path
+from typing import Any, ClassVar, Literal, cast
 
 from raftkv.client.access.access import Access, FilePath, make_access
+from raftkv.client.access.profile import choose_target
 from raftkv.client.administration import Administration
-from raftkv.client.arguments import Seconds, checked_addresses, checked_timeout
+from raftkv.client.arguments import Seconds, checked_timeout
 from raftkv.client.cluster import Cluster
 from raftkv.client.coordination.leases import LeaseRenewer
 from raftkv.client.errors import NOT_DONE, NotApplied
@@ -23,6 +25,7 @@ class BaseClient:
     _is_blocking: ClassVar[bool] = False
     _driver_type: ClassVar[type[Driver]]
     _has_default_addresses = _fails_fast = False
+    _profile: Path | None = None
     _used_store: RemoteStore | None = None
     _used_renewer: LeaseRenewer | None = None
 
@@ -31,6 +34,7 @@ class BaseClient:
         addresses: str | Iterable[str] | None = None,
         timeout: Seconds | None = 10.0,
         *,
+        profile: FilePath | Literal[False] | None = None,
         ca: FilePath | None = None,
         cert: FilePath | None = None,
         key: FilePath | None = None,
@@ -44,6 +48,9 @@ class BaseClient:
         `str` has one address, or several separated by commas. The default is the variable RAFTKV_ADDRESSES, or else
         127.0.0.1:50051, where `raftkv serve` listens. A URL can hold the other arguments too, and then replaces them:
         `raftkv://ann:secret@host1:50051,host2:50051?ca=ca.pem`.
+
+        `profile` is a folder that `raftkv setup` or `raftkv app add` has written. It supplies the addresses, `ca`,
+        `cert` and `key`, unless they are given. The default is the variable RAFTKV_PROFILE; `False` ignores that.
 
         `timeout` is in seconds and applies to each call; with None, calls wait for ever.
         The client connects at the first call.
@@ -60,12 +67,11 @@ class BaseClient:
 
         `transport` is "builtin" or "grpcio". The default is the variable RAFTKV_TRANSPORT, or else "builtin".
         """
-        self._addresses, in_url = checked_addresses(addresses)
-        self._timeout = checked_timeout(in_url.pop("timeout", timeout))
-        self._fails_fast = bool(in_url.pop("fail_fast", fail_fast))
-        self._has_default_addresses = addresses is None
-        given = {"ca": ca, "cert": cert, "key": key, "tls": tls, "user": user, "password": password}
-        self._open(make_access(**{**given, **in_url}, transport=transport), None)
+        given = {"profile": profile, "ca": ca, "cert": cert, "key": key, "tls": tls, "user": user, "password": password}
+        self._addresses, options, self._profile, self._has_default_addresses = choose_target(addresses, given)
+        self._timeout = checked_timeout(options.pop("timeout", timeout))
+        self._fails_fast = bool(options.pop("fail_fast", fail_fast))
+        self._open(make_access(**options, transport=transport), None)
 
     def _open(self, access: Access, before: Cluster | None) -> None:
         """Create the client's parts. `_cluster` must be the last: other threads then use the client."""

@@ -18,6 +18,7 @@ _FORM: Final = "raftkv://[user:password@]host:port[,host:port...][?option=value&
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 _OPTIONS: Final[dict[str, Callable[[str], object]]] = {
     "tls": lambda text: _BOOLEANS[text.lower()],
+    "profile": str,
     "ca": str,
     "cert": str,
     "key": str,
@@ -32,11 +33,13 @@ def is_url(text: str) -> bool:
 
 
 def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
-    """Return the addresses, and the other arguments of `Client` that the URL has. Raises WrongValue."""
+    """Return the addresses, if any, and the other arguments of `Client` that the URL has. Raises WrongValue."""
     login, _, rest = url.strip()[len(_SCHEME) :].rpartition("@")
     places, _, query = rest.partition("?")
+    # A login without a host is more likely a mistake than meant for the default address.
+    hosts = places.rstrip("/").split(",") if places.rstrip("/") or (login and "profile=" not in query) else []
     try:
-        addresses = [address for place in places.rstrip("/").split(",") for address in parse_members([place]).values()]
+        addresses = [address for place in hosts for address in parse_members([place]).values()]
     except AddressError:
         raise WrongValue(f"the URL must have the form {_FORM}, without a path; write @ in an option as %40") from None
     arguments: dict[str, Any] = {}

@@ -24,7 +24,7 @@ DEFAULT_FILE: Final = Path("config.ini")
 """The file in the current directory that is read if the user names none."""
 PREFIX: Final = "RAFTKV_"
 OTHER_VARIABLES: Final = re.compile(
-    "ADDRESSES|CACERT|CERT|KEY|USER|PASSWORD(_FILE)?"  # the client, `raftkv`
+    "PROFILE|ADDRESSES|CACERT|CERT|KEY|USER|PASSWORD(_FILE)?"  # the client, `raftkv`
     "|URL"  # the manual's examples for frameworks
     "|(LOCK|ELECTION)(_KEY|_TOKEN)?|LEASE"  # set for the programs that its commands LOCK, ELECT and LEASE run
     "|COMPILE|OPTIMIZE|BASE_PORT|START_SECONDS|LONG_TESTS|INTERRUPTS|NEMESIS_.+"  # setup.py, scripts/ and tests/

@@ -112,7 +112,7 @@ class RaftNode:
 
             with ExitStack() as own:
                 if not isinstance(join, Client):
-                    join = own.enter_context(Client(join, transport=self._transport))
+                    join = own.enter_context(Client(join, profile=False, transport=self._transport))
                 self._join(replace(start, founders=None, addresses=join._addresses), join)
         self._raise_interruption()
         self._node.await_vote()
@@ -136,7 +136,8 @@ class RaftNode:
         from raftkv.client.client import Client
 
         addresses = [*self._node.server.directory.client_addresses().values()]
-        self._clients.append(client := Client(addresses, timeout, **{"transport": self._transport, **options}))
+        options = {"profile": False, "transport": self._transport, **options}
+        self._clients.append(client := Client(addresses, timeout, **options))
         return client
 
     def leave(self, **options: Any) -> None:

@@ -133,7 +133,7 @@ class RaftCluster:
             node.access = access
 
     def _add_users(self, passwords: Mapping[str, str]) -> None:
-        with Client(self.addresses, ca=self.ca) as client:
+        with Client(self.addresses, profile=False, ca=self.ca) as client:
             users = client.users
             users.add_role(_EVERYTHING)
             users.allow(_EVERYTHING, "readwrite", prefix="")
@@ -142,7 +142,7 @@ class RaftCluster:
                 users.grant(name, _ROOT if name == _ROOT else _EVERYTHING)
             users.enable()
         self._set_access(make_access(ca=self.ca, user=_ROOT, password=passwords[_ROOT]))
-        with Client(self.addresses, ca=self.ca, user=_ROOT, password=passwords[_ROOT]) as client:
+        with Client(self.addresses, profile=False, ca=self.ca, user=_ROOT, password=passwords[_ROOT]) as client:
             # A follower serves clients without a user until it has applied the last of these changes.
             index = max(member.applied_index for member in client.status())
             wait_until(
@@ -197,13 +197,13 @@ class RaftCluster:
     def client(self, timeout: float = 10.0, user: str = _ROOT) -> Client:
         """Create a client. It is closed with the cluster at the latest. `user` is one of the cluster's users, if it has
         any."""
-        client = Client(self.addresses, timeout=timeout, ca=self.ca, **self._login(user))
+        client = Client(self.addresses, timeout=timeout, profile=False, ca=self.ca, **self._login(user))
         self._clients.append(client)
         return client
 
     def async_client(self, timeout: float = 10.0, user: str = _ROOT) -> AsyncClient:
         """Create a client for asyncio. Use it in an `async with` block."""
-        return AsyncClient(self.addresses, timeout=timeout, ca=self.ca, **self._login(user))
+        return AsyncClient(self.addresses, timeout=timeout, profile=False, ca=self.ca, **self._login(user))
 
     def _login(self, user: str) -> dict[str, Any]:
         if self._users is None:

@@ -80,6 +80,7 @@ def _as_default(cluster: RaftCluster) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("RAFTKV_ADDRESSES", ",".join(cluster.addresses))
+        patch.delenv("RAFTKV_PROFILE", raising=False)
         TEST_ADDRESSES.update(cluster.addresses)
         try:
             yield

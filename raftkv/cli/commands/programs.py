@@ -89,6 +89,7 @@ def environment_of(client: Client) -> dict[str, str | bytes]:
     scheme = "https://" if given.get("tls") else ""
     is_file = isinstance(given.get("password"), os.PathLike)
     variables = {
+        "RAFTKV_PROFILE": client._profile,
         "RAFTKV_CACERT": given.get("ca"),
         "RAFTKV_CERT": given.get("cert"),
         "RAFTKV_KEY": given.get("key"),
@@ -130,7 +131,9 @@ def run_program(held: Held, stdin: int | None, stdout: int | None) -> tuple[int,
         reason = "on Windows it could outlive the lease: use the lock from Python"
         raise NotApplied(f"cannot start {os.fsdecode(held.program[0])}: {reason}", "UNIMPLEMENTED")
     # If the client's password came from a file, an inherited RAFTKV_PASSWORD would have priority over that file.
-    left_out = _PASSWORDS if _PASSWORDS & held.environment.keys() else ()
+    left_out = {*_PASSWORDS} if _PASSWORDS & held.environment.keys() else set()
+    if "RAFTKV_PROFILE" in held.environment:
+        left_out.add("RAFTKV_USER")  # --profile has overridden it
     inherited = {name: value for name, value in os.environ.items() if name not in left_out}
     # The helper starts before the program: if it can't start, the program has done nothing yet.
     with caught(_PASSED_ON) as received, _helper() as its_input:

@@ -1,0 +1,85 @@
+"""Decides which cluster a client uses, and with which TLS files: by its arguments, a profile and the environment.
+
+A profile is a folder with the files `addresses`, `ca.pem`, `client.pem` and `client.key`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from raftkv.client import arguments
+from raftkv.client.errors import WrongType, WrongValue
+from raftkv.protocol.addresses import AddressError, canonical, is_loopback, parse_members
+from raftkv.protocol.paths import parse_path
+from raftkv.protocol.text_file import NotText, read_lines
+
+VARIABLE: Final = "RAFTKV_PROFILE"
+_ADVICE: Final = "name a folder that `raftkv setup` or `raftkv app add` has written, such as DIR/admin or DIR/apps/NAME"
+
+
+class Target(NamedTuple):
+    addresses: list[str]
+    options: dict[str, Any]
+    """The client's other arguments, with the files of the profile in its place."""
+    profile: Path | None
+    is_default: bool
+    """Whether the program has named neither addresses nor a profile."""
+
+
+def choose_target(given: str | Iterable[str] | None, options: dict[str, Any]) -> Target:
+    """Arguments go before variables. Among either, addresses and files go before those of the profile. Raises
+    WrongValue and WrongType."""
+    addresses, in_url = ([], {}) if given is None else arguments.checked_addresses(given)
+    options = options | in_url
+    is_default = not addresses and options["profile"] in (None, False)
+    if is_default:
+        addresses, in_variable = arguments.addresses_in_environment()
+        options |= in_variable | in_url
+    named, folder = options.pop("profile"), None
+    if named is None and os.environ.get(VARIABLE):
+        folder, members = _read(VARIABLE, os.environ[VARIABLE])
+        if _is_other_local_cluster(addresses, members):
+            folder = None
+    elif named not in (None, False):
+        folder, members = _read("profile", named)
+    if folder is None:
+        return Target(addresses or [arguments.DEFAULT_ADDRESS], options, None, is_default)
+    if options["ca"] is None:
+        options["ca"] = folder / "ca.pem"
+    if options["cert"] is None and options["key"] is None:
+        options |= {"cert": folder / "client.pem", "key": folder / "client.key"}
+    return Target(addresses or members, options, folder, is_default)
+
+
+def _is_other_local_cluster(addresses: list[str], members: list[str]) -> bool:
+    """Such as that of a test, or of `raftkv serve`. Other machines always get TLS, since an address that the profile
+    lacks may be that of a new member or a load balancer."""
+    are_local = bool(addresses) and all(map(is_loopback, addresses))
+    return are_local and {*map(canonical, addresses)}.isdisjoint(map(canonical, members))
+
+
+def _read(source: str, name: object) -> tuple[Path, list[str]]:
+    """Return the profile's folder and its addresses."""
+    if not isinstance(name, str | os.PathLike):
+        raise WrongType(f"{source} must be the path of a folder, not {type(name).__name__}")
+    try:
+        # Links are not resolved: Kubernetes renews a mounted Secret by changing one.
+        folder = parse_path(os.fsdecode(name)).absolute()
+    except ValueError as error:
+        raise WrongValue(f"{source}: {error}") from None
+    path = folder / "addresses"
+    try:
+        with path.open("rb") as file:
+            words = [word for line in read_lines(file) for word in line.partition("#")[0].replace(",", " ").split()]
+        addresses = [address for word in words for address in parse_members([word]).values()]
+    except OSError as error:
+        advice = "let this program's user read the folder" if isinstance(error, PermissionError) else _ADVICE
+        raise WrongValue(f"{source}: {path}: {error.strerror}; {advice}") from None
+    except (NotText, AddressError, ValueError) as error:
+        raise WrongValue(f"{source}: {path}: {error}") from None
+    if not addresses:
+        raise WrongValue(f"{source}: {path} has no address; write one host:port on each line")
+    return folder, addresses
