@@ -17,7 +17,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     match [word.lower() for word in words[:2]]:
         case ["help"]:
             words = ["--help"]
-        case ["help", "serve" | "playground" | "restore" | "recover" | "cert" | "setup" as name]:
+        case ["help", "serve" | "playground" | "restore" | "recover" | "cert" | "setup" | "init" as name]:
             words = [name, "--help"]
     match [word.lower() for word in words[:1]]:
         case ["serve"]:
@@ -40,6 +40,11 @@ def main(argv: Sequence[str] | None = None) -> int:
             from raftkv.cli.admin import main as admin
 
             return admin(["restore", *words[1:]], "raftkv")
+        case ["init"]:
+            startup.require_packages_of_node()
+            from raftkv.cli.cluster.init import main as init
+
+            return init(words[1:])
         case ["recover"]:
             startup.require_packages_of_node()
             from raftkv.cli.recover import main as recover

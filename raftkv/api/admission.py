@@ -27,7 +27,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 
 _CALLS: Final[Mapping[str, Mapping[Kind, str]]] = {
     "/RaftNode/": {
-        Kind.PROBE: "Status",  # clients and joining nodes find the leader with it
+        Kind.PROBE: "Status Found",  # clients, joining nodes and `raftkv init` call them before there is a leader
         Kind.LEADER_ONLY: "ServeClient ServeClientStream Backup TransferLeadership ChangeMembership",
     },
     "/etcdserverpb.KV/": {Kind.LINEARIZABLE_READ: "Range RangeStream", Kind.WRITE: "Put DeleteRange Txn Compact"},

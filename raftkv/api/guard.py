@@ -33,6 +33,9 @@ class Guard:
         except RpcError as denied:
             raise refusal_of(path, denied) from None
 
+    def admit(self, call: Any) -> None:
+        self._callers.admit(call)
+
     def keep_requiring(self, path: str, call: AnyCall, caller: Caller, permissions: Iterable[Permission] = ()) -> None:
         """Check the caller now, and after each change of users or roles until the call ends. A call that began without
         a user ends when authentication is enabled."""

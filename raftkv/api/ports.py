@@ -24,7 +24,7 @@ OF_MEMBERS: Final = frozenset(
     )
 )
 _OF_BOTH: Final = frozenset(
-    f"/RaftNode/{name}" for name in ("Status", "ServeClient", "ServeClientStream", "ChangeMembership")
+    f"/RaftNode/{name}" for name in ("Status", "ServeClient", "ServeClientStream", "ChangeMembership", "Found")
 )
 _HEADERS: Final = CLUSTER_HEADER.encode(), MEMBER_HEADER.encode()
 

@@ -65,6 +65,7 @@ _MAY_SERVE: Final = "the old cluster may still serve there: stop it, or give thi
 _OWNED_BY_ROOT: Final = (
     "the directory and its files belong to root; if the node has another user, give them to that one"
 )
+_RUN_INIT: Final = "once it serves, run `raftkv init` too: it records the new id in the administrator's folder"
 _MIN_BUMP: Final = 10**9
 _REVISION_EPOCH_S: Final = 1_767_225_600
 """The beginning of 2026."""
@@ -176,6 +177,7 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
     if arguments.backup:
         old = replace(old, state=None)  # the node's memory need not hold both states
     plan = _plan_setting_aside(node, old, peers) if arguments.set_aside else _plan_recovery(arguments, node, old, peers)
+    warnings = [*_warn_of_founding(arguments, node)] if config.founding == "auto" else []
     details = plan.details, old.identity and old.identity.incarnation
     token = token_for(node.id, name or name_directory(node.directory), old.last, details)
     if not name:
@@ -184,7 +186,7 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
             *plan.report,
             # This is no reason to refuse: a stranger that has got an old address would prevent the recovery for ever.
             *(f"warning: {refusal}; {_MAY_SERVE}" for refusal in refusals),
-            *_warn_of_founding(arguments, node),
+            *warnings,
             f"no data has been changed; to go ahead, repeat this command with --confirm {token}",
         ]
     if token != arguments.confirm.strip():
@@ -195,7 +197,8 @@ def _report_or_act(arguments: argparse.Namespace, node: _Node, name: str) -> lis
         *([f"the old files of member {node.id} are in {kept}"] if has_files else []),
         *([] if owner.st_uid or owner.st_gid else [_OWNED_BY_ROOT]),
         *plan.result,
-        *_warn_of_founding(arguments, node),
+        *([_RUN_INIT] if config.founding == "init" and not arguments.set_aside else []),
+        *warnings,
     ]
 
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from raftkv.client.errors import Error
 from raftkv.protocol import errors, operations
+from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import reason_and_advice
 
@@ -86,6 +87,7 @@ _ADVICE: Final = {
 _KNOWN_FAILURES: Final = {
     "cannot resolve": UNRESOLVED,
     "connection refused": CONNECTION_REFUSED,
+    AWAITS_USERS: AWAITS_USERS,
     "not a grpc server": "not a raftkv node",
     "can't start new thread": "can't start new thread",
     "max_connections_per_address": "too many connections from this address (MAX_CONNECTIONS_PER_ADDRESS)",

@@ -36,6 +36,7 @@ from raftkv.client.known_member import STATUS_MARGIN_S, KnownMember, Route
 from raftkv.client.routes import may_ask, next_relay, relay_failure, route_to, why_out_of_reach
 from raftkv.client.worker import Worker
 from raftkv.protocol.cluster_ids import etcd_id_of, origin_of
+from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.protocol.member_call import CONNECT_S, MemberCall
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
@@ -194,6 +195,10 @@ class Search:
 
     def _why_none_leads(self) -> tuple[str, str]:
         responding = {m.id: m.status for m in self.members if not m.error}
+        if responding and all(status is not None and status.awaits_init for status in responding.values()):
+            return "UNAVAILABLE", f"each member that responds {AWAITS_INIT}"
+        if not responding and any(member.error == AWAITS_USERS for member in self.members):
+            return "UNAVAILABLE", f"each member that responds {AWAITS_USERS}"
         if not responding:
             silent = [f"{m.address} ({self.error_of(m)})" for m in self.members]
             return "UNAVAILABLE", f"no member responds at {', '.join(silent)}"

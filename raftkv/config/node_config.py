@@ -200,10 +200,10 @@ class NodeConfig:
             if getattr(self, name) and not (self.tls_cert and self.tls_ca and self.client_certs != "off"):
                 raise ConfigError(f"{name.upper()} needs TLS_CERT and TLS_CA: without them, no certificate is checked")
         knows_clients = self.tls_cert and self.tls_ca and self.client_certs != "off" and self.cert_login
-        if self.founding == "init" and not knows_clients:
+        if self.founding == "init" and not (knows_clients and self.peer_tls_ca and not self.plain):
             raise ConfigError(
-                "FOUNDING = init knows the administrator by a certificate: set TLS_CERT and TLS_CA, and leave "
-                "CLIENT_CERTS and CERT_LOGIN on"
+                "FOUNDING = init knows the administrator and the members by their certificates: set TLS_CERT, TLS_CA "
+                "and PEER_TLS_CA, leave CLIENT_CERTS and CERT_LOGIN on, and PLAIN off"
             )
         if self.peer_tls_client_key and not self.peer_tls_client_cert:
             raise ConfigError("PEER_TLS_CLIENT_KEY is set, but PEER_TLS_CLIENT_CERT is not: name that file too")

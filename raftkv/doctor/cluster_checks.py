@@ -11,6 +11,7 @@ from raftkv.client.search import OTHER_CLUSTER
 from raftkv.doctor.report import CRITICAL, NOTICE, WARNING, Finding, lease_wait_text, sentence
 from raftkv.doctor.speed_checks import link_to, round_trip, slowness
 from raftkv.doctor.view import ExaminedCluster, ExaminedMember
+from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 
 _BEHIND: Final = 1000
 """The most log entries that a member may lack. Normally, it lacks those of the last few milliseconds."""
@@ -20,8 +21,31 @@ _MAY_SERVE: Final = "First run DOCTOR on their machines: if they are only cut of
 _IF_LOST: Final = ' If they are gone for good, see "Loss of a majority" in the manual.'
 
 
+def check_founding(view: ExaminedCluster) -> Iterator[Finding]:
+    """Members with FOUNDING = init that serve no application yet."""
+    if _awaits_init(view):
+        silent = [member for member in view.silent if member.error != AWAITS_USERS]
+        problem = f"each member that responds {AWAITS_INIT if view.responding else AWAITS_USERS}"
+        advice = (
+            "For a new cluster, start all members and run `raftkv init`. If it has run before, start the members that "
+            'have data, or see "Loss of a majority" in the manual.'
+        )
+        yield Finding(CRITICAL, "not_founded", problem + f"; no response from {_names(silent)}" * bool(silent), advice)
+    elif view.leader is not None and view.leader.reply.examination.awaits_users:
+        problem = "authentication is off, so the cluster serves no client but the administrator"
+        yield Finding(CRITICAL, "not_founded", problem, "Run `raftkv init` again, which completes the cluster.")
+
+
+def _awaits_init(view: ExaminedCluster) -> bool:
+    if view.responding:
+        return all(member.reply.awaits_init for member in view.responding)
+    return any(member.error == AWAITS_USERS for member in view.silent)
+
+
 def check_majority(view: ExaminedCluster) -> Iterator[Finding]:
     """Whether a majority responds, and whether there would still be one if another member failed."""
+    if _awaits_init(view):
+        return
     if not view.responding:
         tried = ", ".join(f"{member.address} ({member.error})" for member in view.silent)
         name, problem = "no_majority", "no member responds"
@@ -110,6 +134,8 @@ def _advice_on(silent: Sequence[ExaminedMember], if_gone: str = _REPLACE) -> str
 
 
 def check_leader(view: ExaminedCluster) -> Iterator[Finding]:
+    if _awaits_init(view):
+        return
     voters = view.voters
     working = [member for member in view.responding if member.id in voters and member not in view.wiped]
     if (waiting := view.newest).reply.lease_wait_ms:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
     member_checks.check_clusters,
+    cluster_checks.check_founding,
     cluster_checks.check_majority,
     cluster_checks.check_leader,
     member_checks.check_force_flags,

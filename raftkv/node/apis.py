@@ -16,6 +16,7 @@ from raftkv.api.guard import Guard
 from raftkv.api.http.exposition import Metric
 from raftkv.api.http.metrics import Metrics
 from raftkv.api.listener import Listener
+from raftkv.api.native.founding import FoundingCalls
 from raftkv.api.native.service import NativeApi
 from raftkv.api.peer_calls import PeerApi, PeerCalls
 from raftkv.api.relay.follower import Relays
@@ -56,6 +57,7 @@ class Apis:
         """The client addresses of the members that have some of their own, as clients were last told."""
         self.peers = PeerApi(peer_calls, listener, server.directory)
         self.native = NativeApi(server, guard, listener, reachability)
+        FoundingCalls(server, guard, listener)
         self.etcd = EtcdApi(server, guard, listener)
         register_health(listener.methods, listener.client_loop)
         register_reflection(listener.methods, listener.client_loop)

@@ -212,6 +212,7 @@ def examine(
         has_client_tls=listener.has_tls and all(port.has_tls is not False for port in listener.open_ports),
         has_member_tls=listener.needs_proof(),
         has_users=machine.auth.enabled,
+        awaits_users=config.founding == "init" and not machine.auth.enabled,
     )
 
 

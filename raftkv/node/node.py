@@ -208,7 +208,13 @@ class NodeRuntime:
         self._learn_cluster()
         listen_s = max(config.peer_backoff, PING_INTERVAL_S) + _LISTEN_MARGIN if listens else 0.0
         self._cluster = ClusterIdentity(
-            storage, raft, self._peers, state, listen_s, config.peer_timeout if listens else 0.0
+            storage,
+            raft,
+            self._peers,
+            state,
+            listen_s,
+            config.peer_timeout if listens else 0.0,
+            config.founding == "init",
         )
         self._poll = status_poll.StatusPoll(2 * config.peer_timeout, self._on_peer_status)
 
@@ -382,6 +388,18 @@ class NodeRuntime:
     def is_leader(self) -> bool:
         raft = self._replica.raft
         return raft.leader_id == raft.id
+
+    @property
+    def awaits_init(self) -> bool:
+        return self._has_started and self._cluster.awaits_init
+
+    @property
+    def founding_obstacle(self) -> str:
+        return self._cluster.obstacle
+
+    def permit_founding(self) -> None:
+        self._cluster.permit_founding()
+        self.delegate(Wake())
 
     def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         self._cluster.admitted(request)

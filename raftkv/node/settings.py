@@ -138,6 +138,7 @@ def service_limits(config: NodeConfig) -> ServiceLimits:
         members=member_rules(config),
         etcd_version=config.etcd_version,
         nospace_alarm=config.nospace_alarm,
+        needs_init=config.founding == "init",
     )
 
 

@@ -28,6 +28,12 @@ _REPAIR_WAIT: Final = 1.5
 def await_vote(raft: Raft, config: NodeConfig, server: Server, cluster: ClusterIdentity) -> None:
     """For a voter with an empty directory: if its cluster runs, wait a little until the leader has given it its
     vote. Otherwise an operator could take the node for ready, and stop a member that the cluster still needs."""
+    if cluster.awaits_init:
+        log.warning(
+            "has no data, and finds no cluster, so it waits. For a new cluster, start all members and run `raftkv "
+            'init`. Otherwise start the members that have data, or see "Loss of a majority" in the manual'
+        )
+        return
     began = time.monotonic()
     while (waited := time.monotonic() - began) < config.peer_backoff + _REPAIR_WAIT:
         configuration = raft.configuration

@@ -45,12 +45,18 @@ class ClusterIdentity:
         state: State = State.NEW,
         listen_s: float = 0.0,
         ask_s: float = 0.0,
+        needs_init: bool = False,
     ) -> None:
         """`listen_s` is as for `EmptyMember`, and `ask_s` is the timeout of `Succession`."""
         self._storage = storage
         self._raft = raft
         self._peers = peers
-        self._empty = EmptyMember(storage.identity, state, listen_s)
+        self._empty = EmptyMember(storage.identity, state, listen_s, needs_init)
+        self._needs_init = needs_init
+        self.awaits_init = False
+        """With FOUNDING = init: the member has no data, and knows of no cluster."""
+        self.obstacle = ""
+        """`EmptyMember.obstacle`, likewise."""
         self._succession = Succession(
             is_new_cluster(storage.identity, raft.configuration, raft.voted_for), ask_s, raft.now
         )
@@ -128,6 +134,9 @@ class ClusterIdentity:
         if (cluster_id or names_another_incarnation) and not self._raft.log.last_index:
             self._news.append(partial(self._take_request, sender, request.identity))
 
+    def permit_founding(self) -> None:
+        self._news.append(self._take_permission)
+
     def refused(self, sender: int) -> None:
         if sender in self._peers.membership.addresses:
             self._suspects.add(sender)
@@ -189,10 +198,22 @@ class ClusterIdentity:
         self.action = Action.SERVE if raft.log.last_index else self._empty.action(self._storage.identity, self._now)
         raft.is_listening = self.action is Action.LISTEN
         raft.expect_cluster(self.action is Action.WAIT or bool(self._storage.identity.cluster_id))
+        if self._needs_init:
+            self._follow_init(before)
         is_first_election = self.action is Action.FOUND and before is Action.LISTEN and not raft.current_term
         # Founders finish listening at nearly the same moment. One that stood beside another would split the votes.
         if is_first_election and not self._knows_candidate and isinstance(raft.role, Follower):
             raft.role.election_deadline = self._now  # there is no leader to wait for
+
+    def _follow_init(self, before: Action) -> None:
+        stored, is_empty = self._storage.identity, self.action is not Action.SERVE
+        self.awaits_init = is_empty and not self._empty.expects_cluster(stored, self._now)
+        self.obstacle = self._empty.obstacle(stored, self._now) if is_empty else ""
+        if self.action is Action.FOUND and before is not Action.FOUND:
+            log.info("helps to found a new cluster, as `raftkv init` has told it")
+
+    def _take_permission(self) -> None:
+        self._empty.permit(self._now)
 
     def _check_succession(self) -> None:
         raft = self._raft

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
 
@@ -39,6 +40,9 @@ NOT_FOR_LEARNERS: Final = RpcError(StatusCode.UNAVAILABLE, "etcdserver: rpc not 
 NOT_CAUGHT_UP: Final = RpcError(
     StatusCode.UNAVAILABLE, "this member has not caught up with a leader yet: ask another member"
 )
+NOT_FOUNDED: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_INIT}")
+ONLY_ADMINISTRATOR: Final = RpcError(StatusCode.UNAVAILABLE, f"this member {AWAITS_USERS}", had_no_effect=True)
+"""Not PERMISSION_DENIED: a client should try another member, or try again later."""
 NO_CONNECTION: Final = RpcError(StatusCode.UNAVAILABLE, "there is no connection available")
 """The response to a write that has not been proposed. This exact text makes etcd's Go client send the write to another
 member."""

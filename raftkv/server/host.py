@@ -95,6 +95,17 @@ class Host(Protocol):
     def lacks_space_for(self, operation: Operation) -> bool:
         """Whether this node leads, and the operation would fail now with NO_SPACE. Does not need the replica's lock."""
 
+    @property
+    def awaits_init(self) -> bool:
+        """As in `StatusReply`."""
+
+    @property
+    def founding_obstacle(self) -> str:
+        """As in `FoundReply`."""
+
+    def permit_founding(self) -> None:
+        """Let this member help to found a cluster for the next seconds, if all founders respond and are empty."""
+
     def note_admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
         """A peer's request is about to be submitted. It may be this member's first sign of its cluster."""
 

@@ -57,6 +57,8 @@ class ServiceLimits(SizeLimits):
     members: MemberRules
     etcd_version: str
     nospace_alarm: bool
+    needs_init: bool = False
+    """FOUNDING = init."""
 
     def check_batch(self, data: bytes, is_forwarded: bool = False) -> dict[int, str]:
         """Find the operations of a batch that must not be proposed. Returns position -> reason, in order. Raises

@@ -68,10 +68,12 @@ class Server:
         self.timeout = timeout = 5.0 + 2 * election_timeout
         """Seconds after which a request fails that any member serves."""
         self.run_in_background = run_in_background
-        self.admission = Admission(host.status, election_timeout, timeout)
+        self.admission = Admission(
+            host.status, election_timeout, timeout, lambda: limits.needs_init and host.awaits_init
+        )
         machine = self._machine = host.state
         self.tokens = Tokens(lambda: machine.auth, ttl=limits.token_ttl)
-        self.callers = Callers(machine, self.tokens.user_of, needs_proof, limits.cert_login)
+        self.callers = Callers(machine, self.tokens.user_of, needs_proof, limits.cert_login, limits.needs_init)
         self.link = LeaderLink(
             lambda: host.membership.all_addresses_of(host.status().leader_id),
             self._connect,

@@ -14,11 +14,19 @@ from typing import Final
 
 from raftkv.replica.replica import ReplicaStatus
 from raftkv.rpc.errors import RpcError
-from raftkv.server.failures import NO_CONNECTION, NO_LEADER, NOT_CAUGHT_UP, NOT_FOR_LEARNERS, SERVER_STOPPED
+from raftkv.server.failures import (
+    NO_CONNECTION,
+    NO_LEADER,
+    NOT_CAUGHT_UP,
+    NOT_FOR_LEARNERS,
+    NOT_FOUNDED,
+    SERVER_STOPPED,
+)
 
 
 class State(Enum):
     STARTING = "starting"
+    WAITING = "waiting"
     EMPTY = "empty"
     CATCHING_UP = "catching up"
     LEARNER = "learner"
@@ -68,6 +76,7 @@ def _row(others: Rule | RpcError, *served: Kind, always: Mapping[Kind, Rule] = _
 Verdict = Rule | RpcError
 TABLE: Final[Mapping[State, Mapping[Kind, Verdict]]] = {
     State.STARTING: _row(Rule.WAIT, Kind.STATUS),
+    State.WAITING: _row(NOT_FOUNDED, Kind.STATUS),
     State.EMPTY: _row(NOT_CAUGHT_UP, Kind.STATUS),
     State.CATCHING_UP: _row(NOT_CAUGHT_UP, Kind.STATUS),
     State.LEARNER: _row(NOT_FOR_LEARNERS, Kind.STATUS, Kind.LOCAL_READ, Kind.BACKUP),
@@ -88,9 +97,16 @@ although the member has had no time to hear of a leader."""
 class Admission:
     """Tracks this member's state, and looks calls up in the table. Safe from any thread."""
 
-    def __init__(self, status: Callable[[], ReplicaStatus], election_timeout: float, start_s: float) -> None:
+    def __init__(
+        self,
+        status: Callable[[], ReplicaStatus],
+        election_timeout: float,
+        start_s: float,
+        awaits_init: Callable[[], bool] = bool,
+    ) -> None:
         """`start_s`: how long a member that has just started may take to hear of a leader."""
         self._status = status
+        self._awaits_init = awaits_init
         self._election_timeout = election_timeout
         self._start_s = start_s
         self._ticked_at = time.monotonic()
@@ -118,6 +134,8 @@ class Admission:
             return State.REMOVED
         if status.has_caught_up and status.has_vote:
             return State.SERVING if status.leader_id else State.LEADERLESS
+        if self._awaits_init():
+            return State.WAITING
         if self._may_be_founding and self._running_s < self._start_s:
             return State.STARTING
         if status.has_caught_up:

@@ -497,7 +497,7 @@ class ViewRequest(_message.Message):
     def __init__(self, run: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class Examination(_message.Message):
-    __slots__ = ("metrics", "time_us", "steady_us", "settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force")
+    __slots__ = ("metrics", "time_us", "steady_us", "settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users")
     class MetricsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -522,6 +522,7 @@ class Examination(_message.Message):
     HAS_USERS_FIELD_NUMBER: _ClassVar[int]
     TWO_CLUSTERS_FIELD_NUMBER: _ClassVar[int]
     IGNORED_FORCE_FIELD_NUMBER: _ClassVar[int]
+    AWAITS_USERS_FIELD_NUMBER: _ClassVar[int]
     metrics: _containers.ScalarMap[str, float]
     time_us: int
     steady_us: int
@@ -532,7 +533,8 @@ class Examination(_message.Message):
     has_users: bool
     two_clusters: _containers.RepeatedScalarFieldContainer[str]
     ignored_force: str
-    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ...) -> None: ...
+    awaits_users: bool
+    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("id", "address", "is_learner", "is_wiped", "joined", "disk", "former_addresses")
@@ -553,7 +555,7 @@ class Member(_message.Message):
     def __init__(self, id: _Optional[int] = ..., address: _Optional[str] = ..., is_learner: bool = ..., is_wiped: bool = ..., joined: _Optional[int] = ..., disk: _Optional[bytes] = ..., former_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists")
+    __slots__ = ("id", "role", "term", "leader_id", "commit_index", "applied_index", "last_log_index", "cluster_id", "members", "version", "keys", "revision", "serving", "log_syncs", "first_log_index", "snapshot_index", "state_bytes", "quota_bytes", "membership", "members_digest", "serves_requests", "state_version", "examination", "view", "lease_wait_ms", "log_time_ms", "token_uses", "committed_members", "committed_members_index", "token", "former_peers", "rivals", "reachability", "ancestors", "former_lists", "awaits_init")
     ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -589,6 +591,7 @@ class StatusReply(_message.Message):
     REACHABILITY_FIELD_NUMBER: _ClassVar[int]
     ANCESTORS_FIELD_NUMBER: _ClassVar[int]
     FORMER_LISTS_FIELD_NUMBER: _ClassVar[int]
+    AWAITS_INIT_FIELD_NUMBER: _ClassVar[int]
     id: int
     role: str
     term: int
@@ -624,13 +627,34 @@ class StatusReply(_message.Message):
     reachability: Reachability
     ancestors: _containers.RepeatedScalarFieldContainer[bytes]
     former_lists: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    awaits_init: bool
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., keys: _Optional[int] = ..., revision: _Optional[int] = ..., serving: bool = ..., log_syncs: _Optional[int] = ..., first_log_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., membership: _Optional[str] = ..., members_digest: _Optional[bytes] = ..., serves_requests: bool = ..., state_version: _Optional[int] = ..., examination: _Optional[_Union[Examination, _Mapping]] = ..., view: _Optional[bytes] = ..., lease_wait_ms: _Optional[int] = ..., log_time_ms: _Optional[int] = ..., token_uses: _Optional[_Iterable[_Union[TokenUse, _Mapping]]] = ..., committed_members: _Optional[_Iterable[int]] = ..., committed_members_index: _Optional[int] = ..., token: _Optional[bytes] = ..., former_peers: _Optional[_Iterable[str]] = ..., rivals: _Optional[_Iterable[bytes]] = ..., reachability: _Optional[_Union[Reachability, _Mapping]] = ..., ancestors: _Optional[_Iterable[bytes]] = ..., former_lists: _Optional[_Iterable[bytes]] = ..., awaits_init: bool = ...) -> None: ...
 
 class Reachability(_message.Message):
     __slots__ = ("followers",)
     FOLLOWERS_FIELD_NUMBER: _ClassVar[int]
     followers: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, followers: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class FoundRequest(_message.Message):
+    __slots__ = ("member", "permitted_process")
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    PERMITTED_PROCESS_FIELD_NUMBER: _ClassVar[int]
+    member: int
+    permitted_process: bytes
+    def __init__(self, member: _Optional[int] = ..., permitted_process: _Optional[bytes] = ...) -> None: ...
+
+class FoundReply(_message.Message):
+    __slots__ = ("status", "process", "has_users", "obstacle")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    HAS_USERS_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    status: StatusReply
+    process: bytes
+    has_users: bool
+    obstacle: str
+    def __init__(self, status: _Optional[_Union[StatusReply, _Mapping]] = ..., process: _Optional[bytes] = ..., has_users: bool = ..., obstacle: _Optional[str] = ...) -> None: ...
 
 class RelayRequest(_message.Message):
     __slots__ = ("begin", "message", "half_close")

@@ -119,6 +119,11 @@ class RaftNodeStub(object):
                 request_serializer=raftkv_dot_wire_dot_raft__pb2.RelayRequest.SerializeToString,
                 response_deserializer=raftkv_dot_wire_dot_raft__pb2.RelayReply.FromString,
                 _registered_method=True)
+        self.Found = channel.unary_unary(
+                '/RaftNode/Found',
+                request_serializer=raftkv_dot_wire_dot_raft__pb2.FoundRequest.SerializeToString,
+                response_deserializer=raftkv_dot_wire_dot_raft__pb2.FoundReply.FromString,
+                _registered_method=True)
 
 
 class RaftNodeServicer(object):
@@ -247,6 +252,14 @@ class RaftNodeServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Found(self, request, context):
+        """For `raftkv init`, at nodes with FOUNDING = init: examines a founding member, and may permit it to help elect the
+        first leader. Only for the administrator, and for members that pass such a call on.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RaftNodeServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -329,6 +342,11 @@ def add_RaftNodeServicer_to_server(servicer, server):
                     servicer.Relay,
                     request_deserializer=raftkv_dot_wire_dot_raft__pb2.RelayRequest.FromString,
                     response_serializer=raftkv_dot_wire_dot_raft__pb2.RelayReply.SerializeToString,
+            ),
+            'Found': grpc.unary_unary_rpc_method_handler(
+                    servicer.Found,
+                    request_deserializer=raftkv_dot_wire_dot_raft__pb2.FoundRequest.FromString,
+                    response_serializer=raftkv_dot_wire_dot_raft__pb2.FoundReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -763,6 +781,33 @@ class RaftNode(object):
             '/RaftNode/Relay',
             raftkv_dot_wire_dot_raft__pb2.RelayRequest.SerializeToString,
             raftkv_dot_wire_dot_raft__pb2.RelayReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Found(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/RaftNode/Found',
+            raftkv_dot_wire_dot_raft__pb2.FoundRequest.SerializeToString,
+            raftkv_dot_wire_dot_raft__pb2.FoundReply.FromString,
             options,
             channel_credentials,
             insecure,

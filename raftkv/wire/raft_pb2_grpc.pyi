@@ -140,6 +140,14 @@ class RaftNodeStub:
     (raftkv/api/relay). The leader checks the client's own rights.
     """
 
+    Found: grpc.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.FoundRequest,
+        raftkv.wire.raft_pb2.FoundReply,
+    ]
+    """For `raftkv init`, at nodes with FOUNDING = init: examines a founding member, and may permit it to help elect the
+    first leader. Only for the administrator, and for members that pass such a call on.
+    """
+
 class RaftNodeAsyncStub:
     AppendEntries: grpc.aio.UnaryUnaryMultiCallable[
         raftkv.wire.raft_pb2.AppendEntriesRequest,
@@ -255,6 +263,14 @@ class RaftNodeAsyncStub:
     ]
     """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
     (raftkv/api/relay). The leader checks the client's own rights.
+    """
+
+    Found: grpc.aio.UnaryUnaryMultiCallable[
+        raftkv.wire.raft_pb2.FoundRequest,
+        raftkv.wire.raft_pb2.FoundReply,
+    ]
+    """For `raftkv init`, at nodes with FOUNDING = init: examines a founding member, and may permit it to help elect the
+    first leader. Only for the administrator, and for members that pass such a call on.
     """
 
 class RaftNodeServicer(metaclass=abc.ABCMeta):
@@ -404,6 +420,16 @@ class RaftNodeServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[collections.abc.Iterator[raftkv.wire.raft_pb2.RelayReply], collections.abc.AsyncIterator[raftkv.wire.raft_pb2.RelayReply]]:
         """Between members: a follower passes a client's call on to the leader, because the call has the header raftkv-relay
         (raftkv/api/relay). The leader checks the client's own rights.
+        """
+
+    @abc.abstractmethod
+    def Found(
+        self,
+        request: raftkv.wire.raft_pb2.FoundRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[raftkv.wire.raft_pb2.FoundReply, collections.abc.Awaitable[raftkv.wire.raft_pb2.FoundReply]]:
+        """For `raftkv init`, at nodes with FOUNDING = init: examines a founding member, and may permit it to help elect the
+        first leader. Only for the administrator, and for members that pass such a call on.
         """
 
 def add_RaftNodeServicer_to_server(servicer: RaftNodeServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

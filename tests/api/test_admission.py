@@ -39,6 +39,7 @@ from tests.support.processes import wait_until
 MANUAL = Path(__file__).parents[2] / "docs/operating/member-states.md"
 ERRORS = {
     "not caught up": failures.NOT_CAUGHT_UP,
+    "no data": failures.NOT_FOUNDED,
     "learner": failures.NOT_FOR_LEARNERS,
     "stopped": failures.SERVER_STOPPED,
     "not sent": failures.NO_CONNECTION,
@@ -65,6 +66,7 @@ CASES = [
 NEW = {"has_caught_up": False, "last_log_index": 0, "leader_id": 0}
 STATUSES = {
     State.STARTING: NEW,
+    State.WAITING: {**NEW, "has_vote": False},
     State.EMPTY: {**NEW, "has_vote": False},
     State.CATCHING_UP: {"has_caught_up": False},
     State.LEARNER: {"has_vote": False},
@@ -106,6 +108,7 @@ def in_state(members, state):
     admission = node.server.admission
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(admission, "_start_s", 1e9)
+        patch.setattr(admission, "_awaits_init", lambda: state is State.WAITING)
         patch.setattr(admission, "_last_state", None)
         patch.setattr(admission, "_status", lambda: replace(node.status(), **fields))
         if state in (State.DIVERGED, State.STOPPING):
@@ -212,7 +215,7 @@ def test_open_watch_ends_in_a_state_that_serves_none(members, state):
 
 
 @pytest.mark.parametrize("members", ["users"], indirect=True)
-@pytest.mark.parametrize("state", [State.STARTING, State.EMPTY, State.CATCHING_UP])
+@pytest.mark.parametrize("state", [State.STARTING, State.WAITING, State.EMPTY, State.CATCHING_UP])
 def test_member_without_data_is_alive_but_not_ready(members, state):
     def status_of(path):
         with closing(http.client.HTTPConnection(members.addresses[1], timeout=30)) as connection:

@@ -36,7 +36,7 @@ class CheckedWatchStream(WatchStream):
 
     def _create(self, request: WatchCreateRequest) -> None:
         try:
-            if self._callers.state.auth.enabled:  # it may have been disabled since the call began
+            if not self._callers.is_open:  # authentication may have been disabled since the call began
                 caller = self._callers.identify(self._client)
                 caller.require(permissions_of(request))
                 self._caller = caller
@@ -51,7 +51,7 @@ class CheckedWatchStream(WatchStream):
 
     def _check(self) -> None:
         auth = self._callers.state.auth
-        for watcher in [*self._watchers.values()] if auth.enabled else ():
+        for watcher in [*self._watchers.values()] if auth.enabled or self._callers.needs_init else ():
             try:
                 # There is no caller yet if all watches were created while authentication was disabled.
                 self._caller = self._callers.identify(self._client) if self._caller is None else self._caller.renewed()

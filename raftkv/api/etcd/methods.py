@@ -51,7 +51,10 @@ class UnaryMethod:
                 data = outcome if isinstance(outcome, bytes) else outcome.SerializeToString()
                 call.respond(stream_message(data) if self._is_streamed else data)
 
-        if self._is_open or not self._callers.state.auth.enabled:
+        has_users = self._callers.state.auth.enabled
+        if not has_users and self._callers.needs_init:
+            self._guard.admit(call)
+        if self._is_open or not has_users:
             if self._is_long:
                 self._guard.keep_requiring(self._path, call, self._callers.unchecked)
             self._begin(call, request, self._callers.unchecked, respond)

@@ -134,6 +134,7 @@ class EtcdApi:
             stream = checked = CheckedWatchStream(hub, header, call, callers)
             self._guard.keep_checking(call, checked.check_soon)
         else:
+            self._guard.admit(call)
             stream = WatchStream(hub, header, call)
             self._guard.keep_requiring(_WATCH, call, callers.unchecked)
         at_end(call, stream.over)

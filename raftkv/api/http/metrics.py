@@ -71,7 +71,7 @@ class Metrics:
     def collect(self, shows_names: bool = False) -> Iterator[Metric]:
         yield from self._of_raft()
         yield from self._of_state()
-        yield from of_quotas(self._host.state, shows_names or not self._host.state.auth.enabled)
+        yield from of_quotas(self._host.state, shows_names or self._server.callers.is_open)
         yield from of_activity(self._server, self._tallies)
         yield from self.health_checks.collect()
         yield from self._of_node()

@@ -104,7 +104,7 @@ class HttpApi:
 
     def _show_metrics(self, _: HttpRequest, response: Response, is_for_operators: bool = False) -> None:
         # The metrics need no login, and the name of a queue is a part of keys that rights protect.
-        shows_names = is_for_operators or not self._server.host.state.auth.enabled
+        shows_names = is_for_operators or self._server.callers.is_open
         queues = self._named_queues if shows_names else self._unnamed_queues
         text = self._metrics.text(shows_names) + exposition.page(queues.collect())
         response.respond(200, text.encode(), "text/plain; version=0.0.4; charset=utf-8")

@@ -35,6 +35,7 @@ from raftkv.server.host import Host, Slot, time_to_wait
 from raftkv.server.limits import invalid
 from raftkv.server.member_changes import MemberChange, SetSchemes
 from raftkv.server.server import Server
+from raftkv.server.states import State
 from raftkv.version import __version__
 from raftkv.wire import raft_pb2 as wire
 
@@ -77,6 +78,7 @@ class ClusterCalls:
             view=self._host.view(request.view) if request.HasField("view") else b"",
             reachability=None if call.is_member or claims_membership(call.request) else self._reachability(),
             token_uses=self._token_uses(request.tokens_used_within_ms, call),
+            awaits_init=self._server.admission.state is State.WAITING,
         )
         reply.MergeFrom(details)
         return reply

@@ -93,9 +93,16 @@ class NativeApi:
         client_calls.UnaryCall(self.context, call, self._identify(client_calls.PATH, request, call), request).serve()
 
     def _status(self, request: wire.StatusRequest, call: Call) -> wire.StatusReply:
-        if not self._tokens.is_for_status(call.metadata("token")):
+        if not (self._tokens.is_for_status(call.metadata("token")) or self._only_redirects(request)):
             self._identify(_STATUS, request, call)
         return self._cluster.status(request, call)
+
+    def _only_redirects(self, request: wire.StatusRequest) -> bool:
+        """A member under repair can't know the caller yet, but a client that has only its address needs the others."""
+        host = self.context.host
+        if not self._callers.needs_init or host.state.auth.enabled or request != wire.StatusRequest():
+            return False
+        return bool(host.membership.cluster_id) and not host.status().has_caught_up
 
     def _begin_stream(self, call: Call) -> Receiver:
         caller = self._guard.identify(stream_requests.PATH, call)

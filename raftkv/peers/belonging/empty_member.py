@@ -1,6 +1,7 @@
 """Decides whether a running member with an empty directory may help to found a cluster.
 
-It may only if it has no sign of data, and has heard all founders or listened long enough.
+It may only if it has no sign of data, and has heard all founders or listened long enough. With FOUNDING = init it
+has to hear all founders, and needs the operator's permission too.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 from enum import Enum
+from typing import Final
 
 from raftkv.peers.belonging.start import is_another_place
 from raftkv.peers.belonging.types import (
@@ -21,6 +23,9 @@ from raftkv.raft.tracker.quorum import is_quorum
 from raftkv.raft.types import is_another_incarnation
 from raftkv.storage.interface import Identity
 from raftkv.wire import raft_pb2 as wire
+
+PERMISSION_S: Final = 15.0
+"""`raftkv init` renews its permission while it runs. One that lasted could found a cluster when nobody expects it."""
 
 
 class Sign(Enum):
@@ -51,9 +56,11 @@ class EmptyMember:
     restart. The id of a cluster that names this member is such a sign, which the member passes on in its status. It
     drops the id only when no peer can have that cluster's data any more."""
 
-    def __init__(self, stored: Identity, state: State, listen_s: float) -> None:
+    def __init__(self, stored: Identity, state: State, listen_s: float, needs_init: bool = False) -> None:
         """`listen_s`: longer than any member of a cluster pauses between two attempts to reach this one."""
         self._state = state
+        self._needs_init = needs_init
+        self._permitted_until = -math.inf
         self._listen_s = listen_s
         self._holders = dict.fromkeys(stored.founders_with_data, b"")
         """Peer that had data when this member last heard of it -> its cluster's id, if that names this member."""
@@ -69,8 +76,11 @@ class EmptyMember:
 
     def action(self, stored: Identity, now: float) -> Action:
         """FOUND, LISTEN or WAIT."""
-        if stored.cluster_id or self._holders or now < self._called_until or self._state is State.JOIN:
+        if self.expects_cluster(stored, now):
+            self._permitted_until = -math.inf
             return Action.WAIT
+        if self._needs_init:
+            return Action.FOUND if now < self._permitted_until and not self.obstacle(stored, now) else Action.WAIT
         if stored.members.keys() <= {stored.member_id, *self._empty_since}:
             return Action.FOUND
         if self._state is State.EXISTING:
@@ -79,6 +89,26 @@ class EmptyMember:
         listeners = [peer for peer, since in self._empty_since.items() if now - since >= self._listen_s]
         has_listened = not self._listen_s or is_quorum(stored.members, [stored.member_id, *listeners])
         return Action.FOUND if has_listened else Action.LISTEN
+
+    def expects_cluster(self, stored: Identity, now: float) -> bool:
+        """Whether a sign, or the command line, says that a cluster exists."""
+        return bool(stored.cluster_id or self._holders) or now < self._called_until or self._state is State.JOIN
+
+    def permit(self, now: float) -> None:
+        """Never stored: a copy of the directory, or a later start, must not have the permission."""
+        self._permitted_until = now + PERMISSION_S
+
+    def obstacle(self, stored: Identity, now: float) -> str:
+        """Why a permission would not let this member found a cluster; empty if it would."""
+        if self._state is State.JOIN:
+            return "only joins: it has --join, or data that were set aside in a folder replaced-* of its directory"
+        if later := sorted(stored.later_members):
+            return f"knows that member {later[0]} may still have the data of cluster {stored.cluster_id.hex()[:8]}"
+        if self.expects_cluster(stored, now):
+            return "has heard of a cluster that may still have data"
+        if silent := sorted(stored.members.keys() - {stored.member_id, *self._empty_since}):
+            return f"gets no response from member {silent[0]} at {stored.members[silent[0]]}"
+        return ""
 
     def take_request(self, stored: Identity, sender: int, header: wire.Identity) -> Identity:
         """For a request that was admitted, from a member that knows a cluster or an earlier directory of this one."""

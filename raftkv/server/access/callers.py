@@ -16,8 +16,8 @@ from raftkv.protocol.key_ranges import prefix_range, quoted
 from raftkv.protocol.operations import DENIED
 from raftkv.rpc.errors import RpcError
 from raftkv.server.access.permissions import Permission, WriteKeys
-from raftkv.server.failures import AUTH_ENABLED, INVALID_TOKEN, PERMISSION_DENIED
-from raftkv.state.auth.auth import NO_AUTH, Auth
+from raftkv.server.failures import AUTH_ENABLED, INVALID_TOKEN, ONLY_ADMINISTRATOR, PERMISSION_DENIED
+from raftkv.state.auth.auth import NO_AUTH, ROOT, Auth
 from raftkv.state.auth.rights import Rights
 from raftkv.state.machine import StateMachine
 
@@ -58,6 +58,8 @@ class Caller:
     """The hash of the user's password when its token was checked; None: the caller was not identified by a token."""
     is_unchecked: bool = False
     """The call began while authentication was off. It may do anything, but only until authentication is enabled."""
+    needs_users: bool = False
+    """If authentication is disabled, the caller loses all rights instead of gaining them (`Callers.admit`)."""
 
     @property
     def roles(self) -> frozenset[str]:
@@ -83,6 +85,8 @@ class Caller:
         auth = self.state.auth
         if self.is_unchecked or auth is self.auth:
             return self
+        if self.needs_users and not auth.enabled:
+            raise denied(PERMISSION_DENIED, f"{DENIED}: {ONLY_ADMINISTRATOR.details}")
         if not self.name or not auth.enabled:
             return replace(self, rights=_ALL, auth=auth)
         rights = auth.rights(self.name)
@@ -125,9 +129,11 @@ class Callers:
         user_of: Callable[[str], str | RpcError],
         needs_proof: Callable[[], bool] = lambda: False,
         cert_login: bool = True,
+        needs_init: bool = False,
     ) -> None:
         """`user_of` returns the user of a token, or why it is not valid. `cert_login`: a certificate names a user."""
         self._cert_login = cert_login
+        self.needs_init = needs_init
         self.state = state
         self._user_of = user_of
         self.needs_proof = needs_proof
@@ -151,10 +157,25 @@ class Callers:
         may_prove = bool(proof and auth.token_key) and not self.needs_proof()
         return call.is_member or (may_prove and hmac.compare_digest(proof.encode(), _prove(auth).encode()))
 
+    @property
+    def is_open(self) -> bool:
+        """Whether every client may do everything."""
+        return not (self.needs_init or self.state.auth.enabled)
+
+    def admit(self, call: CallCredentials) -> None:
+        """For a call that is served without a user, since authentication is off. With FOUNDING = init, raise RpcError
+        unless it comes from the administrator or from a member."""
+        if self._needs_users(call):
+            raise ONLY_ADMINISTRATOR.new()
+
+    def _needs_users(self, call: CallCredentials) -> bool:
+        return self.needs_init and not call.is_member and call.common_name != ROOT
+
     def identify(self, call: CallCredentials) -> Caller:
         """Return the user who calls, with its current rights. Raises RpcError."""
         auth = self.state.auth
         if not auth.enabled:
+            self.admit(call)
             return self.unchecked
         if self.is_member(call):
             return Caller("", _ALL, auth, self.state)
@@ -168,7 +189,8 @@ class Callers:
             raise denied(INVALID_TOKEN)
         if rights is None:
             raise denied(PERMISSION_DENIED, f"{DENIED}: the certificate names {quoted(name.encode())}, who is no user")
-        return Caller(name, rights, auth, self.state, auth.users[name].password if token else None)
+        password = auth.users[name].password if token else None
+        return Caller(name, rights, auth, self.state, password, needs_users=self._needs_users(call))
 
 
 def proof_of_membership(auth: Auth) -> tuple[tuple[str, str], ...]:

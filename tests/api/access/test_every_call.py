@@ -30,7 +30,7 @@ _GROUPS = {
     ),
     ("RaftNode", Need.RIGHTS): "ServeClient ServeClientStream",
     ("RaftNode", Need.USER): "Status",
-    ("RaftNode", Need.ROOT): "TransferLeadership ChangeMembership Backup",
+    ("RaftNode", Need.ROOT): "TransferLeadership ChangeMembership Backup Found",
     ("etcdserverpb.KV", Need.RIGHTS): "Range RangeStream Put DeleteRange Txn",
     ("etcdserverpb.KV", Need.ROOT): "Compact",
     ("etcdserverpb.Watch", Need.RIGHTS): "Watch",

@@ -1,0 +1,61 @@
+"""Serves the RPC Found, with which `raftkv init` examines the founders, and permits them to elect a first leader.
+
+A member passes the call on to the founder that it names, so the administrator needs to reach only one of them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.api.guard import Guard, check_authorization
+from raftkv.api.listener import Listener
+from raftkv.peers.status_poll import status_for_peers
+from raftkv.rpc import StatusCode
+from raftkv.rpc.call import Call, at_end, fail_call
+from raftkv.rpc.errors import RpcError
+from raftkv.server.access.authorize import Authorization
+from raftkv.server.access.permissions import Administer
+from raftkv.server.member_calls import call_member
+from raftkv.server.server import Server
+from raftkv.wire import raft_pb2 as wire
+
+_PATH: Final = "/RaftNode/Found"
+_SILENCE_S: Final = 4.0
+
+
+class FoundingCalls:
+    def __init__(self, server: Server, guard: Guard, listener: Listener) -> None:
+        self._host = server.host
+        self._is_enabled = server.limits.needs_init
+        self._guard = guard
+        listener.methods.unary(_PATH, wire.FoundRequest, self._serve, None, listener.calls, listener.client_loop)
+
+    def _serve(self, request: wire.FoundRequest, call: Call) -> None:
+        check_authorization(_PATH, Authorization(self._guard.identify(_PATH, call), [Administer()]))
+        if not self._is_enabled:  # without users it takes any client for the administrator, so it can't vouch for one
+            raise RpcError(StatusCode.FAILED_PRECONDITION, "the node lacks the setting FOUNDING = init")
+        host, membership = self._host, self._host.membership
+        if request.member not in (0, membership.me):
+            self._pass_on(request, call)
+            return
+        if request.permitted_process == membership.process:
+            host.permit_founding()
+        reply = wire.FoundReply(
+            status=status_for_peers(membership, host.status()),
+            process=membership.process,
+            has_users=host.state.auth.enabled,
+            obstacle=host.founding_obstacle,
+        )
+        call.respond(reply.SerializeToString())
+
+    def _pass_on(self, request: wire.FoundRequest, call: Call) -> None:
+        def respond(data: bytes, status: RpcError) -> None:
+            if status.code is StatusCode.OK:
+                call.respond(data)
+            else:
+                fail_call(call, RpcError(StatusCode.UNAVAILABLE, status.details or status.code.name))
+
+        if not (address := self._host.membership.address_of(request.member)):
+            raise RpcError(StatusCode.NOT_FOUND, f"node {self._host.member_id} knows no member {request.member}")
+        passed = wire.FoundRequest(permitted_process=request.permitted_process)
+        at_end(call, call_member(self._host, address, "Found", passed, respond, _SILENCE_S).cancel)

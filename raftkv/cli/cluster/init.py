@@ -1,0 +1,231 @@
+"""The command `raftkv init`, which founds a cluster of nodes with FOUNDING = init, and switches its users on.
+
+It looks at the members, takes the next missing step, and looks again, so it continues after any interruption. It
+records the cluster's id before it switches users on. So no application has written to a cluster that is not recorded.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from google.protobuf.message import Message
+
+from raftkv.cli.arguments import Parser, WrongUsage, path
+from raftkv.cli.cluster.folder import (
+    ADMIN,
+    ADMIN_USER,
+    BACKUP_USER,
+    DESCRIPTION,
+    locked,
+    read_description,
+    write_description,
+)
+from raftkv.cli.cluster.survey import NoResponse, Survey, Surveyor
+from raftkv.cli.program import Failed, exit_status, print_result
+from raftkv.client.access.access import make_access
+from raftkv.client.access.profile import choose_target
+from raftkv.client.errors import WrongValue
+from raftkv.protocol.addresses import check_address
+from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
+from raftkv.protocol.errors import USER_EXISTS
+from raftkv.rpc.errors import RpcError
+from raftkv.wire import raft_pb2 as wire
+from raftkv.wire.etcd import auth_pb2
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+PROGRAM: Final = "raftkv init"
+_DESCRIPTION: Final = """\
+Founds the cluster that `raftkv setup` has described, and switches its users on. All founding members have to run, and
+none may have data. It records the cluster's id in the administrator's folder. You can repeat it at any time: it then
+only completes that cluster."""
+_RECOVER: Final = 'see "Loss of a majority" in the manual'
+_PAUSE_S: Final = 0.2
+_FOLLOWERS_S: Final = 2.0
+"""How long followers get to learn that users are on. Until then they refuse applications."""
+_SHORT_ID: Final = 8
+
+
+class _NotYet(Exception):
+    """The text is the error if this lasts until the timeout."""
+
+
+def main(argv: Sequence[str]) -> int:
+    """Returns the exit status: 0 the cluster serves with users, 1 refused or failed, 2 wrong arguments."""
+    return exit_status(PROGRAM, lambda: print_result("\n".join(_run(argv)), f"{PROGRAM}: cannot write its result"))
+
+
+def _parse(argv: Sequence[str]) -> argparse.Namespace:
+    parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
+    add = parser.add_argument
+    add("addresses", nargs="*", metavar="ADDRESS", help="of any member, such as a forwarded port (default: all)")
+    add("--profile", type=path, metavar="FOLDER", help=f"DIR/{ADMIN} (default: $RAFTKV_PROFILE)")
+    add("--timeout", type=float, default=30.0, metavar="SECONDS", help="to wait for the members (default: 30)")
+    add("--abandon", default="", metavar="ID", help="give up the recorded cluster with this id, and all its data")
+    arguments = parser.parse_intermixed_args(argv)
+    arguments.profile = arguments.profile or os.environ.get("RAFTKV_PROFILE")
+    if not arguments.profile:
+        raise WrongUsage(f"name the administrator's folder with --profile DIR/{ADMIN}, or in RAFTKV_PROFILE")
+    if not 0 < arguments.timeout < math.inf:
+        raise WrongUsage("--timeout must be a positive number of seconds")
+    for address in arguments.addresses:
+        check_address(address)
+    return arguments
+
+
+def _run(argv: Sequence[str]) -> list[str]:
+    arguments = _parse(argv)
+    admin = Path(arguments.profile)
+    read_description(admin)  # before the lock, which would create the folder
+    try:
+        target = choose_target(None, {"profile": admin, "ca": None, "cert": None, "key": None})
+        addresses, access = arguments.addresses or target.addresses, make_access(**target.options)
+    except WrongValue as error:
+        raise Failed(str(error)) from None
+    with locked(admin), closing(Surveyor(addresses, access)) as surveyor:
+        founding, deadline = _Founding(admin, surveyor, arguments.abandon), time.monotonic() + arguments.timeout
+        while True:
+            try:
+                return founding.advance()
+            except _NotYet as reason:
+                if time.monotonic() >= deadline:
+                    raise Failed(f"{reason} (gave up after {arguments.timeout:g} s)") from None
+                time.sleep(_PAUSE_S)
+
+
+class _Founding:
+    def __init__(self, admin: Path, surveyor: Surveyor, abandoned: str) -> None:
+        self._admin = admin
+        self._surveyor = surveyor
+        self._abandoned = abandoned.lower()
+        self._description = read_description(admin)
+        self._has_permitted = False
+        self._done: list[str] = []
+
+    @property
+    def _recorded(self) -> str:
+        """The id of the only cluster that may be completed; empty if a new one may be founded."""
+        id = self._description.cluster_id or ""
+        return "" if len(self._abandoned) >= _SHORT_ID and id.startswith(self._abandoned) else id
+
+    def advance(self) -> list[str]:
+        """Take the steps that are possible now. Returns the report, or raises _NotYet or Failed."""
+        try:
+            found = self._surveyor.survey(each.id for each in self._description.members)
+        except NoResponse as error:
+            if error.is_final:
+                raise Failed(f"no member accepts this command: {error}") from None
+            raise _NotYet(f"no member responds at {error}; start the nodes, or give a forwarded port") from None
+        leader = self._leader(found)
+        if leader is None:
+            self._permit(found)
+            raise _NotYet("the members have elected no leader; look at their logs, and repeat the command")
+        self._record(leader.status.cluster_id)
+        if not leader.has_users:
+            self._switch_users_on(found, leader.status)
+        silent = [each.id for each in leader.status.members if each.id in found.errors]
+        return [
+            *(self._done or [f"cluster {leader.status.cluster_id.hex()} serves with users; there is nothing to do"]),
+            *(f"warning: {self._name(member)} does not respond: {found.errors[member]}" for member in silent),
+        ]
+
+    def _leader(self, found: Survey) -> wire.FoundReply | None:
+        leaders = [reply for reply in found.replies.values() if reply.status.serving and reply.status.cluster_id]
+        if len({reply.status.cluster_id for reply in leaders}) > 1:
+            names = " and ".join(self._name(reply.status.id) for reply in leaders)
+            raise Failed(f'{names} lead different clusters; see "Two clusters" in the manual')
+        return max(leaders, key=lambda reply: reply.status.commit_index, default=None)
+
+    def _permit(self, found: Survey) -> None:
+        if holders := [member for member, reply in sorted(found.replies.items()) if reply.status.last_log_index]:
+            raise _NotYet(
+                f"founds no cluster, since {self._name(holders[0])} has data, but no member leads; start all members "
+                f"and repeat the command, or {_RECOVER}"
+            )
+        founders = [each.id for each in self._description.founders]
+        if id := self._recorded[:_SHORT_ID]:
+            problem = f"founds no second cluster: {self._admin / DESCRIPTION} records cluster {id}"
+            if found.errors:
+                name = self._name(min(found.errors))
+                raise _NotYet(f"{problem}, and {name}, which may have its data, is silent; start it, or {_RECOVER}")
+            raise Failed(
+                f"{problem}, of which no member has data; check their volumes, or recover from a backup ({_RECOVER}); "
+                f"only to begin again with an empty store, add --abandon {id}"
+            )
+        for member in founders:
+            if member not in found.replies:
+                raise _NotYet(
+                    f"founds no cluster, since {self._name(member)} does not respond "
+                    f"({found.errors.get(member, 'no member lists it')}); start it, and repeat the command"
+                )
+        for member in founders:
+            self._require_ready(found.replies[member], found.replies[founders[0]].status)
+        if not os.access(self._admin, os.W_OK):
+            raise Failed(f"{self._admin}: the cluster's id can't be recorded; give a folder that can be written")
+        self._has_permitted = True
+        self._surveyor.permit(found, founders)
+
+    def _require_ready(self, reply: wire.FoundReply, first: wire.StatusReply) -> None:
+        problem = f"founds no cluster, since {self._name(reply.status.id)}"
+        if reply.obstacle:
+            raise _NotYet(f"{problem} {reply.obstacle}; look at its log, and repeat the command")
+        if reply.status.members_digest != first.members_digest:
+            raise Failed(f"{problem} has another list of members than {self._name(first.id)}; install both again")
+
+    def _record(self, cluster_id: bytes) -> None:
+        id, before, file = cluster_id.hex(), self._recorded[:_SHORT_ID], self._admin / DESCRIPTION
+        if id == self._description.cluster_id:
+            if not before:
+                raise Failed(f"cluster {id[:_SHORT_ID]} still serves, so it is not abandoned; leave out --abandon")
+            return
+        if before and not _is_successor(cluster_id, bytes.fromhex(self._recorded)):
+            raise Failed(
+                f"the members run cluster {id[:_SHORT_ID]}, but {file} records cluster {before}; check the addresses, "
+                f"or add --abandon {before} if the running one has taken its place for good"
+            )
+        self._description = replace(self._description, cluster_id=id)
+        write_description(self._admin, self._description)
+        verb, origin = "founded" if self._has_permitted else "found", f", the successor of {before}" if before else ""
+        self._done.append(f"{verb} cluster {id}{origin}, and recorded it in {file}: keep a copy of that folder")
+
+    def _switch_users_on(self, found: Survey, leader: wire.StatusReply) -> None:
+        """Neither user has a password: they are known by their certificates. BACKUP needs the role root."""
+        ours = [each for each in found.direct if found.replies[each].status.cluster_id == leader.cluster_id]
+        if not ours:
+            raise _NotYet(f"no member of the cluster responds directly; give the address of {self._name(leader.id)}")
+        address = found.direct[leader.id if leader.id in ours else ours[0]]
+        options = auth_pb2.UserAddOptions(no_password=True)
+        for user in (ADMIN_USER, BACKUP_USER):
+            self._change(address, "UserAdd", rpc.AuthUserAddRequest(name=user, options=options))
+            self._change(address, "UserGrantRole", rpc.AuthUserGrantRoleRequest(user=user, role=ADMIN_USER))
+        self._change(address, "AuthEnable", rpc.AuthEnableRequest())
+        self._done.append("switched users on; `raftkv app add NAME` now gives an application access")
+        deadline = time.monotonic() + _FOLLOWERS_S
+        with suppress(NoResponse):
+            while time.monotonic() < deadline and not all(
+                r.has_users for r in self._surveyor.survey(()).replies.values()
+            ):
+                time.sleep(_PAUSE_S / 4)
+
+    def _change(self, address: str, method: str, request: Message) -> None:
+        try:
+            self._surveyor.call(address, f"/etcdserverpb.Auth/{method}", request)
+        except RpcError as error:
+            if error.details != USER_EXISTS.details:  # etcd's errors are defined by their texts
+                raise _NotYet(f"users are still off: {address}: {error.details}; repeat the command") from None
+
+    def _name(self, member: int) -> str:
+        machines = (*self._description.members, *self._description.removed)
+        return f"member {member}" + next((f" ({each.name})" for each in machines if each.id == member), "")
+
+
+def _is_successor(cluster_id: bytes, recorded: bytes) -> bool:
+    """Its ancestors may lack the recorded one: a second recovery may have used a backup of the first cluster."""
+    return share_origin(cluster_id, recorded) and is_derived(cluster_id) and not is_marked_as_copy(cluster_id)

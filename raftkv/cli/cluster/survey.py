@@ -1,0 +1,100 @@
+"""Asks the members for `raftkv init`: each at its own address if that responds, and otherwise through another one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from google.protobuf.message import DecodeError, Message
+
+from raftkv.client.access.access import Access
+from raftkv.client.cluster import Cluster
+from raftkv.client.failures import REFUSALS, member_failure
+from raftkv.client.known_member import KnownMember
+from raftkv.client.threads import start
+from raftkv.rpc import StatusCode
+from raftkv.rpc.clock import monotonic
+from raftkv.rpc.errors import RpcError
+from raftkv.wire import raft_pb2 as wire
+
+_CALL_S: Final = 6.0
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    replies: dict[int, wire.FoundReply] = field(default_factory=dict)
+    direct: dict[int, str] = field(default_factory=dict)
+    """Member -> the address at which it has responded itself."""
+    errors: dict[int, str] = field(default_factory=dict)
+    """Member -> why it has not responded to another one."""
+
+
+class NoResponse(Exception):
+    def __init__(self, errors: dict[str, RpcError]) -> None:
+        super().__init__(", ".join(f"{address} ({_reason(address, error)})" for address, error in errors.items()))
+        self.is_final = all(error.code in (*REFUSALS, StatusCode.FAILED_PRECONDITION) for error in errors.values())
+        """Whether the nodes run, but do not accept the call."""
+
+
+class Surveyor:
+    def __init__(self, addresses: Sequence[str], access: Access) -> None:
+        self._all = self._addresses = addresses
+        self._cluster = Cluster(addresses, _CALL_S, access)
+        self.close = self._cluster.close
+
+    def survey(self, members: Iterable[int]) -> Survey:
+        """Ask these members, and all that the responses list. Raises NoResponse."""
+        found, errors, began = Survey(), {}, monotonic()
+        for address, call in [(each, start(self._ask, each)) for each in self._addresses]:
+            if isinstance(reply := call.result(), RpcError):
+                errors[address] = reply
+            else:
+                found.replies[reply.status.id], found.direct[reply.status.id] = reply, address
+        if not found.replies:
+            self._addresses = self._all
+            raise NoResponse(errors)
+        if monotonic() - began > _CALL_S / 2:  # an address behind a firewall would delay each survey
+            self._addresses = [*found.direct.values()]
+        listed = {member.id for reply in found.replies.values() for member in reply.status.members}
+        missing, relay = sorted({*members, *listed} - found.replies.keys()), _relay(found)
+        for member, call in [(each, start(self._ask, relay, each)) for each in missing]:
+            if isinstance(reply := call.result(), RpcError):
+                found.errors[member] = reply.details
+            elif reply.status.id != member:
+                found.errors[member] = f"node {reply.status.id} runs at its address"
+            else:
+                found.replies[member] = reply
+        return found
+
+    def permit(self, found: Survey, founders: Iterable[int]) -> None:
+        """Only the processes that the survey has seen accept this. The next survey shows the outcome."""
+        routes = {member: found.direct.get(member) or _relay(found) for member in founders}
+        for call in [start(self._ask, routes[each], each, found.replies[each].process) for each in routes]:
+            call.result()
+
+    def call(self, address: str, method: str, request: Message) -> bytes:
+        """Raises RpcError."""
+        return self._cluster.call(KnownMember(address), method, request, monotonic() + _CALL_S)
+
+    def _ask(self, address: str, member: int = 0, process: bytes = b"") -> wire.FoundReply | RpcError:
+        try:
+            request = wire.FoundRequest(member=member, permitted_process=process)
+            return wire.FoundReply.FromString(self.call(address, "Found", request))
+        except RpcError as error:
+            return error
+        except DecodeError:
+            return RpcError(StatusCode.INTERNAL, "the response can't be decoded")
+
+
+def _relay(found: Survey) -> str:
+    """The member with the longest log knows the most addresses."""
+    return found.direct[max(found.direct, key=lambda member: found.replies[member].status.last_log_index)]
+
+
+def _reason(address: str, error: RpcError) -> str:
+    if error.code is StatusCode.UNIMPLEMENTED:
+        return "not the clients' port of a node, or its version is too old"
+    if error.code is StatusCode.FAILED_PRECONDITION:
+        return error.details
+    return str(member_failure(address, error.code, error.details))
