@@ -257,7 +257,8 @@ async def test_close_does_not_wait_for_cancelled_calls(cluster: FakeCluster) -> 
     wait_until(lambda: client._cluster._searchers, "the only thread looks for a leader")
     task.cancel()
     await asyncio.wait_for(client.close(), LONG)
-    assert task.cancelled()
+    with pytest.raises(asyncio.CancelledError):
+        await task
 
 
 async def test_call_is_given_up_when_wait_for_times_out(cluster: FakeCluster) -> None:
