@@ -127,8 +127,8 @@ def test_checksums_are_those_of_earlier_releases():
             assert crc32c(data[:size], start) == google_crc32c.extend(start, data[:size])
 
 
+@slow_test
 @pytest.mark.parametrize("implementation", ["python", "upb"])
-@slow_variants
 def test_start_and_doctor_name_protobuf_without_its_extension(tmp_path, implementation):
     program = """
 import sys

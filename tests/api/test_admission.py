@@ -190,8 +190,8 @@ def test_calls_are_served_or_refused_as_the_manual_says(members, state):
             check(path, error_in_http(members.addresses[1], "GET", path), verdict)
 
 
+@slow_test
 @pytest.mark.parametrize("following", [State.SERVING, State.REMOVED])
-@slow_variants
 def test_calls_at_a_starting_member_wait_for_its_next_state(members, following):
     calls = [*ask_all(members, [kind for kind in Kind if EXPECTED[State.STARTING][kind] is Rule.WAIT])]
     with ThreadPoolExecutor(len(calls)) as pool, in_state(members, State.STARTING) as fields:

@@ -29,6 +29,7 @@ from raftkv.storage.interface import StorageError
 from raftkv.wire import raft_pb2 as wire
 from tests.support.bare_rpc import Bare
 from tests.support.fake_host import LIMITS, FakeNode, fake_node
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_port, wait_until
 
 LARGE_BUDGET = replace(LIMITS, max_waiting_bytes=1 << 20)
@@ -192,6 +193,7 @@ def test_members_do_not_wait_for_the_thread_that_reads_clients() -> None:
             go_on.set()
 
 
+@slow_test
 def test_peers_get_a_response_during_a_flood_of_calls() -> None:
     with fake_node(LARGE_BUDGET, client_threads=4) as node:
         done = threading.Event()

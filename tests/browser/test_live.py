@@ -144,6 +144,7 @@ def test_moment_that_arrives_after_the_page_was_hidden_causes_no_further_request
     assert received == 0
 
 
+@slow_test
 def test_page_says_that_its_server_is_lost_and_names_the_other_members(server, new_page):
     page = new_page()
     page.open(server.address)

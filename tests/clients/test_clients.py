@@ -28,7 +28,7 @@ import pytest
 from raftkv.rpc import server
 from tests.support.bare_rpc import Serving, serving
 from tests.support.certificates import Authority, server_tls
-from tests.support.long_tests import LONG, slow_test
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.processes import ROOT
 
 INSTALLED = ROOT / ".venv-clients"
@@ -141,6 +141,7 @@ def test_client_continues_after_it_was_paused(client: Client, monkeypatch: pytes
     assert client.ask("call 1") == "OK"
 
 
+@slow_variants
 @pytest.mark.parametrize("size", ["0", "100", "4096", "65536"])
 def test_hpacks_table_may_have_any_size(rpc: Serving, body: str, size: str) -> None:
     reduced = f"--header-table-size={size}"

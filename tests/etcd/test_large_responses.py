@@ -25,7 +25,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.raft_pb2_grpc import RaftNodeStub
 from tests.support.compiled import plain_only
 from tests.support.etcd_calls import Calls
-from tests.support.long_tests import long_test
+from tests.support.long_tests import long_test, slow_variants
 from tests.support.processes import wait_until
 from tests.support.request_machine import Machine
 
@@ -56,6 +56,7 @@ def node(request):
     port.close()
 
 
+@slow_variants
 @pytest.mark.parametrize("limit", [1, 5, 20])
 def test_range_arrives_whole(node, limit):
     _, calls, _ = node

@@ -11,11 +11,12 @@ import grpc
 import pytest
 
 from tests.processes.conftest import MakeCluster
-from tests.support.long_tests import LONG, slow_test
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster, free_addresses, run, unexpected_in, wait_until
 from tests.support.settings import STEADY
 
 
+@slow_variants
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 7] if LONG else [1, 2, 3])
 def test_a_cluster_of_any_size_serves_and_has_equal_members(make_cluster: MakeCluster, size: int) -> None:
     cluster: Cluster = make_cluster(size=size, is_forked=size != 3)

@@ -22,7 +22,7 @@ import pytest
 from raftkv.raft.messages import Message
 from raftkv.raft.types import Config
 from raftkv.replica.inputs import Applied, NotLeader, SeemsStopped, Served, Unknown
-from tests.support.long_tests import LONG, slow_variants
+from tests.support.long_tests import LONG, slow_test, slow_variants
 from tests.support.machines import digest_of
 from tests.support.raft_cluster import Cluster
 from tests.support.raft_member import Response
@@ -173,6 +173,7 @@ def test_committed_writes_survive_random_failures(size: int, seed: int) -> None:
     finished_run(size, seed)
 
 
+@slow_test
 def test_runs_contain_enough_failures() -> None:
     """So that passing the runs above means something."""
     runs = [finished_run(size, seed) for size, seed in RUNS if size in (3, 5)]
@@ -184,6 +185,7 @@ def test_runs_contain_enough_failures() -> None:
     assert sum(run.reads_without_lock for run in runs) >= 10 * len(runs)
 
 
+@slow_test
 def test_same_seed_gives_the_same_run() -> None:
     first, second = finished_run(3, 1), RandomRun(3, 1)
     second.run()

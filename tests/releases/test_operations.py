@@ -23,7 +23,7 @@ from raftkv.state.term_settings import encode_settings, encode_version
 from tests.releases import released_machine
 from tests.state import test_quotas
 from tests.state.coordination.test_rows import draw_operation
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test
 from tests.support.releases import FROZEN_MACHINES, program_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import Workplace
@@ -67,9 +67,9 @@ def random_log(version, limit):
         yield proposal.kind, proposal.payload.hex()
 
 
+@slow_test
 @pytest.mark.parametrize("limit", [0, 2500])
 @pytest.mark.parametrize("version", sorted(FROZEN_MACHINES, reverse=True))
-@slow_variants
 def test_release_has_this_table_and_the_same_effects(version, limit, tmp_path):
     entries = [*random_log(version, limit)]
     environment = {**os.environ, "PYTHONPATH": str(program_of(FROZEN_MACHINES[version], tmp_path).parent)}

@@ -5,11 +5,11 @@ import pytest
 from raftkv.protocol import signatures as ops
 from raftkv.protocol.operations import DONE
 from tests.simulation.deadlines import ClockedCluster, CorrectionRun, DeadlineRun
-from tests.support.long_tests import LONG, slow_variants
+from tests.support.long_tests import LONG, slow_test, slow_variants
 
 
+@slow_test
 @pytest.mark.parametrize("seed", range(60 if LONG else 4))
-@slow_variants
 def test_keys_with_deadlines_are_linearizable_and_end_on_time(seed):
     DeadlineRun(seed).run()
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.scripts.conftest import assert_one_line
 from tests.support.copies import copy_project
+from tests.support.long_tests import slow_test
 from tests.support.processes import run
 
 
@@ -39,6 +40,7 @@ def test_help_needs_nothing_installed(untouched: Path, name: str) -> None:
     assert not (untouched / ".venv").exists()
 
 
+@slow_test
 @pytest.mark.parametrize("name", ["raft.proto", "raftkv/wire/raft_pb2.py", "raftkv/wire/raft_pb2_grpc.pyi"])
 def test_generated_code_that_does_not_match_the_proto_file_is_noticed(tmp_path: Path, name: str) -> None:
     clone = copy_project(tmp_path / "a clone")

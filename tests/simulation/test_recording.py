@@ -75,6 +75,7 @@ def test_recording_ends_with_the_whole_memory_of_each_member(recorded) -> None:
         assert record["algorithm"]["log"]["committed_index"] == member.replica.raft.committed_index
 
 
+@slow_test
 def test_recording_changes_nothing(recorded) -> None:
     _, content, lines = recorded
     plain: list[str] = []

@@ -168,6 +168,7 @@ def test_a_client_that_gets_no_response_is_a_violation(monkeypatch: pytest.Monke
     assert "clients that wait: c1" in violation
 
 
+@slow_test
 def test_a_few_seeds_have_many_kinds_of_faults() -> None:
     """Only a thousand seeds show that each kind of fault happens. This test fails if hardly any does."""
     counts = summarize(map(simulated, SEEDS)).counts
@@ -180,6 +181,7 @@ def test_leaders_commit_groups_of_writes() -> None:
     assert simulated(267).counts["storage", "groups of writes"] > 0
 
 
+@slow_test
 def test_an_undecided_history_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.simulation.simulation.check", partial(check, max_configurations=1))
     assert simulate(5).violation.startswith("UNDECIDED: ")

@@ -28,6 +28,7 @@ def test_a_thousand_runs_with_every_kind_of_fault_succeed() -> None:
     assert summarize(replace(WELL, seed=seed) for seed in range(ENOUGH_SEEDS)).is_well
 
 
+@slow_variants
 @pytest.mark.parametrize("boundary", Boundary)
 def test_a_thousand_runs_without_a_crash_at_some_boundary_fail(boundary: Boundary) -> None:
     summary = summary_without("crashes at", boundary.value, runs=ENOUGH_SEEDS)

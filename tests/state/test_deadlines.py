@@ -17,7 +17,7 @@ from raftkv.state.etcd.leases import encode_renewals
 from raftkv.state.store import DEADLINE_BYTES, NOT_DONE
 from raftkv.state.term_settings import encode_version
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.machines import digest_of, record_of
 from tests.support.workers import Workplace
 
@@ -148,6 +148,7 @@ def test_id_of_a_deadline_can_be_revoked_but_not_granted(machine):
     assert (machine.get(b"k"), len(machine)) == (None, 9)
 
 
+@slow_test
 def test_deadline_takes_no_more_memory_than_it_counts_even_on_a_long_key_that_exists():
     def memory(ttl):
         tracemalloc.start()

@@ -14,7 +14,7 @@ from raftkv.state.etcd.leases import encode_renewals
 from raftkv.state.record import create_revision_of, lease_of
 from raftkv.state.term_settings import encode_version
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.support.long_tests import LONG, slow_variants
+from tests.support.long_tests import LONG, slow_test
 from tests.support.machines import digest_of
 from tests.support.workers import Workplace
 
@@ -64,8 +64,8 @@ def draw_entry(rng, machine):
     )
 
 
+@slow_test
 @pytest.mark.parametrize("seed", range(20 if LONG else 2))
-@slow_variants
 def test_member_that_loads_snapshots_agrees_and_every_key_keeps_its_lease_or_deadline(seed):
     rng, machine = Random(seed), Workplace(8, max_state_bytes=seed % 2 * 1500, max_history_changes=5)
     for step in range(400):

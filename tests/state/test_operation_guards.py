@@ -31,6 +31,7 @@ from raftkv.state.record import size_of, value_of
 from raftkv.state.store import NO_SPACE, NOT_DONE
 from tests.state.coordination.test_rows import prepared
 from tests.state.test_operation_table import apply, each_in_sessions, needs
+from tests.support.long_tests import slow_test
 from tests.support.workers import NAME
 
 LIMITS = SizeLimits(max_key_bytes=1024, max_value_bytes=1 << 20)
@@ -159,6 +160,7 @@ def test_no_key_is_longer_than_the_limit(code):
     assert unlimited_arguments(partial(prepared, code)) == LONG_KEYS.get(code, set()), advice
 
 
+@slow_test
 @each_in_sessions
 def test_no_quota_is_passed_beyond_its_reserve(code):
     found = keys_beyond_quotas(partial(prepared, code))
@@ -176,6 +178,7 @@ def test_overdue_key_counts_as_missing(code):
 GUARDS = leaked_keys, unlimited_arguments, keys_beyond_quotas, keys_found_when_overdue
 
 
+@slow_test
 @pytest.mark.parametrize("mistake", [None, *GUARDS])
 def test_each_mistake_in_a_rename_is_found_by_its_guard(mistake, monkeypatch):
     second_key = Value if mistake is unlimited_arguments else OtherKey

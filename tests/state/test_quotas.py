@@ -11,7 +11,7 @@ from raftkv.raft.types import EntryKind
 from raftkv.state.quotas import table
 from raftkv.state.record import size_of
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test
 from tests.support.machines import digest_of
 from tests.support.workers import Workplace, operation
 
@@ -207,8 +207,8 @@ def draw_operation(draw):
     )
 
 
+@slow_test
 @pytest.mark.parametrize("seed", range(4))
-@slow_variants
 def test_members_agree_whenever_they_have_loaded_a_snapshot_and_usage_is_that_of_the_keys(seed, monkeypatch):
     monkeypatch.setattr(table, "_COUNTED_KEYS", 15)
     monkeypatch.setattr(table, "_EVICTED_KEYS", 2)

@@ -47,6 +47,7 @@ from raftkv.storage.data_directory import read_identity
 from raftkv.storage.disk import OS_DISK
 from raftkv.storage.replacement import complete_replacement
 from raftkv.storage.snapshot_file import SnapshotFile
+from tests.support.long_tests import slow_variants
 from tests.support.machines import digest_of
 from tests.support.snapshots import NoSaver
 
@@ -130,6 +131,7 @@ def test_data_of_each_released_version_can_be_opened(data, tmp_path):
     assert keys_of(machine_of(opened(1))) == {**keys, b"new": b"1"}
 
 
+@slow_variants
 @pytest.mark.parametrize("data", RELEASES, ids=lambda data: f"{data.parts[-3]}-{data.parent.name}")
 def test_members_of_each_released_version_show_their_data_without_a_leader(data, tmp_path):
     unpack(data, tmp_path)

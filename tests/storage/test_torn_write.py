@@ -10,7 +10,7 @@ import pytest
 from raftkv.storage import Storage
 from raftkv.storage.interface import StorageError
 from raftkv.storage.segment_format import FRAME_BYTES, HEADER_BYTES
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_variants
 from tests.support.memory_disk import SECTOR_BYTES, MemoryDisk
 from tests.support.storages import (
     DIRECTORY,
@@ -82,6 +82,7 @@ def crashed_disks(disk, run):
 # ---- damage ----------------------------------------------------------------------------------------------------------
 
 
+@slow_variants
 @pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
 def test_each_flipped_bit_of_the_last_batch_is_damage(value):
     """A quick run flips all bits of the header and the table, and of the value's two ends, and some in between."""
@@ -180,6 +181,7 @@ def test_file_without_padding_that_ends_within_a_header_is_an_interrupted_write(
     assert log_of(reopen_storage(disk, **PADDED)) == entries(1, 1)
 
 
+@slow_variants
 @pytest.mark.parametrize("lost", [512, 1024, 1536])
 def test_crash_at_any_step_of_a_start_after_a_torn_write_is_no_damage(lost):
     disk, log, _ = log_with(VALUES["text"])
@@ -202,6 +204,7 @@ def _append_value(value, disk):
     append(open_storage(disk, **PADDED), [entry(3, payload=value)])
 
 
+@slow_variants
 @pytest.mark.parametrize("free_bytes", [FRAME_BYTES, FRAME_BYTES - 1, 0, -1, -5000])
 def test_crash_at_any_step_of_a_batch_at_the_end_of_the_padding_is_no_damage(free_bytes):
     """`free_bytes`: the bytes of the padding that the batch leaves."""

@@ -38,6 +38,7 @@ from raftkv.wire.etcd.rpc_pb2 import LeaseGrantResponse
 from tests.api.native.test_client_stream import LARGE, Client, batch
 from tests.support.compiled import plain_only
 from tests.support.fake_host import LIMITS, FakeCall, FakeHost, FakeNode, fake_node
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.workers import Workplace, operation
 
@@ -593,6 +594,7 @@ def test_closed_connection_releases_all_capacity() -> None:
         wait_until_released(node)
 
 
+@slow_test
 def test_killed_client_releases_all_capacity() -> None:
     program = f"""
 import grpc, queue, sys, time

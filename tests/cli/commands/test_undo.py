@@ -23,7 +23,7 @@ from raftkv.cli.restore import read_backup
 from raftkv.client import backup_file
 from raftkv.state.machine import StateMachine
 from raftkv.testing import RaftCluster
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
 from tests.support.programs import run_main
 from tests.support.releases import program_of
@@ -83,6 +83,7 @@ def test_steps_of_the_manual_bring_the_keys_back(run, node, client, tmp_path):
     assert client.items() == before
 
 
+@slow_variants
 def test_keys_return_and_later_writes_stay(run, client, lose):
     fill(client, 1100)
     client.set(b"app/\xff", b"\xfe" * 700_000), client.set("app0", "outside"), client.set("app/timed", "", ttl=5000)

@@ -71,6 +71,7 @@ def test_publish_that_is_retried_after_an_unknown_outcome_is_queued_once(connect
     assert jobs(client, prefix).count() == 2
 
 
+@slow_test
 def test_message_that_is_too_large_is_refused_and_not_retried(connection):
     with pytest.raises(ValueError, match="limit of 16 MiB"):
         connection.Producer().publish("x" * 17 * 2**20, routing_key="celery", retry=True)

@@ -14,7 +14,7 @@ from kombu import Queue
 from raftkv import Client
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.programs.celery_app import make_app
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test
 
 
 @pytest.mark.parametrize("character", "/?#")
@@ -125,11 +125,11 @@ def test_task_that_runs_again_sends_its_retry_and_its_successor_once(app, connec
     assert (work(app, connection, times=2), result.get(30)) == (5, 2)
 
 
+@slow_test
 @pytest.mark.parametrize(
     "settings",
     [{}, {"result_expires": None}, {"result_serializer": "pickle", "result_accept_content": ["pickle"]}],
 )
-@slow_variants
 def test_chord_keeps_the_order_of_parts_that_ignore_their_results(app, connection, client, prefix, settings):
     app.conf.update(settings)
     echo, values = app.tasks["echo"], [1, "x" * 2**21, None]

@@ -25,7 +25,7 @@ from raftkv.state.entries import UNCHECKED, proposal_of
 from raftkv.state.operations import EFFECTS, RECALLS
 from raftkv.state.term_settings import encode_settings
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test
 from tests.support.machines import digest_of, record_of
 from tests.support.request_machine import SETTINGS
 from tests.support.workers import NAME, Workplace, operation
@@ -190,8 +190,8 @@ def indexes_of(machine):
     return queues, next_jobs, machine.jobs.taken_keys, machine.jobs.taken_bytes, tickets
 
 
+@slow_test
 @pytest.mark.parametrize("seed", range(8))
-@slow_variants
 def test_members_agree_whenever_they_have_built_their_indexes_and_no_operation_exceeds_its_rights(seed):
     draw, done = random.Random(seed), Counter()
     machine, other = Workplace(STATE_VERSION), Workplace(STATE_VERSION)

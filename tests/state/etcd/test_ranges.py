@@ -7,6 +7,7 @@ import pytest
 from raftkv.rpc.errors import RpcError
 from raftkv.state.etcd.ranges import copy_ranges, read_range, takes_long
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.long_tests import slow_variants
 from tests.support.request_machine import Machine
 
 
@@ -35,6 +36,7 @@ def read(store, request):
         return failed.kind
 
 
+@slow_variants
 @pytest.mark.parametrize("seed", range(10))
 def test_copy_gives_the_same_responses_after_further_writes(seed):
     draw = random.Random(seed)

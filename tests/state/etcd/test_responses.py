@@ -12,6 +12,7 @@ from raftkv.state.etcd.responses import LargeResponse, range_response
 from raftkv.state.etcd.transactions import transact
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.compiled import plain_only
+from tests.support.long_tests import slow_variants
 from tests.support.request_machine import Machine
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -55,6 +56,7 @@ def test_pieces_are_the_response_as_it_was_at_the_read(options):
     assert max(map(len, large.pieces())) < key_values.PIECE_BYTES + 5000
 
 
+@slow_variants
 @pytest.mark.parametrize("descends", [False, True])
 @pytest.mark.parametrize("limit", [0, 900, 2000])
 def test_many_long_values_are_sorted_whole_and_stably(descends, limit):
