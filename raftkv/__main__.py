@@ -17,7 +17,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     match [word.lower() for word in words[:2]]:
         case ["help"]:
             words = ["--help"]
-        case ["help", "serve" | "playground" | "restore" | "recover" | "cert" | "setup" | "init" as name]:
+        case ["help", "serve" | "playground" | "restore" | "recover" | "cert" | "setup" | "init" | "app" as name]:
             words = [name, "--help"]
     match [word.lower() for word in words[:1]]:
         case ["serve"]:
@@ -35,6 +35,11 @@ def main(argv: Sequence[str] | None = None) -> int:
             from raftkv.cli.cluster.setup import main as setup
 
             return setup(words[1:])
+        case ["app"]:
+            startup.require_packages_of_node()
+            from raftkv.cli.cluster.apps import main as app
+
+            return app(words[1:])
         case ["restore"]:
             startup.require_packages_of_node()
             from raftkv.cli.admin import main as admin

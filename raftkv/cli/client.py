@@ -54,6 +54,7 @@ start a server:
   playground            a cluster, and a web page in which you can break it
   setup                 write the files of a secured cluster, for systemd, Compose or Kubernetes
   init                  found the cluster that setup has described, once its nodes run
+  app add               give an application its user, quotas and profile in such a cluster
   restore               make a member of a new cluster out of a backup, or a snapshot of etcd
   recover               after the loss of a majority: make a new cluster in the directory of a stopped node
   cert                  make certificates for TLS

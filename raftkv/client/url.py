@@ -48,7 +48,7 @@ def parse_url(url: str) -> tuple[list[str], dict[str, Any]]:
         if name not in _OPTIONS:
             raise WrongValue(f"the URL has an unknown option; the options are {', '.join(_OPTIONS)}")
         try:
-            arguments[name.removesuffix("_file")] = _OPTIONS[name](unquote(value))
+            arguments[name.removesuffix("_file")] = _OPTIONS[name](unquote(value, errors="surrogateescape"))
         except (KeyError, ValueError):
             expected = "a number of seconds" if name == "timeout" else "true or false"
             raise WrongValue(f"the option {name} of the URL must be {expected}") from None

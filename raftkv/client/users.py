@@ -11,7 +11,7 @@ from typing import Final, Literal, TypeVar, get_args
 
 from google.protobuf.message import Message
 
-from raftkv.client.arguments import as_bytes, check_type, checked_range
+from raftkv.client.arguments import NO_END, as_bytes, check_type, checked_range
 from raftkv.client.base import BaseClient
 from raftkv.client.errors import NOT_READ, NotApplied, WrongValue
 from raftkv.client.failures import FailureKind
@@ -37,6 +37,9 @@ class Permission:
     key: bytes
     end: bytes = b""
     """The end of the range, which does not belong to it. Empty: only `key`. A zero byte: all keys from `key` on."""
+
+    def _overlaps(self, prefix: bytes) -> bool:
+        return self.key.startswith(prefix) or (self.key < prefix and (self.end == NO_END or prefix < self.end))
 
 
 class Users:

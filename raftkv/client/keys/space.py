@@ -21,7 +21,7 @@ _LOG: Final = logging.getLogger(__name__)
 
 UNKNOWN_CALL: Final = "UNIMPLEMENTED", "PERMISSION_DENIED"
 """The codes with which a node refuses a method that it lacks: it first demands the role root."""
-_MIN_BYTES, _MAX_BYTES = 1 << 10, 1 << 40
+MIN_QUOTA_BYTES, _MAX_BYTES = 1 << 10, 1 << 40
 """A lower quota is most likely a number of megabytes without its unit, and would evict everything."""
 _POLL_S: Final = 0.02
 _STEP_KEYS: Final = 1000
@@ -66,7 +66,7 @@ def checked_size(size: object) -> int:
         number = parse_bytes(size) if isinstance(size, str) else size
     except ValueError:
         raise WrongValue(expected) from None
-    if not _MIN_BYTES <= number <= _MAX_BYTES:
+    if not MIN_QUOTA_BYTES <= number <= _MAX_BYTES:
         raise WrongValue(expected)
     return int(number)
 

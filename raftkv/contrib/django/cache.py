@@ -9,21 +9,20 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import wraps
 from itertools import islice
 from typing import Any, Final, TypeVar, cast
-from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from raftkv import Client, Error, NotApplied
 from raftkv.contrib.common import LOG, SharedClient, fitting, is_outage
-from raftkv.contrib.django.cache_quota import keep_quota
+from raftkv.contrib.django.cache_quota import keep_quota, prefix_of
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 _STEP_KEYS: Final = 500
 _TOO_LARGE: Final = "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"
 _SESSION: Final = re.compile(r"django\.contrib\.sessions\.cache(?!d_db)")
 """Begins the key of a session whose only copy is in the cache."""
-_OF_TLS: Final = re.compile("SSL.*|TLS|CA|CERT|KEY", re.IGNORECASE)
+_OF_TLS: Final = re.compile("SSL.*|TLS|CA|CERT|KEY|PROFILE", re.IGNORECASE)
 _COUNTER: Final = b"I%d\n."
 """An integer in pickle's protocol 0. The cluster can add to it, and `pickle.loads` reads it."""
 
@@ -84,8 +83,9 @@ class Cache(BaseCache):
         options = dict(params.get("OPTIONS", {}))
         self._ignores_outages = options.pop("IGNORE_EXCEPTIONS", options.pop("ignore_exceptions", False))
         self._max_bytes = options.pop("MAX_BYTES", options.pop("max_bytes", None))
+        options.pop("key_prefix", None)
         self._shared = _CacheClient(location, options, fail_fast=True)
-        self._prefix = f"django/cache/{quote(str(self.key_prefix), safe='')}/"
+        self._prefix = prefix_of(params)
 
     @property
     def _client(self) -> Client:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from importlib import import_module
-from typing import Final
+from typing import Any, Final
+from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
 from django.conf import settings
@@ -22,8 +24,14 @@ _checked_at: Final[WeakKeyDictionary[Client, dict[tuple[str, str], float]]] = We
 """Django creates a backend for each thread or request, but they share their client."""
 
 
+def prefix_of(cache: Mapping[str, Any]) -> str:
+    """The beginning of all keys of this entry of CACHES."""
+    folder = cache.get("OPTIONS", {}).get("key_prefix", "django/cache/")
+    return f"{folder}{quote(str(cache.get('KEY_PREFIX', '')), safe='')}/"
+
+
 def _protect_sessions(prefix: str, key_prefix: str, backend: type) -> None:
-    if key_prefix == _key_prefix_of_sessions(backend):
+    if _prefix_of_sessions(backend).startswith(prefix):
         raise ImproperlyConfigured(
             f"a cache with MAX_BYTES would evict the sessions, which have the same KEY_PREFIX {key_prefix!r}: keep a "
             "cache with this KEY_PREFIX as SESSION_CACHE_ALIAS, and give the one with MAX_BYTES a new KEY_PREFIX. If "
@@ -31,12 +39,12 @@ def _protect_sessions(prefix: str, key_prefix: str, backend: type) -> None:
         )
 
 
-def _key_prefix_of_sessions(backend: type) -> str | None:
-    """None unless their only copy is in raftkv. LOCATION is ignored, since a cluster can be named in many ways."""
+def _prefix_of_sessions(backend: type) -> str:
+    """Empty unless their only copy is in raftkv. LOCATION is ignored, since a cluster can be named in many ways."""
     if not settings.configured or not issubclass(import_module(settings.SESSION_ENGINE).SessionStore, SessionStore):
-        return None
+        return ""
     cache = settings.CACHES.get(settings.SESSION_CACHE_ALIAS)
-    return str(cache.get("KEY_PREFIX", "")) if cache and issubclass(import_string(cache["BACKEND"]), backend) else None
+    return prefix_of(cache) if cache and issubclass(import_string(cache["BACKEND"]), backend) else ""
 
 
 def keep_quota(client: Client, prefix: str, max_bytes: int | str, key_prefix: str, backend: type) -> None:

@@ -1,0 +1,61 @@
+"""The settings that `raftkv app add` prints: three pieces of Python, each of which works by itself."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from urllib.parse import quote
+
+from raftkv.protocol.units import show_bytes
+
+
+def prefixes_of(name: str) -> tuple[str, str]:
+    """For the data and for the cache. No name has a dot or a slash, so those of two applications never overlap."""
+    return f"{name}/", f"{name}.cache/"
+
+
+def settings_for(name: str, profile: Path, size: int, cache_size: int) -> str:
+    data, cache = prefixes_of(name)
+    url = f"raftkv://?profile={quote(os.fsencode(profile))}"
+    return f"""\
+# {name} may use two prefixes: {data} refuses writes at {show_bytes(size)}, and {cache} evicts at \
+{show_bytes(cache_size)}.
+# Its profile is a secret. Copy that folder to the application's machines, and adapt the path below.
+# Or name the folder in RAFTKV_PROFILE, and write only Client() and "raftkv://".
+
+# ---- Client ----
+from raftkv import Client
+
+client = Client(profile={str(profile)!a})  # begin the names of keys, locks and queues with "{data}"
+
+# ---- Celery ----
+import raftkv.contrib.celery
+from celery import Celery
+
+app = Celery("{name}")
+app.conf.update(
+    broker_url="{url}",
+    result_backend="{url}",
+    broker_transport_options={{"key_prefix": "{data}celery/"}},
+    result_backend_transport_options={{"key_prefix": "{data}celery/"}},
+    task_acks_late=True,
+    task_reject_on_worker_lost=True,
+)
+
+# ---- Django ----
+# For the command raftkv_worker, also add "raftkv.contrib.django" to INSTALLED_APPS.
+RAFTKV_URL = "{url}"
+_cache = {{"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": RAFTKV_URL}}
+CACHES = {{
+    "default": {{**_cache, "OPTIONS": {{"key_prefix": "{cache}django/"}}}},
+    "sessions": {{**_cache, "OPTIONS": {{"key_prefix": "{data}django/sessions/"}}}},  # never evicts
+}}
+SESSION_CACHE_ALIAS = "sessions"
+SESSION_ENGINE = "raftkv.contrib.django.sessions"
+TASKS = {{
+    "default": {{
+        "BACKEND": "raftkv.contrib.django.TaskBackend",
+        "LOCATION": RAFTKV_URL,
+        "OPTIONS": {{"key_prefix": "{data}django/tasks/"}},
+    }}
+}}"""

@@ -1,0 +1,199 @@
+"""The command `raftkv app add`, which gives an application a user, rights, quotas and a profile.
+
+All checks come before the first change. That change creates a role with a reserved name, by which a repeated command
+recognizes its own work. The rights follow the quotas, so an application never writes without a limit.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
+from raftkv.cli.cluster.app_settings import prefixes_of, settings_for
+from raftkv.cli.cluster.folder import (
+    ADMIN,
+    ADMIN_USER,
+    Description,
+    app_folder,
+    locked,
+    read_ca,
+    read_description,
+    read_file,
+    read_key,
+    write_profile,
+)
+from raftkv.cli.program import Failed, exit_status, print_result
+from raftkv.client.access.profile import VARIABLE
+from raftkv.client.client import Client
+from raftkv.client.errors import Error, WrongValue
+from raftkv.client.keys.space import MIN_QUOTA_BYTES, checked_size
+from raftkv.client.users import Permission
+from raftkv.node.certificates import CertifiedKey
+from raftkv.protocol.key_ranges import prefix_range, quoted
+from raftkv.protocol.spared_keys import overlaps
+from raftkv.protocol.units import show_bytes
+from raftkv.state.quotas.table import MAX_QUOTAS
+from raftkv.wire.etcd import auth_pb2
+from raftkv.wire.etcd import rpc_pb2 as rpc
+
+PROGRAM: Final = "raftkv app"
+_DESCRIPTION: Final = """\
+Gives an application a user, the rights to the keys NAME/... and NAME.cache/..., a quota for each of the two, and the
+profile DIR/apps/NAME. It prints the settings for Client, Celery and Django. Repeat it to complete an interrupted run,
+to change a quota, or to see the settings again."""
+_NAME: Final = re.compile("[a-z0-9-]{1,64}")
+"""A certificate's common name can't be longer."""
+_NEEDS_INIT: Final = "run `raftkv init` first"
+
+
+def main(argv: Sequence[str]) -> int:
+    """Returns the exit status: 0 done, 1 refused or failed, 2 wrong arguments."""
+    return exit_status(PROGRAM, lambda: print_result(_run(_parse(argv)), f"{PROGRAM}: cannot write the settings"))
+
+
+def _parse(argv: Sequence[str]) -> argparse.Namespace:
+    parser = Parser(prog=PROGRAM, usage="%(prog)s add NAME --quota SIZE [options]", description=_DESCRIPTION)
+    add = parser.add_argument
+    add("action", choices=["add"], type=str.lower, help=argparse.SUPPRESS)
+    add("name", metavar="NAME", help="lower-case letters, digits and hyphens")
+    add("--quota", type=_size, metavar="SIZE", help="at this size, such as 1GiB, NAME/ refuses writes")
+    add("--cache-quota", type=_size, metavar="SIZE", help="at this size, NAME.cache/ evicts (at first: --quota / 10)")
+    add("--profile", type=path, default=os.environ.get(VARIABLE) or None, metavar="FOLDER", help=f"DIR/{ADMIN}")
+    add("--address", metavar="HOST:PORT", help="of any member, such as a forwarded port (default: the profile's)")
+    add("--timeout", type=seconds, default=10.0, metavar="SECONDS", help="for each step (default: 10)")
+    arguments = parser.parse_args(argv)
+    if not _NAME.fullmatch(arguments.name):
+        raise WrongUsage(f"{arguments.name!r} is no application's name: use 1 to 64 of the characters a-z, 0-9 and -")
+    if arguments.profile is None:
+        raise WrongUsage(f"name the administrator's folder with --profile DIR/{ADMIN}, or in {VARIABLE}")
+    return arguments
+
+
+def _size(text: str) -> int:
+    try:
+        return checked_size(text)
+    except WrongValue as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _run(arguments: argparse.Namespace) -> str:
+    admin, name = arguments.profile, arguments.name
+    cluster, ca, folder = read_description(admin), read_ca(admin), app_folder(admin, name)
+    _check_name(name, cluster)
+    _check_folder(folder, ca)
+    if cluster.cluster_id is None:
+        raise Failed(f"{admin} records no cluster yet; {_NEEDS_INIT}")
+    try:
+        client = Client(arguments.address, arguments.timeout, profile=admin.absolute())
+    except WrongValue as error:
+        raise WrongUsage(str(error)) from None
+    with client, locked(admin):
+        try:
+            application = _Application(client, name, arguments.quota, arguments.cache_quota)
+            application.check()
+            warnings = [*application.warnings()]
+            application.create()
+        except Error as error:
+            raise Failed(f"{error._reason}; correct that, and repeat the command") from None
+        write_profile(folder, name, cluster.client_addresses, ca)
+    for warning in warnings:
+        print(f"{PROGRAM}: warning: {warning}", file=sys.stderr)
+    return settings_for(name, folder, *application.sizes.values())
+
+
+def _check_name(name: str, cluster: Description) -> None:
+    if name == ADMIN_USER:
+        raise WrongUsage(f"{name} is the administrator; choose another name")
+    if any(name in (each.name.lower(), each.host.lower()) for each in (*cluster.members, *cluster.removed)):
+        raise WrongUsage(f"{name} is the name of a member; choose another name")
+
+
+def _check_folder(folder: Path, ca: CertifiedKey) -> None:
+    existing = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
+    if not (os.path.isdir(existing) and os.access(existing, os.W_OK | os.X_OK)):
+        raise Failed(f"{existing}: the profile can't be written there; make it a folder that you may write")
+    trusted = folder / "ca.pem"
+    if trusted.exists() and b"".join(ca.certificate_pem().split()) not in b"".join(read_file(trusted).split()):
+        raise Failed(f"{folder} is a profile of another cluster; move it away")
+    read_key(folder / "client.key")
+
+
+class _Application:
+    """Its methods raise Failed, WrongUsage, and the errors of the client."""
+
+    def __init__(self, client: Client, name: str, size: int | None, cache_size: int | None) -> None:
+        self._client, self._name, self._role = client, name, f"raftkv.app.{name}"
+        self._data, self._cache = (prefix.encode() for prefix in prefixes_of(name))
+        self._users, self._roles = client.users.all(), client.users.roles()
+        self._quotas = {quota.prefix: quota for quota in client.quotas()}
+        before = {prefix: quota.max_bytes for prefix, quota in self._quotas.items()}
+        if not (size := size or before.get(self._data)):
+            raise WrongUsage(f"say how much {name} may store, as in --quota 1GiB")
+        cache_size = cache_size or before.get(self._cache) or max(size // 10, MIN_QUOTA_BYTES)
+        self.sizes = {self._data: size, self._cache: cache_size}
+        self._all_sizes = before | self.sizes
+        self._rights = {Permission("readwrite", *prefix_range(prefix)) for prefix in self.sizes}
+        self._has_role = self._role in self._users.get(name, ())
+
+    def check(self) -> None:
+        if not self._client.users.is_enabled():
+            raise Failed(f"users are off, so every client may use all keys; {_NEEDS_INIT}")
+        if foreign := self._foreign_name():
+            raise Failed(f"{foreign} exists, but is not that of an application; choose another name, or remove it")
+        for other in sorted(self._quotas.keys() - self.sizes.keys()):
+            if any(overlaps(other, prefix) for prefix in self.sizes):
+                raise Failed(f"{quoted(other)} has a quota, and quotas can't be nested; remove it: QUOTA prefix none")
+        if len(self._all_sizes) > MAX_QUOTAS:
+            raise Failed(f"a cluster can have {MAX_QUOTAS} quotas, and an application needs two; remove some")
+        evicts = self._cache in self._quotas and self._quotas[self._cache].evict
+        if not evicts and self._has_keys(self._cache):
+            raise Failed(
+                f"{quoted(self._cache)} has keys, which its new quota would evict; move them, or allow that with "
+                f"QUOTA {self._cache.decode()} SIZE --evict"
+            )
+
+    def _foreign_name(self) -> str:
+        if self._has_role:
+            return ""
+        was_interrupted = self._users.get(self._name) == [] and self._roles.get(self._role) == []
+        if self._name in self._users and not was_interrupted:
+            return f"the user {self._name}"
+        if self._name in self._roles:
+            return f"the role {self._name}"
+        return f"the role {self._role}" if self._roles.get(self._role) else ""
+
+    def _has_keys(self, prefix: bytes) -> bool:
+        return bool(self._client.range(prefix=prefix, limit=1))
+
+    def warnings(self) -> Iterator[str]:
+        if self._role not in self._roles and self._has_keys(self._data):
+            yield f"{quoted(self._data)} has keys already, which {self._name} may now read and write"
+        for role, rights in self._roles.items():
+            if role not in (self._role, ADMIN_USER) and any(r._overlaps(p) for r in rights for p in self.sizes):
+                yield f"the role {role!r} also has rights to keys of {self._name}"
+        total, limit = sum(self._all_sizes.values()), max(member.quota_bytes for member in self._client.status())
+        if 0 < limit < total:
+            yield (
+                f"all quotas add up to {show_bytes(total)}, but the store holds {show_bytes(limit)}, so it can be full "
+                "before they are; lower them, or give the nodes more memory"
+            )
+
+    def create(self) -> None:
+        users = self._client.users
+        if self._role not in self._roles:
+            users.add_role(self._role)
+        if self._name not in self._users:
+            options = auth_pb2.UserAddOptions(no_password=True)
+            users._change("UserAdd", rpc.AuthUserAddRequest(name=self._name, options=options))
+        if not self._has_role:
+            users.grant(self._name, self._role)
+        for prefix, size in self.sizes.items():
+            self._client.set_quota(prefix, size, evict=prefix == self._cache)
+        for each in self._rights.difference(self._roles.get(self._role, ())):
+            users.allow(self._role, each.rights, each.key, each.end)
