@@ -43,7 +43,7 @@ def test_celery_example_adds_and_its_probe_fails_only_without_the_worker(command
     assert last_line(command(DELAY)) == "3"
     assert start("probe.py").process.wait(90) == 0
     worker.kill()
-    probes = start("probe.py"), start("probe.py", RAFTKV_URL=f"raftkv://{free_addresses(1)[0]}")
+    probes = start("probe.py"), start("probe.py", RAFTKV_URL=f"raftkv://{free_addresses(1)[0]}?timeout=1")
     assert [probe.process.wait(90) for probe in probes] == [1, 0]
 
 
