@@ -38,6 +38,26 @@ groups:
           description: >-
             The cluster survives fewer failures than it should. The last line of the node's log says why it has stopped.
 
+      # A service manager restarts a killed node within seconds, often between two scrapes, so RaftkvMemberDown misses it.
+      # In a planned restart the leader hands over, which does not count.
+      - alert: RaftkvLeaderFailed
+        expr: time() - max by (job) (max_over_time(raftkv_failover_timestamp_seconds{job=~"raftkv.*"}[10m]) > 0) < 600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the leader has failed, and a new one was elected"
+          description: >-
+            The former leader was killed, stalled or cut off, or all members were stopped. Look at its log, and at the
+            kernel's log for a lack of memory.
+
+      # A follower that crashes again and again may respond to every scrape. Planned work needs one or two restarts.
+      - alert: RaftkvMemberRestarts
+        expr: changes(process_start_time_seconds{job=~"raftkv.*"}[30m]) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times within 30 minutes"
+          description: >-
+            Look at the node's log before each start, and at the kernel's log for a lack of memory.
+
       # Prometheus may reach a member that the leader can't reach, because of a firewall or a certificate.
       - alert: RaftkvPeerUnreachable
         expr: raftkv_peer_reachable{job=~"raftkv.*"} == 0

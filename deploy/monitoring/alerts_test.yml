@@ -70,6 +70,41 @@ tests:
         eval_time: 60m
         exp_samples: []
 
+  # The leader is killed, and is back before the next scrape.
+  - interval: 15s
+    input_series:
+      - series: 'up{job="raftkv",instance="1"}'
+        values: '1x80'
+      - series: 'process_start_time_seconds{job="raftkv",instance="1"}'
+        values: '0x20 307x59'
+      - series: 'raftkv_failover_timestamp_seconds{job="raftkv",instance="2"}'
+        values: '0x20 305x59'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m15s
+        exp_samples:
+          - { labels: '{alertname="RaftkvLeaderFailed"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples: []
+
+  # A follower crashes every few minutes.
+  - interval: 1m
+    input_series:
+      - series: 'process_start_time_seconds{job="raftkv",instance="1"}'
+        values: '0x4 290x4 590x4 890x4'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RaftkvMemberRestarts"}', value: 1 }
+
   # Two of three members are gone.
   - interval: 15s
     input_series:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from raftkv.doctor import cluster_checks, member_checks, space_checks, speed_checks
-from raftkv.doctor.report import LEVELS, Finding, Report
+from raftkv.doctor.report import LEVELS, WARNING, Finding, Report
 from raftkv.doctor.view import ExaminedCluster, look
 
 if TYPE_CHECKING:
@@ -47,8 +48,19 @@ CHECKS: Final[tuple[Callable[[ExaminedCluster], Iterable[Finding]], ...]] = (
 """The most important one first. Findings of the same level are in this order."""
 
 
-def diagnose(client: Client) -> Report:
-    return report_on(look(client))
+def diagnose(client: Client, production: bool = False) -> Report:
+    return (production_report_on if production else report_on)(look(client))
+
+
+def production_report_on(view: ExaminedCluster) -> Report:
+    from raftkv.doctor.production_checks import check_production  # here, because other commands start without it
+
+    report = report_on(view)
+    findings = [
+        replace(each, level=WARNING) if each.name == "clock_time" else each  # the checklist demands synchronized clocks
+        for each in (*report.findings, *check_production(view))
+    ]
+    return report._replace(findings=sorted(findings, key=lambda each: LEVELS.index(each.level)), allows_notices=True)
 
 
 def report_on(view: ExaminedCluster) -> Report:

@@ -13,7 +13,7 @@ from raftkv.protocol.platforms import PURE_PYTHON, PURE_PYTHON_ADVICE
 
 _LEADER_CHANGES: Final = 5
 """Fewer leader changes per hour, on average, are not reported: a rolling restart may cause them."""
-_CERTIFICATE_DAYS: Final = 14
+CERTIFICATE_DAYS: Final = 14
 _DAY_S: Final = 86400
 _GIB: Final = 1 << 30
 
@@ -98,7 +98,7 @@ def check_certificates(view: ExaminedCluster) -> Iterator[Finding]:
     for member in view.responding:
         ends = _labelled(member, "raftkv_certificate_expiry_timestamp_seconds", "certificate")
         left = sorted(((end - member.clocks[-1].time) / _DAY_S, setting) for setting, end in ends.items())
-        if near := [(days, setting) for days, setting in left if days < _CERTIFICATE_DAYS]:
+        if near := [(days, setting) for days, setting in left if days < CERTIFICATE_DAYS]:
             listed = ", ".join(
                 f"{setting} expired {-days:.0f} days ago" if days < 0 else f"{setting} expires in {days:.0f} days"
                 for days, setting in near

@@ -46,9 +46,15 @@ class Report(NamedTuple):
     """The cluster in a few words."""
     figures: Sequence[str] = ()
     """What the members have measured of their disks and links, a line each."""
+    allows_notices: bool = False
+
+    @property
+    def has_failed(self) -> bool:
+        return any(each.level != NOTICE or not self.allows_notices for each in self.findings)
 
     def text(self) -> str:
         if not self.findings:
             return "\n".join([f"all is well: {self.summary}", *self.figures])
         lines = [f"{each.level}: {each.problem}\n    {each.mend}" for each in self.findings]
-        return "\n".join([*lines, f"({self.summary})", *self.figures])
+        summary = f"({self.summary})" if self.has_failed else f"the checks pass, but read the notices: {self.summary}"
+        return "\n".join([*lines, summary, *self.figures])

@@ -109,6 +109,16 @@ def of_checks(checks: ChecksThread, storage: LogStorage) -> Iterator[Metric]:
     )
 
 
+def of_failover(raft: Raft, now: float) -> Metric:
+    """Not a counter: a killed leader may restart and win the election before the first scrape."""
+    return gauge(
+        "raftkv_failover_timestamp_seconds",
+        round(max(time.time() - (now - raft.failover_at), 0)),
+        "When this member last replaced a leader that had not handed over, in seconds since 1970; 0: not since its "
+        "start.",
+    )
+
+
 def of_followers(raft: Raft, senders: Mapping[int, PeerSender]) -> Iterator[Metric]:
     """Only the leader knows the state of the other members, so only its page has samples of these metrics."""
     role, members, last_index = raft.role, raft.configuration.members, raft.log.last_index

@@ -32,6 +32,7 @@ from raftkv.node import clock, measurements, start_and_stop
 from raftkv.node.apis import Apis
 from raftkv.node.checks_thread import ChecksThread
 from raftkv.node.clock_steps import log_steps
+from raftkv.node.deployment import describe_deployment
 from raftkv.node.measurements import RoundDelays, examine
 from raftkv.node.member_addresses import MemberAddresses
 from raftkv.node.ports import own_profile
@@ -121,6 +122,7 @@ class NodeRuntime:
         state: belonging.State = belonging.State.NEW,
         listens: bool = False,
         ignored_force: str = "",
+        joins: bool = False,
     ) -> None:
         """Recover the state machine from `storage`; for `progress` see `recover`. `listener` listens already
         (`opening.listener_for`). `fail` gets an exception that has to stop the node; `fail` should not return.
@@ -128,8 +130,9 @@ class NodeRuntime:
         log. `is_new`: this founding member starts for the first time. Most likely there is no leader to wait for, so it
         asks for votes at once. `others` has addresses of members that the log may not have yet. `state`: what the
         command line says of the cluster. `listens`: if it is empty and misses a founder, it first listens for a
-        cluster. `ignored_force`: as in `Examination`."""
+        cluster. `ignored_force`: as in `Examination`. `joins`: its command line can't start a cluster."""
         self._ignored_force = ignored_force
+        self._joins, self._backup_time = joins, 0.0
         self.now: Callable[[], float] = clock.now
         self._config, self._storage, self._listener, self._fail, self._others = config, storage, listener, fail, others
         self._has_started, self._stopping = False, threading.Event()
@@ -336,6 +339,7 @@ class NodeRuntime:
             *self._space.collect(),
             *measurements.of_checks(self._checks, self._storage),
             measurements.of_rivals(self._cluster),
+            measurements.of_failover(replica.raft, self.now()),
             *measurements.of_followers(replica.raft, senders),
             *measurements.of_links(senders, self._snapshots, self._peer_calls, self.member_id, id_format),
             *measurements.of_clients(self._listener, self.apis.native.context.refused),
@@ -349,7 +353,12 @@ class NodeRuntime:
         found = examine(self._config, self._listener, self._replica.machine, self.apis.metrics.collect(), self.now())
         found.two_clusters.extend(self._cluster.errors)
         found.ignored_force = self._ignored_force
+        address = self.membership.addresses.get(self.member_id, "")
+        found.deployment.CopyFrom(describe_deployment(self._config, self._joins, address, self._backup_time))
         return found
+
+    def note_backup(self) -> None:
+        self._backup_time = time.time()
 
     def view(self, request: wire.ViewRequest) -> bytes:
         address = self.server.directory.client_address(self.member_id)

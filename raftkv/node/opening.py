@@ -110,6 +110,7 @@ def build_node(
             fail,
             progress,
             is_placed=place.is_current,
+            joins=start.founders is None or start.state is not State.NEW,
             is_new=start.known is None and place.founders is not None,
             others=place.others,
             state=State.JOIN if start.founders is None or is_set_aside else start.state,

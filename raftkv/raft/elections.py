@@ -267,6 +267,8 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
     last, log_time_ms = member.log.last_index, member.log.last_time_ms
     if not last and member.incarnation and len(member.configuration.voters) > 1:
         founders.append_first_entry(member, candidate.incarnations)
+    if last and candidate.released is None and len(member.configuration.voters) > 1:
+        member.failover_at = member.now
     term_start_index = member.log.last_index + 1
     member.found_leader()
     member.timeout.back_off(member.now - candidate.began_at, member.now)  # its first round takes as long as the votes

@@ -267,6 +267,8 @@ class Member:
         self.own_delays = OwnDelays(config.election_timeout)
         self.resigned_at = -math.inf
         """When this member last began to hand over because it was slow."""
+        self.failover_at = -math.inf
+        """When this member last replaced a leader that had not handed over. Only for monitoring."""
         self.outbox: list[Message] = []
         self.has_unsent = False
         """Whether the leader has left entries that it may send to the next Ready."""

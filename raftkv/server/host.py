@@ -86,6 +86,9 @@ class Host(Protocol):
 
     def examine(self) -> wire.Examination: ...
 
+    def note_backup(self) -> None:
+        """A client has been sent a whole backup."""
+
     def view(self, request: wire.ViewRequest) -> bytes:
         """This member's state, latest events and sent messages, as JSON (view/member_view.py)."""
 

@@ -497,7 +497,7 @@ class ViewRequest(_message.Message):
     def __init__(self, run: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class Examination(_message.Message):
-    __slots__ = ("metrics", "time_us", "steady_us", "settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users")
+    __slots__ = ("metrics", "time_us", "steady_us", "settings", "is_open", "has_client_tls", "has_member_tls", "has_users", "two_clusters", "ignored_force", "awaits_users", "deployment")
     class MetricsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -523,6 +523,7 @@ class Examination(_message.Message):
     TWO_CLUSTERS_FIELD_NUMBER: _ClassVar[int]
     IGNORED_FORCE_FIELD_NUMBER: _ClassVar[int]
     AWAITS_USERS_FIELD_NUMBER: _ClassVar[int]
+    DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
     metrics: _containers.ScalarMap[str, float]
     time_us: int
     steady_us: int
@@ -534,7 +535,24 @@ class Examination(_message.Message):
     two_clusters: _containers.RepeatedScalarFieldContainer[str]
     ignored_force: str
     awaits_users: bool
-    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ...) -> None: ...
+    deployment: Deployment
+    def __init__(self, metrics: _Optional[_Mapping[str, float]] = ..., time_us: _Optional[int] = ..., steady_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., is_open: bool = ..., has_client_tls: bool = ..., has_member_tls: bool = ..., has_users: bool = ..., two_clusters: _Optional[_Iterable[str]] = ..., ignored_force: _Optional[str] = ..., awaits_users: bool = ..., deployment: _Optional[_Union[Deployment, _Mapping]] = ...) -> None: ...
+
+class Deployment(_message.Message):
+    __slots__ = ("may_found", "has_member_port", "requires_certificates", "member_address", "memory_bytes", "backup_time")
+    MAY_FOUND_FIELD_NUMBER: _ClassVar[int]
+    HAS_MEMBER_PORT_FIELD_NUMBER: _ClassVar[int]
+    REQUIRES_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_TIME_FIELD_NUMBER: _ClassVar[int]
+    may_found: bool
+    has_member_port: bool
+    requires_certificates: bool
+    member_address: str
+    memory_bytes: int
+    backup_time: float
+    def __init__(self, may_found: bool = ..., has_member_port: bool = ..., requires_certificates: bool = ..., member_address: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., backup_time: _Optional[float] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("id", "address", "is_learner", "is_wiped", "joined", "disk", "former_addresses")

@@ -179,6 +179,9 @@ class FakeHost:
         voters = Configuration(frozenset(self.membership.addresses))
         return ReplicaStatus("leader", self.term, self.leader_id, 1, 1, 1, serving=True, configuration=voters)
 
+    def note_backup(self) -> None:
+        pass
+
     def database_bytes(self) -> int:
         return self.machine.state_bytes
 

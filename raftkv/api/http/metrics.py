@@ -15,13 +15,13 @@ from typing import Final
 
 from raftkv.api.etcd_names import alarm_name, cluster_version
 from raftkv.api.http.activity_metrics import HealthChecks, of_activity
-from raftkv.api.http.certificates import expiry_times
 from raftkv.api.http.disk_reading import DiskReading
 from raftkv.api.http.exposition import Metric, counter, gauge, histogram, labels, page, untyped
 from raftkv.api.http.quota_metrics import of_quotas
 from raftkv.protocol.platforms import has_pure_python_protobuf
 from raftkv.protocol.revisions import to_etcd
 from raftkv.rpc.counting.tally import Tally
+from raftkv.rpc.tls.expiry import expiry_times
 from raftkv.server.failures import go_name
 from raftkv.server.server import Server
 from raftkv.storage.durations import FINE_LIMITS_S, Durations

@@ -275,7 +275,14 @@ COMMANDS: Final = {
             (0, 0),
             options={"once": None},
         ),
-        Command("DOCTOR", "what is wrong with the cluster, and how to fix it", diagnose, (0, 0)),
+        Command(
+            "DOCTOR [--production]",
+            "what is wrong with the cluster, and how to fix it",
+            diagnose,
+            (0, 0),
+            options={"production": None},
+            details="--production: also check the checklist for production, and name the points that are left to you",
+        ),
         Command("USAGE [prefix]", "keys and bytes for each next part of the name, largest first", Client.usage, (0, 1)),
         Command(
             "QUOTA [prefix [size]] [--evict]",

@@ -89,7 +89,7 @@ class Shell:
                     self._show(value)
                 else:
                     self._printer.value(value)
-                    if isinstance(value, Report) and value.findings:
+                    if isinstance(value, Report) and value.has_failed:
                         self.status = 1
                     self._note(name, note(line, request, value))
         except Error as error:

@@ -9,9 +9,9 @@ import pytest
 from grpc import StatusCode
 
 from raftkv import RaftNode
-from raftkv.api.http.certificates import expiry_times
 from raftkv.api.http.exposition import counter, gauge, histogram, labels, page
 from raftkv.rpc.counting.tally import Tally
+from raftkv.rpc.tls.expiry import expiry_times
 from raftkv.storage.durations import Durations
 from tests.support.certificates import Authority
 from tests.support.fake_host import FakeCall

@@ -1,0 +1,240 @@
+"""The further checks of `DOCTOR --production`: whether a cluster follows docs/operating/checklist.md.
+
+A warning is a point that is not met, or whose check has failed. A notice is left to the operator's judgement.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from raftkv.client.arguments import NO_END
+from raftkv.client.client import Client
+from raftkv.client.errors import Error
+from raftkv.doctor.member_checks import CERTIFICATE_DAYS
+from raftkv.doctor.report import NOTICE, WARNING, Finding
+from raftkv.doctor.view import ExaminedCluster, ExaminedMember
+from raftkv.protocol.addresses import canonical, is_loopback
+from raftkv.protocol.key_ranges import describe_keys
+from raftkv.protocol.units import show_bytes
+from raftkv.rpc.tls.expiry import expiry_times
+from raftkv.wire.raft_pb2 import Deployment
+
+_BACKUP_USER: Final = "raftkv.backup"
+_BACKUP_HOURS: Final = 25
+"""Daily backups pass."""
+_EPHEMERAL_PORTS: Final = 32768
+_USABLE_MEMORY: Final = 0.9
+"""A machine reports less than its nominal memory."""
+_NAMED: Final = 5
+_FOR_THE_OPERATOR: Final = {
+    "the machines": "They must not fail together, their disks must honour fsync and never be put back to an older "
+    "copy, and a service manager must restart the nodes. If a hypervisor may pause them, set LEASES = off.",
+    "the firewall": "Open the members' port only to the members, and the port for monitoring only to your monitoring.",
+    "where backups and keys are kept": "Copy the backups and the CAs' keys to another machine, and keep them secret.",
+    "your monitoring": "Scrape every member, load the alert rules, keep the logs, and restart a node only by /livez.",
+    "your programs": "They must handle OutcomeUnknown, jobs that run twice, and lost locks. For Celery and Django, "
+    "use the settings of `raftkv app add`, and the manual's probe for workers.",
+    "your rehearsals": "On a test cluster, kill the leader, do a rolling restart, restore a backup, and recover from "
+    "the loss of a majority.",
+}
+
+
+def check_production(view: ExaminedCluster) -> Iterator[Finding]:
+    for check in _check_tls, _check_nodes, _check_machines, _check_sizes:
+        yield from check(view)
+    if view.client is not None:
+        yield from _check_client_certificates(view.client)
+        if view.leader is not None:
+            yield from _check_contents(view, view.client)
+    for subject, advice in _FOR_THE_OPERATOR.items():
+        yield Finding(NOTICE, "check_yourself", f"DOCTOR can't check {subject}", advice)
+
+
+def _deployments(view: ExaminedCluster) -> list[tuple[ExaminedMember, Deployment]]:
+    return [(m, m.reply.examination.deployment) for m in view.responding if m.reply.examination.HasField("deployment")]
+
+
+def _about(members: Sequence[ExaminedMember], level: str, name: str, problem: str, advice: str) -> Iterator[Finding]:
+    if ids := [member.id for member in members if member.id]:
+        subject = f"member{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}"
+        yield Finding(level, name, f"{subject}: {problem}", advice, ids)
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
+
+
+def _check_tls(view: ExaminedCluster) -> Iterator[Finding]:
+    yield from _about(
+        [m for m in view.responding if not m.reply.examination.has_client_tls],
+        WARNING,
+        "no_tls",
+        "clients can connect without TLS",
+        "Set TLS_CERT and TLS_KEY, and leave PLAIN off.",
+    )
+    yield from _about(
+        [m for m in view.responding if not m.reply.examination.has_member_tls],
+        WARNING,
+        "no_member_tls",
+        "other members need no certificate",
+        "Set PEER_TLS_CERT, PEER_TLS_KEY and PEER_TLS_CA, with a CA that signs no client's certificate.",
+    )
+    yield from _about(
+        [
+            m
+            for m, found in _deployments(view)
+            if m.reply.examination.has_client_tls and not found.requires_certificates
+        ],
+        NOTICE,
+        "optional_certificates",
+        "clients need no certificate, so anyone who reaches the port can try passwords",
+        "Once all clients have a certificate, set TLS_CA and CLIENT_CERTS = required.",
+    )
+
+
+def _check_nodes(view: ExaminedCluster) -> Iterator[Finding]:
+    nodes, hidden = _deployments(view), view.out_of_reach
+    yield from _about(
+        [m for m in view.members if not m.reply.examination.HasField("deployment") and m not in hidden],
+        WARNING,
+        "not_checked",
+        "founding, ports, memory and backups are not checked, since the node is too old or does not respond",
+        "Start or upgrade it, and repeat the command.",
+    )
+    yield from _about(
+        hidden,
+        NOTICE if view.leader else WARNING,
+        "not_checked",
+        "the settings are not checked, since this program can't reach the node",
+        "Repeat the command where it reaches all members.",
+    )
+    yield from _about(
+        [m for m, found in nodes if found.may_found],
+        WARNING,
+        "may_found",
+        "after the loss of its disk, the node may found a new, empty cluster",
+        "Start the nodes with --join, or set FOUNDING = init.",
+    )
+    yield from _about(
+        [m for m, found in nodes if not found.has_member_port],
+        WARNING,
+        "shared_port",
+        "clients and members share a port, so no firewall can tell them apart",
+        "Give the clients a port of their own with CLIENT_LISTEN.",
+    )
+    yield from _about(
+        [m for m, found in nodes if _is_ephemeral(m.address) or _is_ephemeral(found.member_address)],
+        NOTICE,
+        "ephemeral_port",
+        "an outgoing connection may take the node's port while it restarts",
+        f"Choose ports below {_EPHEMERAL_PORTS}, unless yours are reserved (net.ipv4.ip_local_reserved_ports).",
+    )
+
+
+def _is_ephemeral(address: str) -> bool:
+    port = address.rpartition(":")[2]
+    return port.isdecimal() and int(port) >= _EPHEMERAL_PORTS
+
+
+def _check_machines(view: ExaminedCluster) -> Iterator[Finding]:
+    addresses = {m.id: found.member_address for m, found in _deployments(view) if m.id in view.voters}
+    hosts = {id: canonical(address).rpartition(":")[0] for id, address in addresses.items()}
+    counts, is_trial = Counter(hosts.values()), all(map(is_loopback, addresses.values()))
+    yield from _about(
+        [m for m in view.members if m.id in hosts and counts[hosts[m.id]] > 1],
+        NOTICE if is_trial else WARNING,
+        "shared_machine",
+        "they share a machine, so they fail together",
+        "That is enough for a trial. For production, give each member a machine of its own.",
+    )
+    if (count := len(view.voters)) > 2 and count % 2 == 0:
+        problem = f"{count} voters tolerate no more failures than {count - 1}"
+        yield Finding(NOTICE, "even_voters", problem, "Run three or five members.")
+
+
+def _check_sizes(view: ExaminedCluster) -> Iterator[Finding]:
+    """The sums are those of docs/operating/sizing.md."""
+    if view.leader is not None and not view.leader.reply.quota_bytes:
+        problem = "the store has no limit, so it can grow until the nodes run out of memory"
+        yield Finding(WARNING, "no_state_limit", problem, "Set MAX_STATE_BYTES on all members.")
+    for member, found in _deployments(view):
+        state, history = member.reply.quota_bytes, member.setting("MAX_HISTORY_BYTES")
+        memory, disk = 2.2 * (state + 1.125 * history) + 400e6, 3 * (state + history)
+        advice = "Give it more, or lower MAX_STATE_BYTES and MAX_HISTORY_BYTES (raftkv setup DIR --memory SIZE)."
+        if 0 < (has := found.memory_bytes) < _USABLE_MEMORY * memory:
+            problem = f"{member.name} has {show_bytes(has)} of memory, but a full store needs {show_bytes(memory)}"
+            yield Finding(WARNING, "small_memory", problem, advice, [member.id])
+        if 0 < (size := member.metric("raftkv_disk_size_bytes")) < disk:
+            problem = f"{member.name} has a disk of {show_bytes(size)}, but a full store needs over {show_bytes(disk)}"
+            yield Finding(WARNING, "small_disk", problem, advice, [member.id])
+
+
+def _check_client_certificates(client: Client) -> Iterator[Finding]:
+    """The nodes know only their own. The administrator's folder lies beside the other clients' profiles."""
+    files: list[Path] = [*filter(None, [client._cluster.access.arguments.get("cert")])]
+    if client._profile is not None and (client._profile / "cluster.json").exists():
+        files += sorted(client._profile.resolve().parent.glob("apps/*/client.pem"))
+    soon, ending = time.time() + CERTIFICATE_DAYS * 86400, []
+    for file in files:
+        try:
+            ending += [str(file)] if min(expiry_times(file), default=0) < soon else []
+        except OSError as error:
+            yield Finding(WARNING, "not_checked", f"{file}: {error.strerror}", "Let this program read it.")
+    if ending:
+        problem = f"clients' certificates will not be valid in {CERTIFICATE_DAYS} days: {_some(ending)}"
+        advice = "Renew them (raftkv setup DIR --renew), and copy them to the clients, which need no restart."
+        yield Finding(WARNING, "client_certificate", problem, advice)
+
+
+def _check_contents(view: ExaminedCluster, client: Client) -> Iterator[Finding]:
+    has_users = view.newest.reply.examination.has_users
+    if not has_users:
+        advice = 'Run `raftkv init`; or, without `raftkv setup`, see "Users and roles" in the manual.'
+        yield Finding(WARNING, "no_users", "users are off, so every client may read and write all keys", advice)
+    try:
+        users = client.users.all() if has_users else {}
+        yield from check_backups(view, _BACKUP_USER in users)
+        yield from _check_rights(client, users, view.newest.reply.quota_bytes)
+    except Error as error:
+        problem = f"rights, quotas and backups are not checked: {error._reason}"
+        yield Finding(WARNING, "not_checked", problem, "Repeat the command as root, as with --profile DIR/admin.")
+
+
+def check_backups(view: ExaminedCluster, has_schedule: bool) -> Iterator[Finding]:
+    """A member forgets its backups when it restarts. So a cluster that `raftkv setup` has given a schedule gets only a
+    notice, until all members have run for long enough to know."""
+    nodes = [(member, found, member.clocks[-1].time - _BACKUP_HOURS * 3600) for member, found in _deployments(view)]
+    if not nodes or any(found.backup_time > since for _, found, since in nodes):
+        return
+    is_young = any(member.metric("process_start_time_seconds") > since for member, _, since in nodes)
+    is_unsure = is_young or len(nodes) < len(view.members)
+    yield Finding(
+        NOTICE if has_schedule and is_unsure else WARNING,
+        "no_backup",
+        f"no member {'remembers' if is_unsure else 'has sent'} a backup in the last {_BACKUP_HOURS} hours",
+        'Run your job for backups now, and repeat this command. See "Make backups regularly" in the manual.',
+    )
+
+
+def _check_rights(client: Client, users: dict[str, list[str]], store_bytes: int) -> Iterator[Finding]:
+    roles, quotas = client.users.roles() if users else {}, client.quotas()
+    rights = {user: [each for role in own for each in roles.get(role, ())] for user, own in users.items()}
+    broad = {user for user, own in users.items() if "root" in own}
+    broad |= {user for user, own in rights.items() if any(r.key <= b"\0" and r.end == NO_END for r in own)}
+    if names := [*map(repr, sorted(broad - {"root", _BACKUP_USER}))]:
+        advice = "Unless they are administrators, give each the rights to its own prefix only."
+        yield Finding(NOTICE, "broad_rights", f"these users may use all keys: {_some(names)}", advice)
+    written = {r for user in users.keys() - broad for r in rights[user] if r.end and r.rights != "read"}
+    if free := {describe_keys(r.key, r.end) for r in written if not any(r._overlaps(q.prefix) for q in quotas)}:
+        problem = f"one application can fill the store, since no quota limits {_some(sorted(free))}"
+        yield Finding(WARNING, "no_quota", problem, "Give each such prefix a QUOTA.")
+    elif not quotas and (names or not users):
+        yield Finding(NOTICE, "no_quota", "no prefix has a quota", "Give a QUOTA to each that can grow without bounds.")
+    if 0 < store_bytes < (total := sum(quota.max_bytes for quota in quotas)):
+        problem = f"the quotas add up to {show_bytes(total)}, but the store is full at {show_bytes(store_bytes)}"
+        advice = "Lower them, or raise MAX_STATE_BYTES on all members if they have the memory."
+        yield Finding(NOTICE, "quotas_exceed_store", problem, advice)
