@@ -109,6 +109,13 @@ def close_clients() -> None:
         _clients.popitem()[1].close()
 
 
+def follow_default_addresses(addresses: list[str]) -> None:
+    """For the fixtures of pytest, which change them: a test can't create an adapter's client again by itself."""
+    for key, client in [*_clients.items()]:
+        if client._has_default_addresses and client._addresses != addresses:
+            _clients.pop(key).close()
+
+
 def fitting(key: str) -> bytes:
     """Encode the key, and replace the end of a long one by a hash. Frameworks build keys from URLs and the like."""
     data = key.encode(errors="surrogatepass")

@@ -81,6 +81,8 @@ def _as_default(cluster: RaftCluster) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("RAFTKV_ADDRESSES", ",".join(cluster.addresses))
         patch.delenv("RAFTKV_PROFILE", raising=False)
+        if adapters := sys.modules.get("raftkv.contrib.common"):
+            adapters.follow_default_addresses(cluster.addresses)
         TEST_ADDRESSES.update(cluster.addresses)
         try:
             yield

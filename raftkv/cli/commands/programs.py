@@ -96,7 +96,7 @@ def environment_of(client: Client) -> dict[str, str | bytes]:
         "RAFTKV_USER": given.get("user"),
         "RAFTKV_PASSWORD_FILE" if is_file else "RAFTKV_PASSWORD": given.get("password"),
     }
-    found = {
+    found: dict[str, str | bytes] = {
         name: os.path.abspath(value) if isinstance(value, os.PathLike) else str(value)
         for name, value in variables.items()
         if value

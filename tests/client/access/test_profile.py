@@ -4,13 +4,15 @@ import pickle
 
 import pytest
 
-from raftkv import Client, WrongType, WrongValue
+from raftkv import Client, NotApplied, WrongType, WrongValue
 from raftkv.cli.cluster.folder import write_profile
 from raftkv.cli.commands.programs import environment_of
 from raftkv.config import load_config
+from raftkv.contrib.common import close_clients, shared_client
 from raftkv.contrib.settings import client_settings
 from raftkv.node.certificates import new_ca
 from raftkv.testing import RaftCluster
+from raftkv.testing.plugin import _as_default
 from tests.support.long_tests import slow_test
 
 
@@ -73,7 +75,13 @@ def test_nodes_ignore_the_variable():
 
 
 @slow_test
-def test_cluster_of_a_test_works_despite_the_variable():
+def test_cluster_of_a_test_works_despite_the_variable(request):
+    request.addfinalizer(close_clients)
+    shared_client("raftkv://")
     with RaftCluster(1) as cluster, Client(cluster.addresses) as client:
         client.set("k", "v")
         assert cluster.client().get("k") == b"v"
+        with Client() as earlier, _as_default(cluster):
+            assert shared_client("raftkv://").get("k") == b"v"
+            with pytest.raises(NotApplied, match="before the test"):
+                earlier.get("k")
