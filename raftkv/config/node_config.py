@@ -58,6 +58,7 @@ class NodeConfig:
     clock_drift: float = number(0.01, 0, 0.5, "by what fraction a clock may run too fast or too slow")
     election_timeout: float = seconds(0.5, 0.01, 3600, "without a leader for this long, a follower starts an election")
     heartbeat_interval: float = seconds(0.1, 0.001, 3600, "how often the leader contacts an idle follower")
+    leader_priority: int = number(0, -1_000_000, 1_000_000, "the healthy voter with the highest one leads")
 
     # Sizes of what clients send
     max_key_bytes: int = size(1024, 1, MIB, "the longest key")

@@ -97,6 +97,7 @@ def core_config(config: NodeConfig, nonce: bytes) -> Config:
         max_appends_in_flight=config.max_appends_in_flight,
         thrifty_timeout=config.patience,
         repairs=config.repair,
+        priority=config.leader_priority,
         append_timeout=config.peer_timeout,
         term_settings=encode_settings(without_history),
     )

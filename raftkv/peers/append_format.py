@@ -59,7 +59,8 @@ def encode_request(request: AppendEntries, identity: bytes) -> bytes:
             entries.append((entry.term, _ENCODED_OPERATIONS[entry.kind], entry.payload, entry.time_ms))
     if IS_COMPILED or (entries and len(entries[0][2]) >= _LARGE_BYTES):
         prev, commit, lease_ms = request.prev, request.leader_commit, request.lease_duration_ms
-        numbers = [0, request.term, request.sender, prev.index, prev.term, 0, commit, lease_ms, request.round]
+        round, rank = request.round, request.rank
+        numbers = [0, request.term, request.sender, prev.index, prev.term, 0, commit, lease_ms, round, 0, rank]
         return protobuf.encode_append_request(numbers, entries, identity)
     message = wire.AppendEntriesRequest(
         term=request.term,
@@ -69,6 +70,7 @@ def encode_request(request: AppendEntries, identity: bytes) -> bytes:
         leader_commit=request.leader_commit,
         lease_duration=request.lease_duration_ms,
         round=request.round,
+        rank=request.rank,
     )
     for term, operation, payload, time_ms in entries:
         message.entries.add(term=term, operation=operation.decode(), payload=payload, time_ms=time_ms)
@@ -92,7 +94,7 @@ def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> Appe
     decoded = protobuf.decode_append_request(data, end)
     if decoded is None:
         return None
-    _, term, sender, prev_index, prev_term, _, commit, lease_ms, round = decoded[0]
+    _, term, sender, prev_index, prev_term, _, commit, lease_ms, round, _, rank = decoded[0]
     if sender != leader.id:
         return None
     entries: list[Entry] = []
@@ -111,6 +113,7 @@ def decode_request(data: bytes, me: int, call: int, leader: KnownLeader) -> Appe
         commit,
         lease_ms,
         round,
+        rank=rank,
         call=call,
         incarnation=incarnation,
         joined=joined,
@@ -132,6 +135,7 @@ def append_request_from_wire(
         leader_commit=request.leader_commit,
         lease_duration_ms=request.lease_duration,
         round=request.round,
+        rank=request.rank,
         call=call,
         incarnation=incarnation,
         joined=joined,

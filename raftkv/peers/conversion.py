@@ -53,7 +53,9 @@ def request_to_wire(request: Request, identity: wire.Identity, address: str = ""
     if isinstance(request, AppendEntries):  # streams need only the bytes, and call `encode_request` themselves
         return wire.AppendEntriesRequest.FromString(encode_request(request, encoded_identity(identity)))
     if isinstance(request, TimeoutNow):
-        return wire.TimeoutNowRequest(term=request.term, leader_id=request.sender, identity=identity)
+        return wire.TimeoutNowRequest(
+            term=request.term, leader_id=request.sender, identity=identity, by_operator=request.by_operator
+        )
     return wire.RequestVoteRequest(
         term=request.term,
         candidate_id=request.sender,
@@ -64,6 +66,7 @@ def request_to_wire(request: Request, identity: wire.Identity, address: str = ""
         released_leader=request.released.leader if request.released else 0,
         released_term=request.released.term if request.released else 0,
         voter_incarnation=request.voter_incarnation,
+        rank=request.rank,
         address=address,
         process=process if address else b"",
     )
@@ -79,7 +82,7 @@ def request_from_wire(request: WireRequest, me: int, call: int) -> Request:
         return append_entries_from_wire(request, me, call)
     if isinstance(request, wire.RequestVoteRequest):
         return _request_vote_from_wire(request, me, call)
-    return TimeoutNow(request.leader_id, me, request.term, call=call)
+    return TimeoutNow(request.leader_id, me, request.term, request.by_operator, call=call)
 
 
 def append_entries_from_wire(request: wire.AppendEntriesRequest, me: int, call: int) -> AppendEntries:
@@ -128,6 +131,7 @@ def _request_vote_from_wire(request: wire.RequestVoteRequest, me: int, call: int
         request.pre_vote,
         released,
         request.voter_incarnation,
+        request.rank,
         call=call,
         incarnation=request.identity.incarnation,
         joined=request.identity.joined,
@@ -170,6 +174,8 @@ def reply_to_wire(
             wants_commits=wants_commits,
             wall_clock_ms=wall_clock_ms,
             own_delay_ms=reply.own_delay_ms,
+            priority=reply.priority,
+            has_resigned=reply.has_resigned,
         )
     if isinstance(reply, TimeoutNowReply):
         return wire.TimeoutNowReply(term=reply.term, accepted=reply.accepted)
@@ -202,6 +208,8 @@ def reply_from_wire(reply: WireReply, sender: int, me: int) -> Reply:
             joined=reply.joined,
             wants_commits=reply.wants_commits,
             own_delay_ms=reply.own_delay_ms,
+            priority=reply.priority,
+            has_resigned=reply.has_resigned,
         )
     if isinstance(reply, wire.TimeoutNowReply):
         return TimeoutNowReply(sender, me, reply.term, reply.accepted)

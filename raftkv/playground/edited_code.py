@@ -19,7 +19,7 @@ COPIED: Final = frozenset(
     {
         *("raft.catch_up", "raft.configuration_change", "raft.core", "raft.elections", "raft.founders"),
         *("raft.incarnations", "raft.invariants", "raft.member", "raft.reads", "raft.replication", "raft.transfer"),
-        *("replica.replica", "replica.snapshots", "replica.timekeeper"),
+        *("raft.priority", "replica.replica", "replica.snapshots", "replica.timekeeper"),
         *("view.member_view", "view.recorder", "playground.node"),
     }
 )

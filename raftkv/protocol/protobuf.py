@@ -97,7 +97,7 @@ def encode_append_request(numbers: list[int], entries: list[LogEntry], identity:
         parts.append(bytes(fields))
         parts.append(payload)
         fields = end
-    _add_all(fields, numbers, 6, 9)
+    _add_all(fields, numbers, 6, 11)
     parts.append(bytes(fields))
     parts.append(identity)
     return b"".join(parts)
@@ -105,7 +105,7 @@ def encode_append_request(numbers: list[int], entries: list[LogEntry], identity:
 
 def decode_append_request(data: bytes, end: int) -> tuple[list[int], list[LogEntry]] | None:
     """Decode the fields before `end`, where the identity begins."""
-    numbers, position = [0] * 9, 0
+    numbers, position = [0] * 11, 0
     entries: list[LogEntry] = []
     try:
         while position < end:
@@ -114,7 +114,7 @@ def decode_append_request(data: bytes, end: int) -> tuple[list[int], list[LogEnt
             if tag == 0x2A:
                 entries.append(_decode_entry(data, position, position + number))
                 position += number
-            elif tag & 7 == 0 and 0x08 <= tag <= 0x40 and tag != 0x28:
+            elif tag & 7 == 0 and 0x08 <= tag <= 0x50 and tag != 0x28 and tag != 0x48:
                 numbers[tag >> 3] = number
             else:
                 return None

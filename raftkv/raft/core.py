@@ -7,8 +7,8 @@ returns, until that is None, and reports with `carried_out` how long that took. 
 `heartbeat_during_apply`.
 
 The rest of the algorithm consists of functions on a `Member`: elections.py, replication.py, reads.py, transfer.py,
-configuration_change.py, incarnations.py and founders.py. Numbers in comments are sections of the Raft paper, unless
-they say "dissertation".
+priority.py, configuration_change.py, incarnations.py and founders.py. Numbers in comments are sections of the Raft
+paper, unless they say "dissertation".
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from raftkv.raft import configuration_change, elections, incarnations, reads, replication, transfer
+from raftkv.raft import configuration_change, elections, incarnations, priority, reads, replication, transfer
 from raftkv.raft.configuration import Change
 from raftkv.raft.invariants import check_state, check_transition
 from raftkv.raft.log import InvariantBroken
@@ -153,11 +153,12 @@ class Raft(Member):
         self._begin_input(now)
         return configuration_change.change_configuration(self, self._require_leader(), change)
 
-    def transfer(self, target: int, now: float) -> int:
+    def transfer(self, target: int, now: float, by_operator: bool = False) -> int:
         """Begin to transfer the leadership to `target`, or to the most up-to-date voter if that is 0. Returns the
-        target. Raises NotLeaderError, or TransferRefused. The transfer has ended when `is_transferring` is false."""
+        target. Raises NotLeaderError, or TransferRefused. The transfer has ended when `is_transferring` is false.
+        An operator's transfer holds against priorities for `Config.transfer_hold`."""
         self._begin_input(now)
-        return transfer.begin_transfer(self, self._require_leader(), target)
+        return transfer.begin_transfer(self, self._require_leader(), target, by_operator)
 
     def unreachable(self, peer: int, now: float) -> None:
         """Call this when a call to the peer has failed. Requests in flight may be lost, so a leader sends their entries
@@ -445,6 +446,9 @@ class Raft(Member):
 def _handle_append_reply(member: Member, reply: AppendEntriesReply) -> None:
     if replication.handle_append_reply(member, reply) and isinstance(member.role, Leader) and member.role.catching_up:
         configuration_change.promote_if_caught_up(member, member.role, reply.sender)
+    # Not at a tick: while reads begin round after round, no heartbeat becomes due.
+    if isinstance(member.role, Leader) and member.now >= member.role.review_due:
+        priority.review_priorities(member, member.role)
 
 
 _HANDLERS: Final[dict[type[Message], Callable[[Member, Any], None]]] = {

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import Final
 
 from raftkv.raft import founders
 from raftkv.raft.member import Candidate, Follower, Leader, Member, PreCandidate
@@ -20,10 +19,6 @@ from raftkv.raft.tracker.progress import Progress
 from raftkv.raft.tracker.quorum import is_quorum, quorum_size
 from raftkv.raft.tracker.quorum_first import QuorumFirst
 from raftkv.raft.types import Entry, EntryKind, Leadership
-
-_RESIGNATION_INTERVAL: Final = 120
-"""A member that has resigned as too slow, and is handed the leadership again, keeps it until this many configured
-election timeouts have passed. Perhaps the load makes every leader slow, and no transfer helps."""
 
 # ---- the candidate ---------------------------------------------------------------------------------------------------
 
@@ -83,13 +78,13 @@ def _may_start_election(member: Member) -> bool:
     return member.is_changing_configuration and member.id in previous.voters and member.belongs_to(previous)
 
 
-def start_election(member: Member, released: Leadership | None = None) -> None:
+def start_election(member: Member, released: Leadership | None = None, by_operator: bool = False) -> None:
     """Start a new term as its candidate. If a leader has transferred its leadership to this member, `released` is that
     leader with its term."""
     member.hard_state = replace(member.hard_state, term=member.current_term + 1, voted_for=member.id)
     allowances = sorted(map(member.allowance_for, member.configuration.voters))
     deadline = member.draw_election_deadline() + allowances[quorum_size(member.configuration.voters) - 1]
-    member.role = Candidate(deadline, member.now, released=released)
+    member.role = Candidate(deadline, member.now, released=released, by_operator=by_operator)
     member.responders.clear()
     member.note(f"stands for election in term {member.current_term}")
     member.report("candidate", released.leader if released else 0)
@@ -99,7 +94,7 @@ def start_election(member: Member, released: Leadership | None = None) -> None:
 def _request_votes(member: Member, term: int, pre_vote: bool, released: Leadership | None = None) -> None:
     for voter in sorted(member.configuration.voters - {member.id}):
         incarnation = member.configuration.incarnation_of(voter)
-        member.send(RequestVote(member.id, voter, term, member.log.last, pre_vote, released, incarnation))
+        member.send(RequestVote(member.id, voter, term, member.log.last, pre_vote, released, incarnation, member.rank))
 
 
 # ---- the voter -------------------------------------------------------------------------------------------------------
@@ -134,7 +129,7 @@ def _has_vote_for(member: Member, request: RequestVote) -> bool:
 
 def _respond_to_pre_vote(member: Member, request: RequestVote, may_grant: bool) -> None:
     granted = request.term > member.current_term and may_grant and not _hears_leader(member)
-    is_rival = isinstance(member.role, PreCandidate) and (request.last, request.sender) > (member.log.last, member.id)
+    is_rival = isinstance(member.role, PreCandidate) and _goes_first(member, request)
     # A pre-candidate that receives nothing asks for ever, so each may delay this member only once.
     may_defer = granted and member.deferred_to.get(request.sender) != request.term
     if may_defer and is_rival:
@@ -151,6 +146,12 @@ def _respond_to_pre_vote(member: Member, request: RequestVote, may_grant: bool) 
     reply_to_request(member, request, granted)
 
 
+def _goes_first(member: Member, rival: RequestVote) -> bool:
+    """Whether the other pre-candidate goes on. Both have to agree, so ranks count only if both have one."""
+    ranks_ahead = member.rank - rival.rank if member.rank and rival.rank else 0
+    return (rival.last, ranks_ahead, rival.sender) > (member.log.last, 0, member.id)
+
+
 def replace_stopped_leader(member: Member, follower: Follower) -> None:
     """The follower's leader seems to have stopped. Do not wait for the whole election timeout."""
     follower.leader_seems_stopped = True
@@ -162,14 +163,15 @@ def _start_election_early(member: Member, follower: Follower) -> None:
 
     This is done if the leader seems to have stopped, or if a pre-candidate lacks entries that this member has. If a
     quorum has these entries, the pre-candidate can't win, but this member can. Other members do the same at about the
-    same time. To avoid split votes, each has its own moment within a heartbeat interval; the highest id comes first.
+    same time. To avoid split votes, each has its own moment within a heartbeat interval. The highest priority comes
+    first, and among equals the highest id.
 
     Only a member that has heard the leader of its term does this. Otherwise the term may be new, and another member may
     have just won it.
     """
     voters = member.configuration.voters
     if follower.leader_id and member.id in voters:
-        place = sum(voter >= member.id for voter in voters) / len(voters)
+        place = (member.rank or sum(voter >= member.id for voter in voters)) / len(voters)
         timeout = follower.leader_heard_at + _longest_silence(member, follower)
         early = max(member.now, timeout) + place * member.config.heartbeat_interval
         follower.election_deadline = min(follower.election_deadline, early)
@@ -274,7 +276,6 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
     member.timeout.back_off(member.now - candidate.began_at, member.now)  # its first round takes as long as the votes
     promised_until = {**candidate.promised_until, member.id: member.promises.until(candidate.released)}
     serve_from = _end_of_promises(member, promised_until)
-    hold_off = _RESIGNATION_INTERVAL * member.config.election_timeout
     member.role = leader = Leader(
         progress={peer: Progress(next_index=last + 1) for peer in member.configuration.members - {member.id}},
         rounds=Rounds(member.id, member.now),
@@ -285,7 +286,8 @@ def _become_leader(member: Member, candidate: Candidate) -> None:
         elected_at=member.now,
         log_time_ms=log_time_ms,
         quorum_first=QuorumFirst(member.config.thrifty_timeout),
-        judged_from=max(member.now, member.resigned_at + hold_off if candidate.released else 0.0),
+        judged_from=max(member.now, member.resigned_until if candidate.released else 0.0),
+        held_until=member.now + (member.config.transfer_hold if candidate.by_operator else 0.0),
     )
     use_configuration(member, leader)
     # A leader learns which entries are committed by committing one of its own term (section 8).

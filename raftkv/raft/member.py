@@ -36,6 +36,8 @@ class Follower:
     """Whether the leader's process seems to have ended since its last message (`Raft.seems_stopped`)."""
     awaits_winner: bool = False
     """Whether it has granted a vote, and heard no leader since."""
+    follows_since: float = math.inf
+    """When the first message of this term's leader arrived."""
 
 
 @dataclass(slots=True)
@@ -59,6 +61,8 @@ class Candidate:
     """The leader that has transferred its leadership to this candidate, if any."""
     incarnations: dict[int, bytes] = field(default_factory=dict)
     """Voter -> the incarnation from which it has granted its vote."""
+    by_operator: bool = False
+    """Whether it stands because of an operator's transfer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +84,7 @@ class Transfer:
     """If the leader may choose among several voters: these. The first that acknowledges `round` and has the whole log
     becomes the target."""
     round: int = 0
+    by_operator: bool = False
 
 
 @dataclass(slots=True)
@@ -122,6 +127,17 @@ class Leader:
     removal is committed."""
     has_unsettled_votes: bool = False
     """Whether a vote may have to be bound or made vacant (incarnations.py)."""
+    priorities: dict[int, int] = field(default_factory=dict)
+    """Follower -> the priority that it has last reported. This field and the following ones are for priority.py."""
+    ranks: dict[int, int] = field(default_factory=dict)
+    """Voter -> its `AppendEntries.rank`. Empty if all priorities are equal."""
+    healthy_since: dict[int, float] = field(default_factory=dict)
+    """Healthy voter of a higher priority than the leader's -> since when it has been so. The highest comes first."""
+    review_due: float = -math.inf
+    reviewed_index: int = 0
+    """The commit index at the last review. A voter that lacks this entry at the next one is not up to date."""
+    held_until: float = -math.inf
+    """Until this time the leader ignores higher priorities, because an operator has chosen it."""
 
     def log_time(self, now: float) -> int:
         """The log time for an entry that is appended now, in milliseconds. It stands still until `serve_from`,
@@ -265,10 +281,14 @@ class Member:
         self.round_trips: dict[int, float] = {}
         """Peer -> the round-trip time to it in seconds, as far as the driver has measured that."""
         self.own_delays = OwnDelays(config.election_timeout)
-        self.resigned_at = -math.inf
-        """When this member last began to hand over because it was slow."""
         self.failover_at = -math.inf
         """When this member last replaced a leader that had not handed over. Only for monitoring."""
+        self.resigned_until = -math.inf
+        """Until when it counts that this member has begun to hand over because it was slow."""
+        self.rank = 0
+        """The last `AppendEntries.rank` that this member has received."""
+        self.priority_attempts: dict[int, int] = {}
+        """Voter -> how often this member has tried to hand over to it for its priority, without lasting success."""
         self.outbox: list[Message] = []
         self.has_unsent = False
         """Whether the leader has left entries that it may send to the next Ready."""

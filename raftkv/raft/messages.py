@@ -49,10 +49,23 @@ class AppendEntries(Envelope):
     is_notice: bool = False
     """It has no entries, but is no heartbeat: it should arrive after the entries that were sent before it. It tells a
     waiting follower the commit index, or asks whether those entries have arrived. This field is not transmitted."""
+    rank: int = 0
+    """The recipient's place among the voters by priority, from 1. It orders early elections. 0: the ids do that."""
 
-    def accepted(self, term: int, match_index: int, own_delay_ms: int = 0) -> AppendEntriesReply:
+    def accepted(
+        self, term: int, match_index: int, own_delay_ms: int = 0, priority: int = 0, has_resigned: bool = False
+    ) -> AppendEntriesReply:
         return AppendEntriesReply(
-            self.recipient, self.sender, term, True, self.round, match_index, own_delay_ms=own_delay_ms, call=self.call
+            self.recipient,
+            self.sender,
+            term,
+            True,
+            self.round,
+            match_index,
+            own_delay_ms=own_delay_ms,
+            priority=priority,
+            has_resigned=has_resigned,
+            call=self.call,
         )
 
     def rejected(self, term: int, conflicting_term: int = 0, conflicting_index: int = 0) -> AppendEntriesReply:
@@ -78,6 +91,10 @@ class AppendEntriesReply(Envelope):
     own_delay_ms: int = 0
     """On success: how long the follower's last syncs and pauses took (tracker/own_delays.py). Release 1.0.0 does not
     say, and so counts as fast."""
+    priority: int = 0
+    """On success: the follower's `Config.priority`. Releases up to 1.2.0 do not say, and so have 0."""
+    has_resigned: bool = False
+    """On success: whether the follower has recently handed over because it was slow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +108,8 @@ class RequestVote(Envelope):
     for the rest of that term, so voters do not count what they promised it in that term."""
     voter_incarnation: bytes = b""
     """The incarnation that has the recipient's vote in the sender's configuration; empty: that names none."""
+    rank: int = 0
+    """The sender's `Member.rank`. It decides which of two pre-candidates goes on, but no vote."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +160,9 @@ class InstallSnapshotReply(Envelope):
 class TimeoutNow(Envelope):
     """A leader's request to start an election at once, so that the recipient takes over (dissertation, 3.10). The
     sender has given up its lease for the rest of `term`."""
+
+    by_operator: bool = False
+    """Whether an operator has asked for the transfer. Then it holds against priorities (`Config.transfer_hold`)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,8 @@ from raftkv.raft.types import NO_INCARNATION, NOT_CAUGHT_UP, ORIGIN, Entry, payl
 MAX_APPEND_ENTRIES: Final = 4096
 """The most entries in one AppendEntries. Small entries take much longer to read and to encode than their bytes suggest,
 and the leader sends no heartbeats meanwhile. Without this limit, it could be deposed while a follower catches up."""
+_LASTING_TIMEOUTS: Final = 120
+"""A leadership has lasted after this many configured election timeouts. That ends the back-off of priority.py."""
 
 # ---- the follower ----------------------------------------------------------------------------------------------------
 
@@ -33,6 +35,7 @@ and the leader sends no heartbeats meanwhile. Without this limit, it could be de
 def handle_append_entries(member: Member, request: AppendEntries) -> None:
     _follow(member, request)
     _promise_lease(member, request)
+    member.rank = request.rank
     if not member.log.holds(request.prev):
         if request.prev.index <= member.log.committed_index:
             raise Diverged(member.log.committed_index)
@@ -46,7 +49,8 @@ def handle_append_entries(member: Member, request: AppendEntries) -> None:
     _commit(member, min(request.leader_commit, verified))
     if member.caught_up_at == NOT_CAUGHT_UP:
         catch_up.note_commit(member, request.leader_commit)
-    member.send(request.accepted(member.current_term, verified, member.own_delays.longest_ms(member.now)))
+    delay_ms, has_resigned = member.own_delays.longest_ms(member.now), member.now < member.resigned_until
+    member.send(request.accepted(member.current_term, verified, delay_ms, member.config.priority, has_resigned))
 
 
 def handle_install_snapshot(member: Member, request: InstallSnapshot) -> None:
@@ -78,8 +82,11 @@ def _follow(member: Member, request: AppendEntries | InstallSnapshot) -> None:
     follower = member.role if isinstance(member.role, Follower) else member.become_follower(member.current_term)
     if follower.leader_id == request.sender:
         member.timeout.observe(follower.leader_heard_at + member.config.heartbeat_interval, member.now)
+        if member.now - follower.follows_since >= _LASTING_TIMEOUTS * member.config.election_timeout:
+            member.priority_attempts.pop(request.sender, 0)
     else:
         follower.leader_id, follower.awaits_winner = request.sender, False
+        follower.follows_since = member.now
         member.found_leader()
         member.note(f"follows {request.sender}, the leader of term {member.current_term}")
     if not member.hard_state.voted_for and not member.may_vote():
@@ -132,8 +139,8 @@ def begin_round(member: Member, leader: Leader) -> None:
             # If the entry at `prev` was compacted, its term may be unknown. Then use index 0, which matches every log.
             is_known = progress.state is not ProgressState.SNAPSHOT and prev >= member.log.previous.index
             _send_append(member, leader, peer, prev if is_known else ORIGIN.index, [])
-    if leader.transfer is not None and leader.transfer.is_started:
-        member.send(TimeoutNow(member.id, leader.transfer.target, member.current_term))  # the first may be lost
+    if leader.transfer is not None and leader.transfer.is_started:  # the first TimeoutNow may be lost
+        member.send(TimeoutNow(member.id, leader.transfer.target, member.current_term, leader.transfer.by_operator))
     renew_lease(member, leader)
 
 
@@ -231,6 +238,7 @@ def _send_append(
             member.config.lease_duration_ms,
             leader.rounds.current,
             is_notice,
+            leader.ranks.get(peer, 0),
         )
     )
 
@@ -252,6 +260,8 @@ def handle_append_reply(member: Member, reply: AppendEntriesReply) -> bool:
         renew_lease(member, leader)
     if reply.success:
         progress.own_delay = reply.own_delay_ms / 1000
+        progress.has_resigned = reply.has_resigned
+        leader.priorities[reply.sender] = reply.priority
         _record_match(member, leader, reply.sender, reply.match_index)
     elif progress.has_lost_entries(reply.rejected_index, reply.round):
         _reset_progress(member, leader, reply.sender)

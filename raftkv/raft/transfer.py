@@ -26,6 +26,10 @@ from raftkv.raft.types import Leadership
 
 _MUCH_FASTER: Final = 4
 """A leader hands over to members whose own delays are this many times shorter than its own."""
+_RESIGNATION_INTERVAL: Final = 120
+"""A member that has resigned as too slow, and is handed the leadership again, keeps it until this many configured
+election timeouts have passed. Perhaps the load makes every leader slow, and no transfer helps. So its priority must not
+bring the leadership back in this time."""
 
 
 class TransferRefused(Exception):
@@ -35,7 +39,7 @@ class TransferRefused(Exception):
 # ---- the leader ------------------------------------------------------------------------------------------------------
 
 
-def begin_transfer(member: Member, leader: Leader, target: int) -> int:
+def begin_transfer(member: Member, leader: Leader, target: int, by_operator: bool = False) -> int:
     if leader.transfer is not None:
         raise TransferRefused(f"leadership is being handed over to node {leader.transfer.target} already")
     if not member.is_serving:
@@ -45,7 +49,7 @@ def begin_transfer(member: Member, leader: Leader, target: int) -> int:
     targets = choose_targets(member, leader, target)
     target = targets[0]
     timeout = member.election_timeout + member.allowance_for(target)
-    leader.transfer = transfer = Transfer(target, deadline=member.now + timeout)
+    leader.transfer = transfer = Transfer(target, deadline=member.now + timeout, by_operator=by_operator)
     leader.quorum_first.send_to_all()
     if len(targets) > 1:  # the first may have stopped since its last reply
         begin_round(member, leader)
@@ -115,7 +119,7 @@ def continue_transfer(member: Member, leader: Leader, transfer: Transfer, applie
         transfer.alternatives = ()
         member.lease = None
         leader.has_released_lease = transfer.is_started = True
-        member.send(TimeoutNow(member.id, transfer.target, member.current_term))
+        member.send(TimeoutNow(member.id, transfer.target, member.current_term, transfer.by_operator))
 
 
 def transfer_before_leaving(member: Member, leader: Leader) -> None:
@@ -159,7 +163,8 @@ def transfer_if_slow(member: Member, leader: Leader) -> None:
         with suppress(TransferRefused):
             begin_transfer(member, leader, min(faster, key=faster.__getitem__))
             member.note(f"is much slower than a majority: three of its syncs or pauses took {seconds:.3g} s or more")
-            leader.judged_from = member.resigned_at = member.now  # if the transfer fails, writes go on for a while
+            leader.judged_from = member.now  # if the transfer fails, writes go on for a while
+            member.resigned_until = member.now + _RESIGNATION_INTERVAL * member.config.election_timeout
 
 
 # ---- the target ------------------------------------------------------------------------------------------------------
@@ -170,7 +175,7 @@ def handle_timeout_now(member: Member, request: TimeoutNow) -> None:
     accepted = follows and member.id in member.configuration.voters and member.belongs_to(member.configuration)
     if accepted:
         member.note(f"is to take over from node {request.sender}, the leader of term {request.term}")
-        start_election(member, released=Leadership(request.sender, request.term))
+        start_election(member, released=Leadership(request.sender, request.term), by_operator=request.by_operator)
     respond_to_timeout_now(member, request, accepted)
 
 

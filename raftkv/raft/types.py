@@ -203,6 +203,10 @@ class Config:
     """Whether a leader passes the vote of a member that has lost its data to the member's new incarnation."""
     term_settings: bytes = b""
     """The payload of this member's NO-OP when it becomes the leader."""
+    priority: int = 0
+    """A leader hands over to a healthy voter whose priority is higher (priority.py)."""
+    transfer_hold: float = 300.0
+    """For how long a leader that an operator has chosen ignores the priorities."""
 
     @property
     def lease_duration_ms(self) -> int:

@@ -127,6 +127,8 @@ class TransferRequest:
     """0: the most up-to-date voter."""
     respond: Callable[[TransferOutcome], None]
     """Called exactly once, with the replica's lock held, so it must not block."""
+    by_operator: bool = False
+    """False: the node hands over by itself, for example because it stops."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -300,7 +300,7 @@ class Replica:
 
     def _process_transfer(self, request: TransferRequest, now: float) -> None:
         try:
-            target = self.raft.transfer(request.target, now)
+            target = self.raft.transfer(request.target, now, request.by_operator)
         except TransferRefused as error:
             request.respond(NotTransferred(str(error), was_refused=True))
         else:

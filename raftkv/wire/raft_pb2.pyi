@@ -56,7 +56,7 @@ class LogEntry(_message.Message):
     def __init__(self, term: _Optional[int] = ..., operation: _Optional[str] = ..., payload: _Optional[bytes] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class AppendEntriesRequest(_message.Message):
-    __slots__ = ("term", "leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit", "lease_duration", "round", "identity")
+    __slots__ = ("term", "leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit", "lease_duration", "round", "identity", "rank")
     TERM_FIELD_NUMBER: _ClassVar[int]
     LEADER_ID_FIELD_NUMBER: _ClassVar[int]
     PREV_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -66,6 +66,7 @@ class AppendEntriesRequest(_message.Message):
     LEASE_DURATION_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
     term: int
     leader_id: int
     prev_log_index: int
@@ -75,10 +76,11 @@ class AppendEntriesRequest(_message.Message):
     lease_duration: int
     round: int
     identity: Identity
-    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., leader_commit: _Optional[int] = ..., lease_duration: _Optional[int] = ..., round: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    rank: int
+    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., leader_commit: _Optional[int] = ..., lease_duration: _Optional[int] = ..., round: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., rank: _Optional[int] = ...) -> None: ...
 
 class AppendEntriesReply(_message.Message):
-    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms")
+    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms", "priority", "has_resigned")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     CONFLICTING_TERM_FIELD_NUMBER: _ClassVar[int]
@@ -92,6 +94,8 @@ class AppendEntriesReply(_message.Message):
     STATE_VERSION_FIELD_NUMBER: _ClassVar[int]
     OWN_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     WALL_CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    HAS_RESIGNED_FIELD_NUMBER: _ClassVar[int]
     term: int
     success: bool
     conflicting_term: int
@@ -105,10 +109,12 @@ class AppendEntriesReply(_message.Message):
     state_version: int
     own_delay_ms: int
     wall_clock_ms: int
-    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ...) -> None: ...
+    priority: int
+    has_resigned: bool
+    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
-    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process")
+    __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank")
     TERM_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -120,6 +126,7 @@ class RequestVoteRequest(_message.Message):
     VOTER_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
     term: int
     candidate_id: int
     last_log_index: int
@@ -131,7 +138,8 @@ class RequestVoteRequest(_message.Message):
     voter_incarnation: bytes
     address: str
     process: bytes
-    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ...) -> None: ...
+    rank: int
+    def __init__(self, term: _Optional[int] = ..., candidate_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., released_leader: _Optional[int] = ..., released_term: _Optional[int] = ..., voter_incarnation: _Optional[bytes] = ..., address: _Optional[str] = ..., process: _Optional[bytes] = ..., rank: _Optional[int] = ...) -> None: ...
 
 class ControlRequest(_message.Message):
     __slots__ = ("vote", "timeout_now", "ping")
@@ -795,14 +803,16 @@ class InstallSnapshotReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., success: bool = ..., match_index: _Optional[int] = ..., next_offset: _Optional[int] = ..., done: bool = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ...) -> None: ...
 
 class TimeoutNowRequest(_message.Message):
-    __slots__ = ("term", "leader_id", "identity")
+    __slots__ = ("term", "leader_id", "identity", "by_operator")
     TERM_FIELD_NUMBER: _ClassVar[int]
     LEADER_ID_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    BY_OPERATOR_FIELD_NUMBER: _ClassVar[int]
     term: int
     leader_id: int
     identity: Identity
-    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ...) -> None: ...
+    by_operator: bool
+    def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., by_operator: bool = ...) -> None: ...
 
 class TimeoutNowReply(_message.Message):
     __slots__ = ("term", "accepted")

@@ -223,7 +223,8 @@ def test_number_with_commas_is_refused_with_a_hint(config_file, line):
 
 def test_invalid_number_is_refused(config_file):
     for key, default in EVERY_KEY.items():
-        for text in {float: ("nan", "inf", "-inf", "-1", "1e99"), int: ("-1", str(2**63), "1" + 400 * "0")}.get(
+        too_low = "-1000001" if key == "LEADER_PRIORITY" else "-1"
+        for text in {float: ("nan", "inf", "-inf", "-1", "1e99"), int: (too_low, str(2**63), "1" + 400 * "0")}.get(
             type(default), ()
         ):
             message = refusal(config_file, f"{key} = {text}\n")

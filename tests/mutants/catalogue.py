@@ -26,6 +26,7 @@ from tests.mutants.liveness import LIVENESS
 from tests.mutants.membership import MEMBERSHIP
 from tests.mutants.mutant import Mutant
 from tests.mutants.operations import OPERATIONS
+from tests.mutants.priorities import PRIORITIES
 from tests.mutants.quorum_first import QUORUM_FIRST
 from tests.mutants.reads import READS
 from tests.mutants.replica import REPLICA
@@ -49,6 +50,7 @@ MUTANTS: Final = (
     *MEMBERSHIP,
     *INCARNATIONS,
     *LIVENESS,
+    *PRIORITIES,
     *STATES,
     *FOUNDING,
     *READS,

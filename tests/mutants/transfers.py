@@ -294,7 +294,7 @@ TRANSFERS = [
             Patch(
                 _ELECTIONS,
                 "_respond_to_pre_vote",
-                "and (request.last, request.sender) > (member.log.last, member.id)",
+                "and _goes_first(member, request)",
                 "",
             ),
         ),

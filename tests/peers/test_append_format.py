@@ -67,6 +67,13 @@ def by_library(request: AppendEntries) -> bytes:
     ).SerializeToString()
 
 
+@given(requests(), st.integers(1, 300))
+def test_rank_stands_before_the_identity(request: AppendEntries, rank: int) -> None:
+    data = encode_request(replace(request, rank=rank), FIELD)
+    assert wire.AppendEntriesRequest.FromString(data).rank == rank
+    assert decode_request(data, 1, 5, LEADER) == replace(request, rank=rank, incarnation=b"d" * 16, joined=70)
+
+
 @given(requests())
 def test_request_has_the_bytes_of_the_library_and_is_decoded_to_itself(request: AppendEntries) -> None:
     data = encode_request(request, FIELD)

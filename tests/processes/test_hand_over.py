@@ -10,6 +10,7 @@ import grpc
 import pytest
 
 from raftkv import NotApplied
+from tests.nemesis.measure_priority import seconds_until_it_leads
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import long_test, slow_test
 from tests.support.processes import ROOT, Cluster, Finished, Node, run, unexpected_in, wait_until
@@ -162,3 +163,14 @@ def test_the_library_returns_the_new_leader(make_cluster: MakeCluster) -> None:
         assert client.get("k") == b"v"
         with pytest.raises(NotApplied, match="not a voting member"):
             client.transfer_leadership(9)
+
+
+@slow_test
+def test_leadership_moves_to_the_node_with_the_highest_priority(make_cluster: MakeCluster) -> None:
+    cluster: Cluster = make_cluster(size=3)
+    cluster.launcher = lambda node: ("env", f"RAFTKV_LEADER_PRIORITY={0 if node.id == 1 else -1}")
+    cluster.start([cluster[2], cluster[3]])
+    cluster.leader(60)
+    cluster[1].start()
+    seconds_until_it_leads(cluster, cluster[1])
+    assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)

@@ -16,6 +16,7 @@ from tests.simulation.clients import all_done
 from tests.simulation.member import Member, State
 from tests.simulation.observed_members import incarnation_of, is_majority
 from tests.simulation.plan import Fault, Plan, draw
+from tests.simulation.priorities import check_settling, with_priorities
 from tests.simulation.rolling_upgrade import RollingUpgrade
 from tests.simulation.simulation import REST_STEPS, Simulation
 from tests.simulation.world import Violation
@@ -38,7 +39,7 @@ class LivenessSimulation(Simulation):
     @staticmethod
     def plan_of(seed: int) -> Plan:
         """With two unhurried clients, which keeps a run cheap, and with sessions that outlast slow links."""
-        plan = draw(seed, has_users=False)
+        plan = with_priorities(draw(seed, has_users=False), seed)
         clients = tuple(replace(client, pace=plan.step / 2) for client in plan.clients[:2])
         settings = replace(plan.settings, max_sessions=100, session_timeout_ms=600_000)
         return replace(plan, clients=clients, settings=settings, has_etcd_clients=False, programs=(), has_groups=False)
@@ -63,6 +64,8 @@ class LivenessSimulation(Simulation):
             self.world.count("liveness", f"served by a leader {'in' if leader.id in core else 'outside'} the core")
             if upgrade is not None:
                 upgrade.check(leader)
+            if any(config.priority for config in self.plan.configs.values()) and not self._excuse(core):
+                check_settling(self._context, set(filter(self._is_intact, core)))
         elif excuse := self._excuse(core):
             self.world.count("liveness", f"excused: {excuse.value}")
         else:

@@ -725,7 +725,7 @@ class Member:
         if self.is_up:
             self._world.count("transfers", "asked for")
             self._transfers += 1
-            self.bring(TransferRequest(target, partial(self._transfer_ended, self._process, target)))
+            self.bring(TransferRequest(target, partial(self._transfer_ended, self._process, target), by_operator=True))
 
     def _transfer_ended(self, process: int, target: int, outcome: TransferOutcome) -> None:
         assert process == self._process

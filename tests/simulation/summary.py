@@ -111,7 +111,12 @@ EXPECTED: dict[str, tuple[str, ...]] = {
 }
 """Rows that are shown even when their count is 0, which is a failure after ENOUGH_SEEDS runs."""
 _EXPECTED_OF_LIVENESS = {
-    "liveness": ("served by a leader in the core", "served by a leader outside the core", "served after an upgrade")
+    "liveness": (
+        "served by a leader in the core",
+        "served by a leader outside the core",
+        "served after an upgrade",
+        "priorities settled",
+    )
 }
 
 

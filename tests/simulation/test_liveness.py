@@ -2,12 +2,13 @@
 
 import pytest
 
-from raftkv.raft import elections
+from raftkv.raft import elections, priority
+from tests.simulation import priorities
 from tests.simulation.cli import main
 from tests.simulation.liveness import LivenessSimulation
 from tests.simulation.simulation import simulate
 from tests.simulation.summary import replay_command
-from tests.support.long_tests import LONG, slow_variants
+from tests.support.long_tests import LONG, slow_test, slow_variants
 
 
 @pytest.mark.parametrize("seed", range(1, 101) if LONG else [15, 36, 95])
@@ -23,3 +24,11 @@ def test_majority_that_elects_nobody_is_reported_with_the_command_that_replays_i
     printed = capsys.readouterr().out
     assert "does not serve" in printed
     assert "replay with: scripts/simulate.py --seed 95 --liveness" in printed
+
+
+@slow_test
+def test_priorities_that_do_not_settle_are_reported(monkeypatch):
+    monkeypatch.setattr(priorities, "_GIVE_UP_STEPS", 200)
+    assert not simulate(201, kind=LivenessSimulation).violation
+    monkeypatch.setattr(priority, "_transfer_to_preferred", lambda member, leader: None)
+    assert "do not settle" in simulate(201, kind=LivenessSimulation).violation

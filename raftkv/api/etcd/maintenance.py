@@ -81,7 +81,9 @@ class Maintenance:
         if not request.targetID:  # etcd refuses this, but for the replica it means any other member
             return failures.BAD_TRANSFEREE
         if request.targetID != self._host.member_id:  # the replica refuses its own id, but etcd does not
-            outcome = yield lambda resume: self._host.enqueue(TransferRequest(request.targetID, resume))
+            outcome = yield lambda resume: self._host.enqueue(
+                TransferRequest(request.targetID, resume, by_operator=True)
+            )
             if isinstance(outcome, NotTransferred) and outcome.was_refused:
                 return failures.BAD_TRANSFEREE
             if not isinstance(outcome, Transferred):

@@ -92,7 +92,7 @@ class ClusterCalls:
     def transfer_leadership(self, request: wire.TransferLeadershipRequest, call: Call) -> wire.TransferLeadershipReply:
         """Transfer the leadership, and wait until another member leads. Only one transfer can be in progress."""
         slot = Slot[TransferOutcome]()
-        self._host.submit(TransferRequest(request.target, slot.respond))
+        self._host.submit(TransferRequest(request.target, slot.respond, by_operator=True))
         outcome = slot.wait(time_to_wait(call, self._timeout))
         if isinstance(outcome, NotTransferred):
             if outcome.was_refused:

@@ -62,6 +62,8 @@ class Progress:
     """How long the follower took to respond to the last request with entries, in seconds."""
     own_delay: float = 0.0
     """`AppendEntriesReply.own_delay_ms` of the follower's last successful reply, in seconds."""
+    has_resigned: bool = False
+    """`AppendEntriesReply.has_resigned` of the same reply."""
     snapshot_index: int = 0
     """SNAPSHOT only: the last entry that the snapshot includes."""
     first_round: int = 1
