@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the programs with which tests/clients and tests/etcd call a node as others do: gRPC's clients for Go and Node,
 # nghttp and h2load, etcd with its clients and its unit, kubeadm, Prometheus' promtool, the proxy Traefik, and for
-# tests/browser Chromium and the accessibility checker axe.
+# tests/browser Chromium and the accessibility checker axe. Compose and systemd-analyze check the files of `raftkv setup`.
 # They go to .venv-clients, except for the system's packages.
 # Prints one line that names what could not be installed; the tests that need it are skipped. Later runs install only
 # what is missing.
@@ -30,6 +30,7 @@ system_packages() {
     command -v nghttp >/dev/null && command -v h2load >/dev/null || echo nghttp2-client
     command -v etcdctl >/dev/null || echo etcd-client
     command -v chromium >/dev/null || echo chromium
+    command -v systemd-analyze >/dev/null || echo systemd
 }
 
 # python_client NAME PACKAGE...: each has an environment of its own, since their dependencies exclude each other.
@@ -115,7 +116,7 @@ if [ "$purpose" = benchmarks ]; then
     report
     exit
 fi
-for name in nghttp h2load etcdctl chromium; do
+for name in nghttp h2load etcdctl chromium systemd-analyze; do
     command -v "$name" >/dev/null || missing+=("$name")
 done
 
@@ -124,6 +125,7 @@ packaged_program etcd etcd-server
 etcd_service
 conda_program kubeadm kubeadm --no-deps 'kubernetes-node=1.34'
 [ "${RAFTKV_LONG_TESTS:-0}" != 1 ] || conda_program traefik traefik traefik
+conda_program compose docker-compose docker-compose
 python_client etcd3 'etcd3==0.12.0' 'protobuf<3.21' # its generated code is from before protobuf 4
 python_client aetcd 'aetcd==1.0.0'
 python_client etcd3gw 'etcd3gw>=2.7'

@@ -47,14 +47,17 @@ class Api:
     def _connect(self) -> HTTPSConnection:
         return HTTPSConnection(self._address, timeout=TIMEOUT_S, context=self._tls)
 
-    def call(self, method: str, path: str, body: bytes | None = None, media: str = _JSON) -> bytes:
+    def call(
+        self, method: str, path: str, body: bytes | None = None, media: str = _JSON, content_type: str = ""
+    ) -> bytes:
         try:
             connection = self._idle.pop()
         except IndexError:
             connection = self._connect()
         what = f"{method} {path.partition('?')[0]}"
         try:
-            connection.request(method, path, body, self._login | {"Accept": media, "Content-Type": media})
+            headers = {"Accept": media, "Content-Type": content_type or media}
+            connection.request(method, path, body, self._login | headers)
             response = connection.getresponse()
             content = response.read()
         except (OSError, HTTPException) as error:

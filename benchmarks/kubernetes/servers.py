@@ -69,9 +69,12 @@ class ControlPlane:
         self._port.close()
 
     def start(self) -> None:
+        self.start_apiserver()
+        self._start(CONTROLLER_MANAGER)
+
+    def start_apiserver(self) -> None:
         self._start(APISERVER)
         self.wait_for(lambda: self.api.is_ok("/readyz"), "kube-apiserver is ready")
-        self._start(CONTROLLER_MANAGER)
 
     def restart_apiserver(self) -> None:
         """kill -9, start again, and wait until it has read all objects into its cache."""

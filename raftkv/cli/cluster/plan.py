@@ -47,6 +47,11 @@ def _new(arguments: argparse.Namespace) -> Description:
         raise WrongUsage(f"{arguments.dir} describes no cluster: name the folder that `raftkv setup` has written")
     if not arguments.hosts:
         raise WrongUsage("name a folder and the machines, as in `raftkv setup cluster 10.0.0.1 10.0.0.2 10.0.0.3`")
+    patterns = {re.sub("[0-9]+", "0", str(word)) for word in (arguments.dir, *arguments.hosts)}
+    if len(patterns) == 1 and len(arguments.hosts) % 2 == 0:
+        raise WrongUsage(
+            f"{arguments.dir} seems to be a machine; name a folder first, as in `raftkv setup cluster ...`"
+        )
     memory = arguments.memory or DEFAULT_MEMORY
     cluster = Description((), arguments.form or "systemd", memory, volume_bytes=limits_for(memory).disk)
     cluster = replace(cluster, namespace=arguments.namespace or cluster.namespace)

@@ -11,7 +11,6 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
-from ipaddress import ip_address
 from pathlib import Path
 from shlex import quote
 from typing import Final
@@ -127,11 +126,7 @@ def _described_in(directory: Path) -> Description | None:
     found = [each for folder in (directory, admin) if folder.exists() for each in folder.iterdir()]
     if any(each != admin and not each.name.startswith(".") for each in found):
         raise WrongUsage(f"{directory} has files, but no {ADMIN}/{DESCRIPTION}; name a new or empty folder")
-    try:
-        ip_address(re.sub(r":[0-9]+$", "", str(directory)))
-    except ValueError:
-        return None
-    raise WrongUsage(f"{directory} is a machine; name a folder first, as in `{_PROGRAM} cluster {directory} ...`")
+    return None
 
 
 # ---- what to do next -------------------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -18,7 +19,9 @@ from raftkv.cli.cluster.folder import (
     PEER_CA,
     SECRET,
     Description,
+    locked,
     read_ca,
+    read_description,
     read_file,
     read_key,
     write_certificate,
@@ -64,8 +67,9 @@ def write_folder(directory: Path, cluster: Description, before: Description | No
     for folder in app_folders(directory):
         write_profile(folder, folder.name, cluster.client_addresses, client_ca, days)
     notes = [note for name, text in texts.items() for note in _update(directory / name, text, former_texts.get(name))]
-    if before not in (None, cluster):
-        write_description(admin, cluster)  # last, so that a repeated command sees the same change
+    if before not in (None, cluster):  # last, so that a repeated command sees the same change
+        with locked(admin):  # `init` may have recorded the id meanwhile
+            write_description(admin, replace(cluster, cluster_id=read_description(admin).cluster_id))
     return notes
 
 
