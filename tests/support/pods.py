@@ -18,7 +18,7 @@ import importlib, os, re, socket, sys
 
 def resolve(host, *more, original=socket.getaddrinfo, **options):
     name = os.fsdecode(host or "")
-    if pod := re.fullmatch(r"kv-(\d)\.kv\.staging\.svc\.cluster\.local", name):
+    if pod := os.environ["HOSTNAME"] and re.fullmatch(r"kv-(\d)\.kv\.staging\.svc\.cluster\.local", name):
         host = f"127.0.0.2{pod[1]}"
     elif name.endswith(".local"):
         raise socket.gaierror(socket.EAI_NONAME, "not in this namespace")
@@ -43,13 +43,20 @@ def pod_in(manifest):
     return [*yaml.safe_load_all(manifest)][-1]["spec"]["template"]["spec"]
 
 
+def _result_of(process):
+    with process:
+        log = process.communicate(timeout=120)[0].decode()
+    return process.returncode, log
+
+
 class Pods:
     """The StatefulSet in the namespace `staging`. Only its ports and the path of its volumes differ."""
 
     def __init__(self, directory):
         self.directory = directory
         self.manifest = (DEPLOY / "kubernetes.yaml").read_text()
-        self._ports = {port: free_port() for port in ("50051", "2379", "2381")}
+        self.job = (DEPLOY / "kubernetes-recover.yaml").read_text()
+        self._ports = {port: free_port() for port in ("50051", "2379", "2380", "2381")}
         self._processes = {}
 
     def address(self, pod, port="2379"):
@@ -76,21 +83,31 @@ class Pods:
 
     def recover(self, pod, *options):
         """Run the Job. Returns its exit status and its log."""
-        text = (DEPLOY / "kubernetes-recover.yaml").read_text()
-        job = pod_in(text.replace("THE_POD", pod).replace("THE_OPTIONS", ",".join(options)))
+        job = pod_in(self.job.replace("THE_POD", pod).replace("THE_OPTIONS", ",".join(options)))
         assert job["volumes"][0]["persistentVolumeClaim"]["claimName"] == self.volume(pod).name
         words = [*job["containers"][0]["command"][1:], *job["containers"][0]["args"]]
-        with self._run(job["hostname"], job, "raftkv.__main__", words, subprocess.PIPE) as process:
-            log = process.communicate(timeout=120)[0].decode()
-        return process.returncode, log
+        return self.run_job(job["hostname"], job, words)
+
+    def run_job(self, pod, spec, words):
+        return _result_of(self._run(pod, spec, "raftkv.__main__", words, subprocess.PIPE))
+
+    def run_outside(self, *words, **environment):
+        """Run `raftkv` on a machine that can't resolve the pods' names."""
+        return _result_of(self._spawn("", environment, "raftkv.__main__", words, subprocess.PIPE))
+
+    def _environment_of(self, spec):
+        return environment_of(spec["containers"][0])
 
     def _run(self, pod, spec, module, words, output):
-        environment = environment_of(spec["containers"][0])
+        environment = self._environment_of(spec)
         for name, value in environment.items():
             host, _, port = value.rpartition(":")
             if port in self._ports:
                 environment[name] = f"{host}:{self._ports[port]}" if host else self.address(pod, port)
-        environment |= {"HOSTNAME": pod, "ENTRY_POINT": module, "RAFTKV_DATA_DIR": str(self.volume(pod))}
+        return self._spawn(pod, environment | {"RAFTKV_DATA_DIR": str(self.volume(pod))}, module, words, output)
+
+    def _spawn(self, host_name, environment, module, words, output):
+        environment |= {"HOSTNAME": host_name, "ENTRY_POINT": module}
         command = tied_to_this_process([sys.executable, "-c", _PROGRAM, *words])
         environment |= {"PYTHONPATH": str(ROOT), "PATH": os.environ["PATH"]}
         return subprocess.Popen(command, env=environment, cwd=self.directory, stdout=output, stderr=subprocess.STDOUT)

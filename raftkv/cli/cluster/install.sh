@@ -7,6 +7,7 @@ set -eu
 umask 022
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 root=${DESTDIR-}
+form=systemd
 units="raftkv.service raftkv-backup.service raftkv-backup.timer"
 keys="server.key peer.key backup/client.key"
 # node.env is last: once it is there, so are the files that it names.
@@ -62,14 +63,14 @@ find_programs() {
 }
 
 [ $# = 0 ] || fail "it takes no arguments"
-if [ -e "$here/compose.yaml" ]; then
+if [ $form = compose ]; then
     units='' others="compose.yaml $others"
 fi
 for file in $units $keys $others; do
     [ -s "$here/$file" ] || fail "$here/$file is missing; repeat raftkv setup, and copy the whole folder"
 done
 name=$(setting NAME "$here")
-if [ -n "$units" ]; then
+if [ $form = systemd ]; then
     target=$root/etc/raftkv owner=raftkv manager=systemctl restart="systemctl restart raftkv"
 else
     target=$root/etc/raftkv/$name owner=10001 manager=docker
@@ -80,7 +81,7 @@ check_is_same_member
 if ! is_staged; then
     command -v $manager >/dev/null || fail "this machine has no $manager; install it, or choose another --for of raftkv setup"
     check_memory
-    if [ -n "$units" ]; then
+    if [ $form = systemd ]; then
         find_programs
         id raftkv >/dev/null 2>&1 || useradd --system --home-dir /var/lib/raftkv --shell /usr/sbin/nologin raftkv
     fi
@@ -101,7 +102,7 @@ for file in $units; do put "$file" "$root/etc/systemd/system" 644; done
 if is_staged; then
     echo "$name is copied to $target"
     exit
-elif [ -n "$units" ]; then
+elif [ $form = systemd ]; then
     systemctl daemon-reload
     systemctl enable --now raftkv-backup.timer raftkv.service ||
         fail "the node has not started; journalctl --unit raftkv says why"

@@ -23,7 +23,7 @@ def files(cluster: Description) -> dict[str, str]:
         own = _units() if cluster.form == "systemd" else {"compose.yaml": _compose(cluster, machine)}
         own["node.env"] = _node_env(cluster, machine)
         own["backup.env"] = f"RAFTKV_PROFILE={INSTALLED}/{BACKUP_PROFILE}\n"
-        own["install.sh"] = template("install.sh")
+        own["install.sh"] = template("install.sh").replace("form=systemd", f"form={cluster.form}")
         found |= {f"{machine.name}/{name}": text for name, text in own.items()}
     return found
 

@@ -168,6 +168,8 @@ def _summary(directory: Path, cluster: Description) -> Iterator[str]:
     yield f"{directory} has the files of {', '.join(each.name for each in cluster.members)}."
     if count < 3:
         yield "Warning: with fewer than three members, the cluster stops when one fails."
+    if cluster.form == "systemd" and len({each.host for each in cluster.members}) < count:
+        yield "Warning: install.sh installs only one member on a machine. For several, begin again with --for compose."
     yield f"With {show_bytes(cluster.memory_bytes)} for each node, the cluster holds {show_bytes(limits.state)}."
     if cluster.form != "kubernetes":
         backups = show_bytes((KEPT_BACKUPS + 1) * limits.snapshot)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -74,7 +75,8 @@ def write_folder(directory: Path, cluster: Description, before: Description | No
 
 
 def app_folders(directory: Path) -> list[Path]:
-    return sorted(certificate.parent for certificate in (directory / APPS).glob("*/client.pem"))
+    folders = sorted(certificate.parent for certificate in (directory / APPS).glob("*/client.pem"))
+    return [each for each in folders if re.fullmatch("[a-z0-9-]{1,64}", each.name)]  # not a copy such as shop.old
 
 
 def _texts(cluster: Description) -> dict[str, str]:

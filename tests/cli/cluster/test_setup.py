@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -15,6 +16,8 @@ from raftkv.cli.daemon.arguments import parse_arguments
 from raftkv.config import NodeConfig, load_config, unusual
 from raftkv.protocol.units import parse_bytes
 from tests.support.long_tests import slow_test, slow_variants
+from tests.support.pods import IMAGE
+from tests.support.processes import ROOT
 from tests.support.programs import run_main
 from tests.support.secured_cluster import variables_in
 from tests.support.setup_folders import HOSTS, contents, set_up
@@ -33,6 +36,13 @@ def set_up_with_app(*options):
     set_up(DIR, *HOSTS, *options)
     write_description(ADMIN, cluster := replace(read_description(ADMIN), cluster_id="ab" * 16))
     write_profile(DIR / "apps/shop", "shop", cluster.client_addresses, read_ca(ADMIN))
+
+
+def config_of(machine):
+    variables = variables_in(DIR / machine / "node.env")
+    return load_config(
+        None, {name: text.replace("/etc/raftkv", f"{DIR}/{machine}") for name, text in variables.items()}
+    )
 
 
 def refusal(*arguments, status=2):
@@ -73,11 +83,25 @@ def test_keys_are_private_and_only_the_administrator_has_those_of_the_cas(form):
 @pytest.mark.parametrize("memory", ["768MiB", "1500MB", "4GiB", "64 GiB", "2TiB"])
 def test_full_node_fits_into_the_memory(memory):
     set_up(DIR, "kv1", "--memory", memory)
-    config = load_config(None, variables_in(DIR / "kv1/node.env"))
+    config = config_of("kv1")
     needed = 2.2 * (config.max_state_bytes + 1.125 * config.max_history_bytes) + 400e6 + 4 * config.max_unsent_bytes
     assert 0.98 < needed / parse_bytes(memory) <= 1
     assert config.min_history_bytes <= NodeConfig().min_history_bytes
     assert [*unusual(config)] == []
+
+
+def test_node_has_the_same_settings_under_compose_as_under_systemd():
+    for form in "systemd", "compose":
+        set_up(form, "kv1", "--for", form)
+    in_container = IMAGE | variables_in(Path("compose/kv1/node.env"))
+    assert in_container == variables_in(Path("systemd/kv1/node.env")) | {"RAFTKV_DATA_DIR": "/data"}
+
+
+def test_command_prints_the_next_steps_of_the_manual():
+    first, *others = re.search(r"```sh\n(.*?)```", (ROOT / "docs/operating/setup.md").read_text("utf-8"), re.S)[
+        1
+    ].splitlines()
+    assert re.findall("^  (.*)", set_up(*first.split()[2:]), re.M) == others
 
 
 def test_hosts_may_have_any_spelling():
@@ -86,7 +110,7 @@ def test_hosts_may_have_any_spelling():
     for machine in read_description(ADMIN).members:
         variables = variables_in(DIR / machine.name / "node.env")
         assert parse_arguments("", [], variables).addresses == hosts.split()
-        assert load_config(None, variables).client_certs == "required"
+        assert config_of(machine.name).client_certs == "required"
     assert not (ADMIN / "node.env").exists()
 
 
@@ -183,7 +207,7 @@ def test_edits_are_not_lost():
     above.write_bytes(edited := b"# f\xfcr uns\n" + above.read_bytes())
     unit.write_text("mine")
     assert "c/kv-1/node.env had other contents" in set_up(DIR, "--memory", "16GiB")
-    config = load_config(None, variables_in(below))
+    config = config_of("kv-0")
     assert (config.leases, config.max_state_bytes >> 30, unit.read_text()) == (False, 6, "mine")
     assert contents(DIR, "*.old") == {"kv-1/node.env.old": edited}
 
