@@ -83,8 +83,8 @@ def read_description(admin: Path) -> Description:
         found = {**json.loads(content)}
         if found.pop("format") != _FORMAT:
             raise Failed(f"{path}: a later version of raftkv has written it; use that version")
-        machines = {key: tuple(Machine(**each) for each in found[key]) for key in ("members", "removed")}
-        description = Description(**found | machines)
+        found |= {key: tuple(Machine(**each) for each in found[key]) for key in ("members", "removed")}
+        description = Description(**found)
         if _is_valid(description):
             return description
     except (ValueError, TypeError, KeyError):

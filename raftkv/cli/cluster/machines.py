@@ -18,7 +18,7 @@ KEPT_BACKUPS: Final = 8
 
 def files(cluster: Description) -> dict[str, str]:
     """Path in DIR -> text."""
-    found = {}
+    found: dict[str, str] = {}
     for machine in cluster.members:
         own = _units() if cluster.form == "systemd" else {"compose.yaml": _compose(cluster, machine)}
         own["node.env"] = _node_env(cluster, machine)

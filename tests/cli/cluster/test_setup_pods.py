@@ -85,7 +85,6 @@ def test_pods_are_alive_but_not_ready_until_the_administrator_founds_the_cluster
     pods.administer("init")
     pods.wait_for("readinessProbe")
     pods.administer("app", "add", "shop", "--quota", "1MiB")
-    print(pods.run_outside("doctor", RAFTKV_PROFILE="cluster/admin"))  # TMP
     assert pods.back_up().stat().st_size
 
 
