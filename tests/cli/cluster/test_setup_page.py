@@ -1,5 +1,6 @@
 """The commands of docs/operating/setup.md work. A folder stands in for each machine, and this test for systemd."""
 
+import json
 import os
 import re
 import shlex
@@ -12,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client.access.access import make_access
+from raftkv.client.access.access import Access, make_access
 from raftkv.local.calls import NoResponse, call
+from raftkv.peers.membership import JOINING, MEMBER_HEADER
 from raftkv.wire.raft_pb2 import StatusReply, StatusRequest
 from tests.support.long_tests import slow_test
 from tests.support.pages import write_programs
@@ -106,16 +108,24 @@ def test_task_runs_after_at_most_ten_commands(newcomer):
     assert re.search(r"app = .*?\n\)", PAGE.read_text("utf-8"), re.S)[0] in printed
 
 
-def test_health_check_and_backup_work_with_the_installed_files(newcomer):
+def test_health_check_and_backup_work_and_doctor_misses_nothing(newcomer):
     wait_until(lambda: newcomer.run_unit("1", "raftkv.service", "--health", (0, 1)) == "node 1 serves\n", "health")
     newcomer.run_unit("1", "raftkv-backup.service")
     assert len([*newcomer.root("1").glob("var/lib/raftkv-backup/*")]) == 2, "a backup and its metrics"
+    report = json.loads(newcomer.type(f"{DOCTOR} --json", (0, 1)))  # this machine may be too small or too busy
+    found = {finding["name"] for finding in report["value"]["findings"]}
+    print(found)#TMP
+    assert "check_yourself" in found
+    assert found.isdisjoint({"no_tls", "no_member_tls", "optional_certificates", "no_users", "not_checked"})
+    assert found.isdisjoint({"may_found", "shared_port", "no_backup", "no_quota", "quotas_exceed_store"})
 
 
 def test_only_a_members_certificate_opens_the_members_port(newcomer):
     def status(port, ca, name):
         pair = {"cert": folder / f"{name}.pem", "key": folder / f"{name}.key"} if name else {}
         access = make_access(ca=folder / "admin" / ca, **pair)
+        if ca == "peer-ca.pem":  # as a node that joins
+            access = Access(access.tls, metadata=((MEMBER_HEADER, JOINING),))
         return call(f"127.0.0.1:{port}", "/RaftNode/Status", StatusRequest(), StatusReply, 60, access)
 
     folder, port, other = newcomer.directory / "cluster", newcomer.ports["1"], f"127.0.0.1-{newcomer.ports['3']}"
@@ -137,7 +147,7 @@ def test_worker_outlives_a_renewal_and_a_replaced_machine(newcomer):
     wait_until(lambda: ssl.get_server_certificate(address) == certificate.read_text() != former, "the new certificate")
     for line in commands_under("Add or replace a machine"):
         if line.endswith("MEMBERS"):
-            wait_until(lambda line=line: newcomer.type(line).count("voter") == 4, "member 4 votes")
+            wait_until(lambda line=line: re.search(r"^ *4 .*(voter|leader)", newcomer.type(line), re.M), "member 4 votes")
         else:
             newcomer.type(line)
     assert newcomer.type(TASK) == "3\n"
