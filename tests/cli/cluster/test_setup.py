@@ -114,6 +114,7 @@ def test_hosts_may_have_any_spelling():
     assert not (ADMIN / "node.env").exists()
 
 
+@slow_variants
 @pytest.mark.parametrize(
     "host",
     [
@@ -126,6 +127,7 @@ def test_wrong_host_is_named_and_changes_nothing(host):
     assert repr(host) in refusal(DIR, "kv1", "kv2", host)
 
 
+@slow_variants
 @pytest.mark.parametrize(
     ("words", "advice"),
     [

@@ -113,8 +113,7 @@ def test_health_check_and_backup_work_and_doctor_misses_nothing(newcomer):
     newcomer.run_unit("1", "raftkv-backup.service")
     assert len([*newcomer.root("1").glob("var/lib/raftkv-backup/*")]) == 2, "a backup and its metrics"
     report = json.loads(newcomer.type(f"{DOCTOR} --json", (0, 1)))  # this machine may be too small or too busy
-    found = {finding["name"] for finding in report["value"]["findings"]}
-    print(found)#TMP
+    found = {finding["name"] for finding in report["value"]}
     assert "check_yourself" in found
     assert found.isdisjoint({"no_tls", "no_member_tls", "optional_certificates", "no_users", "not_checked"})
     assert found.isdisjoint({"may_found", "shared_port", "no_backup", "no_quota", "quotas_exceed_store"})
@@ -125,7 +124,7 @@ def test_only_a_members_certificate_opens_the_members_port(newcomer):
         pair = {"cert": folder / f"{name}.pem", "key": folder / f"{name}.key"} if name else {}
         access = make_access(ca=folder / "admin" / ca, **pair)
         if ca == "peer-ca.pem":  # as a node that joins
-            access = Access(access.tls, metadata=((MEMBER_HEADER, JOINING),))
+            access = Access(access.open.keywords["tls"], metadata=((MEMBER_HEADER, JOINING),))
         return call(f"127.0.0.1:{port}", "/RaftNode/Status", StatusRequest(), StatusReply, 60, access)
 
     folder, port, other = newcomer.directory / "cluster", newcomer.ports["1"], f"127.0.0.1-{newcomer.ports['3']}"
@@ -147,7 +146,9 @@ def test_worker_outlives_a_renewal_and_a_replaced_machine(newcomer):
     wait_until(lambda: ssl.get_server_certificate(address) == certificate.read_text() != former, "the new certificate")
     for line in commands_under("Add or replace a machine"):
         if line.endswith("MEMBERS"):
-            wait_until(lambda line=line: re.search(r"^ *4 .*(voter|leader)", newcomer.type(line), re.M), "member 4 votes")
+            wait_until(
+                lambda line=line: re.search(r"^ *4 .*(voter|leader)", newcomer.type(line), re.M), "member 4 votes"
+            )
         else:
             newcomer.type(line)
     assert newcomer.type(TASK) == "3\n"
