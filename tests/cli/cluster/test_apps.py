@@ -14,7 +14,7 @@ from raftkv.__main__ import main
 from raftkv.cli.cluster import folder
 from raftkv.client.users import Permission, Users
 from tests.contrib.conftest import start  # noqa: F401
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.pages import write_programs
 from tests.support.processes import ROOT, wait_until
 from tests.support.secured_cluster import SecuredCluster, free_host
@@ -88,6 +88,7 @@ def test_repeating_it_prints_the_same_and_changes_nothing(cluster, root, add):
     assert everything(cluster, root) == before
 
 
+@long_test
 def test_it_completes_after_an_interruption_at_each_step(cluster, root, add, monkeypatch):
     def interrupted(step, left):
         def call(*arguments, **options):
