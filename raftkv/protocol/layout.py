@@ -39,6 +39,7 @@ class Layout:
         """The name of each argument -> the word in the definition of its type."""
         assert _ORDER.fullmatch("".join(f"{kind} " for kind in self.kinds.values())), f"wrong order in {signature}"
         self.numbers = self.names("number", "seconds", "lease")
+        self.leases = self.names("lease")
         self._packed = struct.Struct(f"<{len(self.numbers)}q")
         self._has_value, self._has_tail = bool(self.names("value", "other")), bool(self.names("tail", "expected"))
         self.decode = self._decoder(signature)

@@ -60,6 +60,16 @@ ACCESS = [
         _TEST_GUARD,
     ),
     _mutant(
+        "a read of one key under the lease shows a value that was written after its user had lost the right",
+        *(_STREAMS, "StreamRequests._respond_at_once", "caller.is_outdated", "False"),
+        _TEST_GUARD,
+    ),
+    _mutant(
+        "a read of one key under the lease needs no right",
+        *(_STREAMS, "StreamRequests._respond_at_once", "caller.rights.may_read(key)", "True"),
+        _TEST_GUARD,
+    ),
+    _mutant(
         "a list shows keys that were written after its user had lost the right",
         *(_REQUESTS, "NativeRequests.list_keys", "authorization.check()", "pass"),
         _TEST_GUARD,

@@ -87,15 +87,15 @@ class NativeRequests:
         denied: Reasons = {}
         if not (is_forwarded or self.caller.is_unchecked):
             batch, denied = authorize_batch(self.caller, batch)
-        codes = codes_of(batch)
-        may_be_new = has_any(codes, _NEW_OPERATIONS) and self.context.host.state.cluster_version < STATE_VERSION
+        codes, state = codes_of(batch), self.context.host.state
+        may_be_new = state.cluster_version < STATE_VERSION and has_any(codes, _NEW_OPERATIONS)
         outdated = self._find_outdated(codes) if may_be_new else {}
         refused: Refusals = {}
         if denied or invalid or outdated:
             refused = self.refuse(denied, invalid, outdated)
             batch = without_operations(batch, refused)
         if has_any(codes, _WITH_TTL):
-            self.context.host.state.expects_deadline = True
+            state.expects_deadline = True
         if _REQUEST in codes:
             self.context.server.leases.prepare_for(batch)
         return batch, refused
@@ -135,7 +135,7 @@ class NativeRequests:
             keys = [b"" if position in refused else key for position, key in enumerate(keys)]
 
         def respond_if_allowed(found: Found) -> None:
-            if not caller.is_unchecked:
+            if caller.is_outdated:
                 try:
                     Authorization(caller, [ReadKeys(key) for key in keys if key]).check()
                 except RpcError:

@@ -22,6 +22,9 @@ _HALF: Final = 0xFFFFFFFF
 class SessionIds:
     def __init__(self, token_key: bytes, user: str) -> None:
         self._key = hmac.digest(token_key, b"session" + user.encode(), "sha256")
+        self._latest = 0, 0
+        """The id in the latest batch, and the real one. A stream rarely changes its session, and decrypting takes
+        longer than all checks of rights."""
 
     def encrypt(self, id: int) -> int:
         left, right = id >> 32, id & _HALF
@@ -41,7 +44,11 @@ class SessionIds:
         opens_session = Code.OPEN_SESSION in codes
         if opens_session and len(codes) > 1:
             raise invalid("while authentication is on, a session is opened by a request of its own")
-        return with_session(batch, self.decrypt(session)) if session else batch, opens_session
+        if not session:
+            return batch, opens_session
+        if (latest := self._latest)[0] != session:
+            latest = self._latest = session, self.decrypt(session)
+        return with_session(batch, latest[1]), opens_session
 
     def _mix(self, number: int, half: int) -> int:
         return int.from_bytes(hmac.digest(self._key, b"%d:%d" % (number, half), "sha256")[:4], "big")

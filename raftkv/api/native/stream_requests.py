@@ -203,11 +203,13 @@ class StreamRequests(NativeRequests):
 
     def _respond_at_once(self, id: int, key: bytes) -> bool:
         """A shortcut for `read_keys`, for the `get` of a blocking client. Returns False, and has done nothing, if the
-        read needs a check of rights, a quorum or the response budget."""
-        if not (self.caller.is_unchecked and 0 < len(key) <= self.context.limits.max_batch_bytes):
+        read is refused, or needs a second check of rights, a quorum or the response budget."""
+        caller = self.caller
+        is_allowed = caller.is_unchecked or caller.rights.may_read(key)
+        if not (is_allowed and 0 < len(key) <= self.context.limits.max_batch_bytes):
             return False
         found = self.context.host.read_under_lease([key])
-        if found is None or not self._call.takes(found.size):
+        if found is None or caller.is_outdated or not self._call.takes(found.size):
             return False
         if (record := found.records[0]) is None:
             self.stream.respond(wire.ClientReply(id=id, found=_ONE_MISSING))

@@ -141,7 +141,7 @@ class SecureSocket:
                 self._is_established = True
             while part := self._tls.read(_AT_ONCE):
                 parts.append(part)
-                if not self._incoming.pending and not self._tls.pending():
+                if not self._incoming.pending:  # OpenSSL keeps no rest, since a record has at most 16 KiB
                     break
             else:
                 return self._end(parts)

@@ -5,8 +5,7 @@ A batch may have operations of many threads of a client, so one that is not allo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from operator import is_not
+from collections.abc import Sequence
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -18,7 +17,6 @@ from raftkv.protocol.operations import (
     Malformed,
     Operation,
     arguments_of,
-    decode_batch,
     decode_fields,
     encode_arguments,
     encode_operations,
@@ -30,28 +28,37 @@ from raftkv.state.etcd.requests import checked_revocation
 from raftkv.wire.etcd.rpc_pb2 import LeaseRevokeRequest
 
 _PLAIN_WRITES: Final = bytes([Code.SET, Code.DELETE, Code.SET_WITH_TTL])
+_CODES: Final = {int(code): code for code in Code}
 _EXPLAINED: Final = 100
 """At most this many reasons name the user and the key. Otherwise a small request could cause a huge response."""
 
 
 def authorize_batch(caller: Caller, batch: bytes) -> tuple[bytes, dict[int, str]]:
     """Return a valid batch as it has to enter the log, and position -> reason for the operations that are denied."""
-    _, _, codes, fields = decode_fields(batch)
-    may_write = caller.rights.may_write
-    are_allowed = not codes.strip(_PLAIN_WRITES) and all(may_write(each[1]) for each in fields)
-    if are_allowed and not _evicts_others(caller, fields):
+    session, lowest_pending, codes, fields = decode_fields(batch)
+    if not codes.strip(_PLAIN_WRITES) and _may_write_all(caller, fields):
         return batch, {}  # the usual case; the general check creates an object for each key, and is much slower
-    decoded = decode_batch(batch)
-    operations = [_with_author(with_digest(operation, caller), caller) for operation in decoded.operations]
-    if any(map(is_not, operations, decoded.operations)):
-        batch = encode_operations(operations, decoded.session, decoded.lowest_pending)
-    return batch, _denials(enumerate(caller.denial(permissions_of_operation(each)) for each in operations))
+    operations, is_changed = [], False
+    denied: dict[int, str] = {}
+    for position, (code, key, value, expected, sequence) in enumerate(fields):
+        operation = Operation(_CODES[code], key, value, expected, sequence)
+        operations.append(logged := _with_author(with_digest(operation, caller), caller))
+        is_changed = is_changed or logged is not operation
+        if reason := caller.denial(permissions_of_operation(logged)):
+            _deny(denied, position, reason)
+    return encode_operations(operations, session, lowest_pending) if is_changed else batch, denied
 
 
-def _evicts_others(caller: Caller, fields: list[Fields]) -> bool:
-    quotas = caller.state.quotas
-    touched = {quotas.of(each[1]) for each in fields} if quotas.all else ()
-    return any(quota and caller.evicts_others(quota.prefix) for quota in touched)
+def _may_write_all(caller: Caller, fields: list[Fields]) -> bool:
+    rights, quotas, checked = caller.rights, caller.state.quotas, None
+    for _, key, _, _, _ in fields:
+        if not rights.may_write(key):
+            return False
+        if quotas.all and (quota := quotas.of(key)) is not None and quota.evicts and quota is not checked:
+            if caller.evicts_others(key):
+                return False
+            checked = quota
+    return True
 
 
 def _with_author(operation: Operation, caller: Caller) -> Operation:
@@ -66,16 +73,15 @@ def _with_author(operation: Operation, caller: Caller) -> Operation:
 
 def denied_keys(caller: Caller, keys: Sequence[bytes]) -> dict[int, str]:
     """Position -> reason for the keys that the caller may not read."""
-    may_read = caller.rights.may_read
-    return _denials((at, caller.denial([ReadKeys(key)])) for at, key in enumerate(keys) if not may_read(key))
-
-
-def _denials(reasons: Iterable[tuple[int, str]]) -> dict[int, str]:
     denied: dict[int, str] = {}
-    for position, reason in reasons:
-        if reason:
-            denied[position] = reason if len(denied) < _EXPLAINED else DENIED
+    for position, key in enumerate(keys):
+        if not caller.rights.may_read(key):
+            _deny(denied, position, caller.denial([ReadKeys(key)]))
     return denied
+
+
+def _deny(denied: dict[int, str], position: int, reason: str) -> None:
+    denied[position] = reason if len(denied) < _EXPLAINED else DENIED
 
 
 def with_digest(operation: Operation, caller: Caller) -> Operation:

@@ -77,12 +77,17 @@ class Caller:
         """Whether authentication has been enabled since the call began without a user."""
         return self.is_unchecked and self.state.auth.enabled
 
+    @property
+    def is_outdated(self) -> bool:
+        """Whether users or roles have changed since `rights` was determined. If not, a check need not be repeated."""
+        return not self.is_unchecked and self.auth is not self.state.auth
+
     def renewed(self) -> Caller:
         """Return the same user with its current rights. Raises RpcError if the user has been deleted, if its token is
         no longer valid because its password has changed, or if an unchecked client needs a user now."""
-        if self.needs_login:
-            raise denied(AUTH_ENABLED)
         auth = self.state.auth
+        if self.is_unchecked and auth.enabled:
+            raise denied(AUTH_ENABLED)
         if self.is_unchecked or auth is self.auth:
             return self
         if self.needs_users and not auth.enabled:

@@ -224,7 +224,7 @@ def permissions_of_operation(operation: Operation) -> Iterator[Permission]:
         arguments = arguments_of(operation)
         if operation.code == Code.SET_QUOTA and not arguments.by_user:
             yield Administer()
-        for name in row.layout.names("lease"):
+        for name in row.layout.leases:
             if lease := getattr(arguments, name):
                 yield WriteLease(lease)
         for key, end in arguments.ranges() if hasattr(arguments, "ranges") else [(operation.key, b"")]:

@@ -344,6 +344,20 @@ def test_native_request_is_denied_if_the_right_is_lost_before_its_result(node, p
     assert (code, 'user "ann" may not' in details.replace("'", '"')) == (StatusCode.PERMISSION_DENIED, True)
 
 
+@pytest.mark.parametrize("keys", [[b"a"], [b"a", b"a"]])
+def test_read_under_the_lease_shows_nothing_once_the_right_is_lost(node, keys):
+    def read_late(keys):
+        node.change(WITHOUT_RIGHTS)
+        return node.machine.find_each(keys)
+
+    node.host.read_under_lease = node.machine.find_each
+    call = node.call(STREAM, wire.ClientRequest(get=keys))
+    node.host.read_under_lease = read_late
+    node.send(call, wire.ClientRequest(get=keys), wire.ClientRequest(get=keys))
+    assert [{*reply.found} for reply in call.replies] == [{FOUND}, {ASK_AGAIN}, {REFUSED}]
+    assert [len(reply.values) for reply in call.replies] == [len(keys), 0, 0]
+
+
 def test_value_of_a_denied_key_is_not_read(node):
     """Its size could decide whether the other keys have to be asked for again."""
     node.machine.put(b"secret", b"value", 0, 2)

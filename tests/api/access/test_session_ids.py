@@ -6,7 +6,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.api.native.session_ids import SessionIds
-from raftkv.protocol.operations import Code, Operation, Status, encode_operations
+from raftkv.protocol.operations import Code, Operation, Status, encode_operations, session_of
 from raftkv.wire import raft_pb2 as wire
 from tests.api.access.members import members_with_users, outcome_of, token_of
 
@@ -17,6 +17,13 @@ def test_each_user_has_its_own_ids(id):
     assert alice.decrypt(alice.encrypt(id)) == id
     assert alice.encrypt(id) not in (id, bob.encrypt(id))
     assert bob.decrypt(alice.encrypt(id)) != id
+
+
+def test_each_batch_of_a_stream_gets_its_own_session():
+    ids = SessionIds(b"key", "alice")
+    for id in 7, 7, 0, 8, 7:
+        batch = encode_operations([Operation(Code.SET, b"a")], id and ids.encrypt(id), 1)
+        assert session_of(ids.decrypt_in(batch)[0]) == id
 
 
 def test_user_cannot_use_the_session_of_another(members):
