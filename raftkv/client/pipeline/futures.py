@@ -7,8 +7,10 @@ without the client's lock, and it is replaced if it is stuck.
 
 from __future__ import annotations
 
+import _thread
 import logging
 import os
+import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -26,11 +28,30 @@ _STUCK_S: Final = 0.05
 _all: Final = WeakSet["Futures"]()
 
 
+class _LazyCondition(_thread.RLock):  # type: ignore[misc]
+    """What a `Future` uses of a `threading.Condition`. Creating and notifying a real one costs about as much as the
+    rest of a call, and of many futures a thread waits for only a few. Both methods need the lock."""
+
+    _real: threading.Condition | None = None
+
+    def wait(self, timeout: float | None = None) -> bool:
+        real = vars(self).setdefault("_real", threading.Condition(self))
+        return bool(real.wait(timeout))
+
+    def notify_all(self) -> None:
+        if self._real is not None:
+            self._real.notify_all()
+
+
 class CallFuture(Future[Any]):
     """It can be cancelled until its call is sent. A cancelled call is never carried out."""
 
     def __init__(self, call: PendingCall, futures: Futures) -> None:
-        Future.__init__(self)
+        # As `Future.__init__`, but for the condition.
+        self._condition: Any = _LazyCondition()
+        self._state, self._result, self._exception = "PENDING", None, None
+        self._waiters = []
+        self._done_callbacks: list[object] = []
         self._call, self._futures, self._has_result = call, futures, False
 
     def cancel(self) -> bool:

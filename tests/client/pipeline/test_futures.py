@@ -108,6 +108,26 @@ def test_wait_counts_a_cancelled_future_once_and_not_as_failed(cluster: FakeClus
         assert waiting.result().done == set(futures)
 
 
+def test_future_has_the_state_that_this_python_gives_one(cluster: FakeCluster) -> None:
+    """It does not call `Future.__init__`."""
+    cluster.elect(0)
+    with Client(cluster.addresses, timeout=LONG) as client:
+        own = vars(client.get_async("key"))
+        assert [name for name, value in vars(Future()).items() if own[name] != value] == ["_condition"]
+        client.close()
+
+
+def test_all_threads_that_wait_for_a_future_get_its_result(cluster: FakeCluster) -> None:
+    cluster.elect(0)
+    with Client(cluster.addresses, timeout=LONG) as client, ThreadPoolExecutor() as pool:
+        future = client.set_if_absent_async("key", "")
+        waiting = [pool.submit(future.result, 2 * LONG) for _ in range(3)]
+        with pytest.raises(concurrent.futures.TimeoutError):
+            future.result(0.01)
+        cluster.elect(1)
+        assert [each.result(LONG) for each in waiting] == [True] * 3
+
+
 def test_wait_returns_at_the_first_exception(cluster: FakeCluster) -> None:
     cluster.elect(0)
     with Client(cluster.addresses, timeout=3600) as client:
