@@ -165,7 +165,7 @@ class NodeRuntime:
             machine=machine,
             rng=random.Random(os.urandom(16)),
             now=self.now(),
-            send=self._count_and_send,
+            send=self._send,
             note=log.info,
             policy=snapshot_policy(self._config),
             saver=self._snapshot_thread,
@@ -484,17 +484,15 @@ class NodeRuntime:
         if cluster_id and not self._peers.membership.cluster_id:
             self._saw_founding = self._was_empty  # a member that comes later gets the id before its first entry
             self._peers.learn_cluster(cluster_id)
-        self._peers.learn_ancestors(self._replica.machine.ancestors)
+        if ancestors := self._replica.machine.ancestors:
+            self._peers.learn_ancestors(ancestors)
 
     def step(self, inputs: list[Input], now: float) -> None:
         self._replica.step(filter(self._peers.accepts, inputs), now)
 
-    def _count_and_send(self, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         if self._recorder.is_counting:
             self._recorder.count(message)
-        self._send(message)
-
-    def _send(self, message: Message) -> None:
         if isinstance(message, InstallSnapshot):
             self._peers.follow_configuration()  # the follower may have been added just now
             sender = self._peers.sender(message.recipient)

@@ -346,7 +346,8 @@ def count_operations(batch: bytes) -> int:
 
 def codes_of(batch: bytes) -> bytes:
     """Return the codes of the operations in a valid encoded batch."""
-    return batch[_BATCH_BYTES : _BATCH_BYTES + count_operations(batch) * _HEADER_BYTES : _HEADER_BYTES]
+    count = int.from_bytes(batch[17:21], "little")
+    return batch[_BATCH_BYTES : _BATCH_BYTES + count * _HEADER_BYTES : _HEADER_BYTES]
 
 
 def decode_batch(data: bytes) -> Batch:
@@ -381,7 +382,8 @@ def decode_fields(data: bytes) -> tuple[int, int, bytes, list[Fields]]:
         )
         for code, sequence, key_length, value_length, expected_length in headers
     ]
-    _require_end(data, end)
+    if end != len(data):
+        raise _wrong_end(data, end)
     return session, lowest_pending, codes, operations
 
 
@@ -410,7 +412,8 @@ def find_refused(data: bytes, limits: SizeLimits, is_forwarded: bool = False) ->
             if reason:
                 refused[position] = reason
         end += key_length + value_length + expected_length
-    _require_end(data, end)
+    if end != len(data):
+        raise _wrong_end(data, end)
     return codes, refused
 
 
@@ -457,6 +460,5 @@ def _decode_headers(data: bytes) -> tuple[int, int, bytes, Iterator[tuple[int, i
     return session, lowest_pending, codes, _HEADER.iter_unpack(headers), end
 
 
-def _require_end(data: bytes, end: int) -> None:
-    if end != len(data):
-        raise Malformed(f"a batch of {len(data)} bytes whose operations end at byte {end}")
+def _wrong_end(data: bytes, end: int) -> Malformed:
+    return Malformed(f"a batch of {len(data)} bytes whose operations end at byte {end}")

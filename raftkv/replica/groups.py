@@ -45,7 +45,8 @@ def grouped(inputs: Iterable[Input]) -> Iterator[Input]:
             yield from _joined(writes)
             writes = []
         yield item
-    yield from _joined(writes)
+    if writes:
+        yield from _joined(writes)
 
 
 def _joined(writes: list[Write]) -> list[Write]:

@@ -50,7 +50,7 @@ class Timekeeper:
             return
         if not isinstance(leader, Leader) or leader.transfer is not None or machine.cluster_version < DEADLINES_VERSION:
             return
-        if self._last.term != self._raft.current_term or (needs_entries and self._is_due(leader, now)):
+        if self._last.term != self._raft.hard_state.term or (needs_entries and self._is_due(leader, now)):
             machine.expects_deadline, self._term_before = False, self._last.term
             self._last, self._last_at = self._propose((), now), now
 

@@ -23,7 +23,6 @@ from raftkv.state.coordination.job_index import JobIndex
 from raftkv.state.coordination.ticket_index import TicketIndex
 from raftkv.state.copy_on_write_dict import CopyOnWriteDict, ShardedDict
 from raftkv.state.deadlines.clock import NEW_CLOCK
-from raftkv.state.deadlines.index import last_id_at
 from raftkv.state.etcd.leases import Leases
 from raftkv.state.history import History, size_of_changes
 from raftkv.state.hooks import NO_HOOKS, Hooks
@@ -299,12 +298,12 @@ class Store:
     def _settle(self, changes: int, has_detached: bool) -> None:
         """Update the counts and the indexes for so many last changes of the history."""
         history = self.history
-        history.size += size_of_changes(history.new_previous[-changes:])
+        keys, previous = history.new_keys[-changes:], history.new_previous[-changes:]
+        history.size += size_of_changes(previous)
         self.activity.puts += changes
         if self.quotas.all:
-            keys, records = history.new_keys[-changes:], history.new_records[-changes:]
-            self.quotas.update_for_sets(keys, history.new_previous[-changes:], records, self.leases)
-        if has_detached or IN_QUEUES in b"".join(history.new_keys[-changes:]):
+            self.quotas.update_for_sets(keys, previous, history.new_records[-changes:], self.leases)
+        if has_detached or b"".join(keys).find(IN_QUEUES) >= 0:
             for key, record, old in history.changes(len(history) - changes):
                 self._update_indexes(key, old, record)
 
@@ -461,9 +460,7 @@ class Store:
     @property
     def may_have_overdue(self) -> bool:
         deadlines, clock = self.leases.deadlines, self.clock
-        return deadlines.count > 0 and (
-            bool(clock.late) or deadlines.first <= last_id_at(self.time_ms + clock.skipped_ms)
-        )
+        return deadlines.count > 0 and (bool(clock.late) or deadlines.has_due(self.time_ms + clock.skipped_ms))
 
     def is_overdue(self, record: bytes) -> bool:
         return self.has_deadline(record) and self.left_ms(record, self.time_ms) <= 0

@@ -204,9 +204,10 @@ class Storage:
 
     def entries(self, first: int, last: int, max_bytes: int) -> list[Entry]:
         self._refuse_if_unusable()
-        if first < self.first_index():
+        index = self._log.index
+        if first <= index.previous.index:
             raise Compacted(f"entry {first} of a log that begins with {self.first_index()}")
-        assert 1 <= first <= last <= self.last_index(), f"entries {first}..{last} of a log of {self.last_index()}"
+        assert 1 <= first <= last <= index.last_index, f"entries {first}..{last} of a log of {index.last_index}"
         cached = self._cache.read(first, last)
         if cached is None:
             try:

@@ -135,12 +135,12 @@ class EventHub:
 
     @property
     def is_needed(self) -> bool:
-        return bool(self._live or self._behind)
+        return bool(self._live.count or self._behind)
 
     def follow(self, machine: StateMachine, since: int) -> None:
         """Copy the changes after revision `since` for the watchers. The caller holds the replica's lock. Takes no time
         if there are no watchers."""
-        if not self._live:
+        if not self._live.count:
             self._taken.clear()
             self.notify()
             return

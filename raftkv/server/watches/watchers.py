@@ -84,13 +84,13 @@ class WatcherIndex:
         self._lengths: dict[int, int] = {}
         """Length -> number of prefixes with this length."""
         self._others: dict[_Range, None] = {}
-        self._count = 0
+        self.count = 0
 
     def __len__(self) -> int:
-        return self._count
+        return self.count
 
     def add(self, watcher: KeyWatcher) -> None:
-        self._count += 1
+        self.count += 1
         keys = watcher.start, watcher.end
         if keys not in self._groups:
             self._groups[keys] = {}
@@ -103,7 +103,7 @@ class WatcherIndex:
         self._groups[keys][watcher] = None
 
     def remove(self, watcher: KeyWatcher) -> None:
-        self._count -= 1
+        self.count -= 1
         keys = watcher.start, watcher.end
         del self._groups[keys][watcher]
         if self._groups[keys]:

@@ -29,28 +29,32 @@ _Next = tuple[bytes, bytes, bytes]
 
 
 def put_job(store: Store, op: ops.PutJob) -> Result:
-    return put_job_with_options(store, ops.PutJobWithOptions(op.name, op.value, op.delay, 0, 0, op.id))
+    return _put(store, op, 0, 0)
 
 
 def put_job_with_options(store: Store, op: ops.PutJobWithOptions) -> Result:
+    return _put(store, op, op.priority, op.expires)
+
+
+def _put(store: Store, op: ops.PutJob | ops.PutJobWithOptions, priority: int, expires: int) -> Result:
     """Returns NOT_DONE if the queue has a job with this id."""
     key = op.name + JOBS + op.id
-    if not op.id or abs(op.priority) > MAX_PRIORITY:
+    if not op.id or abs(priority) > MAX_PRIORITY:
         return MALFORMED
     store.reap(key)
     if store.find(key) is not None:
         return NOT_DONE
     others = [(op.name + TAKEN + op.id, b"", op.delay)] if op.delay else []
-    if op.priority:
-        others.append((op.name + PRIORITY + op.id, b"%d" % op.priority, op.expires))
-    size = len(op.value) + (store.ttl_bytes if op.expires else 0)
+    if priority:
+        others.append((op.name + PRIORITY + op.id, b"%d" % priority, expires))
+    size = len(op.value) + (store.ttl_bytes if expires else 0)
     for other, value, ttl in others:
         size += len(other) + len(value) + KEY_OVERHEAD_BYTES + (store.ttl_bytes if ttl else 0)
     if not store.fits(key, size):
         return NO_SPACE
     for other, value, ttl in others:
         store.put_with_ttl(other, value, ttl, store.revision + 1)
-    store.put_with_ttl(key, op.value, op.expires, store.revision + 1)
+    store.put_with_ttl(key, op.value, expires, store.revision + 1)
     store.revision += 1
     return DONE
 

@@ -35,9 +35,9 @@ def sweep(store: Store, count: int) -> None:
 
 def needs_sweep(store: Store, log_time_ms: int) -> bool:
     """Whether a clock entry at this time would find work."""
-    if store.leases.deadlines.first <= last_id_at(log_time_ms + store.clock.skipped_ms):
+    if store.leases.deadlines.has_due(log_time_ms + store.clock.skipped_ms):
         return True
-    return any(_due_before(store, gap, log_time_ms, 1) for gap in store.clock.late)
+    return bool(store.clock.late) and any(_due_before(store, gap, log_time_ms, 1) for gap in store.clock.late)
 
 
 def _sweep_before(store: Store, gap: LateGap) -> LateGap | None:

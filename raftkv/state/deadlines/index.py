@@ -23,8 +23,6 @@ _SERIAL: Final = (1 << _SHIFT) - 1
 _LATEST_MS: Final = (1 << 44) - (1 << 20)
 _SPREAD_BITS: Final = 10
 _CHUNK: Final = 1024
-NEVER: Final = 1 << 63
-"""Above every id."""
 
 
 def deadline_of(id: int) -> int:
@@ -52,9 +50,9 @@ class DeadlineIndex:
         for ids in self._ids:
             yield from ids
 
-    @property
-    def first(self) -> int:
-        return self._ids[0][0] if self.count else NEVER
+    def has_due(self, time_ms: int) -> bool:
+        """Whether a deadline has passed at this time."""
+        return self.count > 0 and (self._ids[0][0] - _MARK) >> _SHIFT <= time_ms
 
     @property
     def last(self) -> int:

@@ -68,7 +68,9 @@ def execute_put(store: Store, op: ops.Put) -> Result:
         raise errors.NO_SPACE.new()
     if lease:
         store.make_lease(lease)
-    store.put_for_etcd(key, value, lease, store.revision + 1)
+        store.put_for_etcd(key, value, lease, store.revision + 1)
+    else:
+        store.put(key, value, 0, store.revision + 1)
     store.revision += 1
     return Result(_DONE, store.revision)
 

@@ -60,10 +60,15 @@ def admit(store: LimitedStore, puts: list[tuple[bytes, int]], level: int) -> boo
 
 def surely_fit(store: LimitedStore, sets: list[Fields]) -> bool:
     """A quick test for a batch of SETs. If it holds, `admit` would admit each of them."""
-    keys = [each[1] for each in sets]
-    size = sum(map(len, keys)) + sum([len(each[2]) for each in sets])
-    size += len(sets) * (KEY_OVERHEAD_BYTES + DEADLINE_BYTES)
-    for quota in store.quotas.between(min(keys), max(keys)) if keys else []:
+    size = len(sets) * (KEY_OVERHEAD_BYTES + DEADLINE_BYTES)
+    first = last = sets[0][1] if sets else b""
+    for _, key, value, _, _ in sets:
+        size += len(key) + len(value)
+        if key < first:
+            first = key
+        elif key > last:
+            last = key
+    for quota in store.quotas.between(first, last):
         if quota.uncounted_parts or quota.kept_bytes + size > quota.max_bytes:
             return False
     return not store.max_state_bytes or store.state_bytes + size <= store.max_state_bytes

@@ -49,7 +49,7 @@ class PrefixQuota:
         self.kept_bytes = 0
         """The size of the keys that can't be evicted."""
         self.ceiling = -1
-        """The current entry evicts down to this size; -1 until it writes to this prefix."""
+        """The current entry evicts down to this size; -1 until it writes to this prefix, and unless it `evicts`."""
         self.order = EvictionOrder()
         self.evicted = 0
         self.refused = 0

@@ -57,9 +57,10 @@ class Quotas:
         """Sorted by prefix, and replaced as a whole."""
         self._lookup: tuple[list[bytes], list[PrefixQuota]] = [], []
         self._touched: list[PrefixQuota] = []
-        """Those whose keys the current entry has changed."""
+        """Those that evict, and whose keys the current entry has changed."""
         self._unsettled: list[PrefixQuota] = []
         """Those that have to count or to evict, sorted by prefix."""
+        self.has_work = False
 
     def restore(self, store: LimitedStore, records: Iterable[QuotaRecord]) -> None:
         """Replace all quotas by those of a snapshot whose keys the store has."""
@@ -71,10 +72,6 @@ class Quotas:
             if len(part) > 100:
                 let_others_run()
         self._find_unsettled(self.all)
-
-    @property
-    def has_work(self) -> bool:
-        return bool(self._unsettled)
 
     def records(self) -> tuple[QuotaRecord, ...]:
         return tuple(quota.record() for quota in self.all)
@@ -129,6 +126,7 @@ class Quotas:
 
     def _find_unsettled(self, quotas: list[PrefixQuota]) -> None:
         self._unsettled = [quota for quota in quotas if quota.uncounted_parts or quota.must_evict()]
+        self.has_work = bool(self._unsettled)
 
     def _count_some(self, store: LimitedStore, quota: PrefixQuota) -> None:
         prefix = quota.prefix
@@ -149,7 +147,7 @@ class Quotas:
         if quota.uncounted_parts:
             if part_of(key) < quota.uncounted_parts:
                 return
-        elif quota.ceiling < 0:
+        elif quota.evicts and quota.ceiling < 0:
             self.set_ceiling(quota, max(quota.size, quota.max_bytes))
         if old is not None:
             quota.remove(key, old)
@@ -159,9 +157,9 @@ class Quotas:
     def update_all(
         self, keys: list[bytes], old: Sequence[bytes | None], new: Sequence[bytes | None], leases: Leases
     ) -> None:
-        if self.between(min(keys), max(keys)):
-            for key, before, after in zip(keys, old, new, strict=True):
-                self.update(key, before, after, leases)
+        if len(keys) <= _FEW_KEYS or self.between(min(keys), max(keys)):
+            for at, key in enumerate(keys):
+                self.update(key, old[at], new[at], leases)
 
     def update_for_sets(self, keys: list[bytes], old: list[bytes | None], new: list[bytes], leases: Leases) -> None:
         """A faster `update_all` for the changes of `Store.set_all`."""
@@ -169,7 +167,7 @@ class Quotas:
         if quota is None or quota.uncounted_parts or self.of(max(keys)) is not quota or not are_ordinary(keys):
             self.update_all(keys, old, new, leases)
             return
-        if quota.ceiling < 0:
+        if quota.evicts and quota.ceiling < 0:
             self.set_ceiling(quota, max(quota.size, quota.max_bytes))
         for key, record in zip(keys, old, strict=True):
             if record is not None:
