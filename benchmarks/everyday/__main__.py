@@ -1,8 +1,9 @@
 """Measures what Python programs call all day, and prints tables in Markdown.
 
 calls: each kind of call, beside one Redis that syncs each write. processes: blocking calls of several processes, also
-beside a replicated Redis. queue: a long queue, and one with many workers, beside a short one. memory: of a key and of a
-job. Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
+beside a replicated Redis. secured: the same calls with TLS, a user and a quota, beside an open cluster. queue: a long
+queue, and one with many workers, beside a short one. memory: of a key and of a job.
+Exit status 0: no call has failed. 1: something failed. 2: wrong usage.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from pathlib import Path
 
 from benchmarks import machine
 from benchmarks.command import run_command
-from benchmarks.everyday import calls, memory, processes, queues
+from benchmarks.everyday import calls, memory, processes, queues, secured
 
-_PARTS = ("calls", "processes", "queue", "memory")
+_PARTS = ("calls", "processes", "secured", "queue", "memory")
 
 
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -52,6 +53,8 @@ def _measure(options: argparse.Namespace) -> int:
         failed += calls.compare(is_chosen, options.callers, options.seconds)
     if "processes" in options.only:
         failed += processes.compare(is_chosen, options.blocking, options.seconds)
+    if "secured" in options.only:
+        failed += secured.compare(is_chosen, options.blocking, options.seconds)
     if "queue" in options.only:
         situations = queues.situations(options.waiting, options.delayed, options.workers, options.processes)
         chosen = {name: situation for name, situation in situations.items() if is_chosen(name)}

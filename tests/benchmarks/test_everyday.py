@@ -41,6 +41,13 @@ def test_blocking_processes_are_compared_with_one_redis_and_a_replicated_one():
 
 
 @slow_test
+def test_a_secured_cluster_is_compared_with_an_open_one():
+    rows = rows_of("--only", "secured", "--blocking", "1", "--seconds", "0.001")
+    assert [name for name, _ in rows] == ["get", "set", "set with ttl", "put a job"]
+    assert all(re.fullmatch(r"[\d,]+( \| \*\*[\d.]+x\*\* [\d,]+){2}", cells) for _, cells in rows), rows
+
+
+@slow_test
 def test_a_queue_with_delayed_jobs_is_compared_with_a_short_one():
     [(name, cells)] = rows_of("--only", "queue", "--rows", "delayed", "--delayed", "100", "--processes", "2")
     assert name == "100 delayed jobs"

@@ -1,0 +1,1 @@
+"""Counts the Python calls of one operation, beside the last release."""
