@@ -303,7 +303,7 @@ class Store:
         self.activity.puts += changes
         if self.quotas.all:
             self.quotas.update_for_sets(keys, previous, history.new_records[-changes:], self.leases)
-        if has_detached or b"".join(keys).find(IN_QUEUES) >= 0:
+        if has_detached or IN_QUEUES in b"".join(keys):
             for key, record, old in history.changes(len(history) - changes):
                 self._update_indexes(key, old, record)
 

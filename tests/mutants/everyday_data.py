@@ -29,7 +29,7 @@ EVERYDAY_DATA = [
     ),
     _of_queues("priorities count before the upgrade", "_choose", "store.cluster_version >= DEADLINES_VERSION", "True"),
     _of_queues("a finished job leaves its priority", "_delete_job", "name, id, job):", "name, id, job) and None:"),
-    _of_queues("an expired job leaves its priority", "put_job_with_options", "priority, op.expires", "priority, 0"),
+    _of_queues("an expired job leaves its priority", "_put", "priority, expires", "priority, 0"),
     _of_queues("an expired job is handed out", "_take", "not store.is_overdue(job)", "True"),
     _of_queues("a take deletes any number of expired jobs", "_take", "+= _BYTES_PER_EXPIRED_JOB", "+= 0"),
     _of_queues("a taken job still expires", "_take", "value_of(job), 0,", "value_of(job), lease_of(job),"),
@@ -72,7 +72,7 @@ EVERYDAY_DATA = [
     ),
     Mutant(
         "a job with a known id is queued again",
-        (Patch(_QUEUES, "put_job_with_options", "if store.find(key) is not None:", "if False:"),),
+        (Patch(_QUEUES, "_put", "if store.find(key) is not None:", "if False:"),),
         _TEST_WORKERS,
     ),
     Mutant(
