@@ -7,7 +7,10 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
+from queue import Empty, SimpleQueue
 from typing import Final, TypeVar
+
+from google.protobuf.message import DecodeError
 
 from raftkv.client.access.access import Access
 from raftkv.client.cluster import Cluster
@@ -41,14 +44,18 @@ class RemotePeers:
     tls: Connector | None = None
     transport: str = BUILTIN
     on_refusal: Callable[[str], None] | None = None
-    """`statuses` calls it with the address and the error of each peer that runs, but does not accept this caller."""
+    """`statuses` calls it with the address and the error of each peer that runs, but does not accept this caller. If
+    the refusal has the peer's status, `statuses` returns that instead."""
 
     def statuses(self, addresses: Collection[str]) -> dict[str, wire.StatusReply]:
         with closing(self._connect(addresses, AGAIN_S)) as cluster:
             responses = _statuses_of(cluster)
             for member in cluster.search.members:
                 if self.on_refusal and member.refusals:
-                    self.on_refusal(f"{member.address}: {member.error}")
+                    if (status := _attached_status(cluster.access, member.address)) is not None:
+                        responses[member.address] = status
+                    else:
+                        self.on_refusal(f"{member.address}: {member.error}")
             return responses
 
     def leader(self, addresses: Collection[str], search: Search, confirms: int = 0) -> tuple[str, wire.StatusReply]:
@@ -73,6 +80,19 @@ def _statuses_of(cluster: Cluster) -> dict[str, wire.StatusReply]:
     """Those of the members that respond, however distant they are."""
     responses = cluster.statuses(time.monotonic() + FIRST_TIME_S)
     return {member.address: status for member, status in responses if status is not None}
+
+
+def _attached_status(access: Access, address: str) -> wire.StatusReply | None:
+    """TLS refuses a host that has no member, such as one that a recovery has left out, but attaches the status."""
+    ends: SimpleQueue[RpcError] = SimpleQueue()
+    call = access.call(address, "Status", b"", lambda _, status: ends.put(status))
+    try:
+        data = ends.get(timeout=FIRST_TIME_S).attachment
+        return wire.StatusReply.FromString(data) if data else None
+    except (Empty, DecodeError):
+        return None
+    finally:
+        call.cancel()
 
 
 def _with_retries(cluster: Cluster, ask: Callable[[float], Found]) -> Found:

@@ -138,7 +138,7 @@ class _Refusing:
         return self.find(path)
 
     def refusal_at(self, audience: Audience, request: RequestHeaders) -> str:
-        return self._reason
+        return ""  # `find` refuses the call, and with the attachment
 
     def _refuse(self, call: Call) -> Receiver:
         if call.request.is_grpc:
