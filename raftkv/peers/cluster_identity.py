@@ -12,13 +12,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from raftkv.peers.belonging.empty_member import EmptyMember
+from raftkv.peers.belonging.empty_member import EmptyMember, check_place
 from raftkv.peers.belonging.rivals import describe_rival
 from raftkv.peers.belonging.succession import Phase, Succession, has_begun, is_new_cluster
-from raftkv.peers.belonging.types import Action, State
+from raftkv.peers.belonging.types import Action, Misplaced, State
 from raftkv.peers.conversion import WireRequest
 from raftkv.peers.membership import sender_of
 from raftkv.peers.registry import PeerRegistry
+from raftkv.protocol.addresses import AddressError, check_address
 from raftkv.protocol.cluster_ids import TWO_CLUSTERS_ADVICE, share_origin
 from raftkv.raft.core import Raft
 from raftkv.raft.member import Follower
@@ -32,6 +33,8 @@ log = logging.getLogger("raftkv")
 
 _REFUSAL_INTERVAL_S: Final = 60.0
 """The time before the same refusal of the same peer is logged again."""
+_CALLER: Final = -(1 << 30)
+"""In place of the id of the member at `ClusterIdentity._caller`."""
 
 
 class ClusterIdentity:
@@ -53,6 +56,9 @@ class ClusterIdentity:
         self._peers = peers
         self._empty = EmptyMember(storage.identity, state, listen_s, needs_init)
         self._needs_init = needs_init
+        self._caller = ""
+        """With FOUNDING = init: the address of a member that is no founder, and has called this empty one. After its
+        recovery, no founder knows of the cluster."""
         self.awaits_init = False
         """With FOUNDING = init: the member has no data, and knows of no cluster."""
         self.obstacle = ""
@@ -116,9 +122,12 @@ class ClusterIdentity:
         if raft.leader_id == raft.id:
             # A peer with the data of another cluster sends no requests if it has no vote there, or we are no member.
             asked.update(peer for peer in others if configuration.incarnation_of(peer) == NO_INCARNATION)
-        return (others & asked) | self._former_peers.keys()
+        callers = {_CALLER} if self._caller and not raft.log.last_index else set()
+        return (others & asked) | self._former_peers.keys() | callers
 
     def address_of(self, peer: int) -> str:
+        if peer == _CALLER:
+            return self._caller
         return self._former_peers.get(peer) or self._peers.membership.address_of(peer)
 
     def admitted(self, request: WireRequest | wire.InstallSnapshotRequest) -> None:
@@ -151,6 +160,8 @@ class ClusterIdentity:
 
     def pinged(self, request: wire.RequestVoteRequest, is_admitted: bool) -> None:
         """A member that was added later may send nothing else, and this one has no address at which to ask it."""
+        if self._needs_init and not self._raft.log.last_index and not self.address_of(request.candidate_id):
+            self._note_caller(request.address)
         if self._raft.log.last_index:
             if is_admitted:
                 self._note_contact(request.candidate_id)
@@ -158,6 +169,13 @@ class ClusterIdentity:
             self._news.append(partial(self._take_refused, request.identity))
         elif request.candidate_id not in self._peers.membership.addresses:
             self.admitted(request)
+
+    def _note_caller(self, address: str) -> None:
+        try:
+            check_address(address)
+        except AddressError:  # only members with LISTEN name theirs
+            return
+        self._caller = address
 
     def _note_contact(self, peer: int) -> None:
         if self._succession.phase is not Phase.ESTABLISHED and (address := self.address_of(peer)):
@@ -233,7 +251,20 @@ class ClusterIdentity:
         self._empty.take_refused(self._storage.identity, header, self._now)
         self._log_warning()
 
+    def _take_status_of_caller(self, status: wire.StatusReply | None) -> None:
+        stored = self._storage.identity
+        if status is None or self._raft.log.last_index or not stored.members:
+            return
+        try:
+            check_place(stored, self._peers.membership, status)
+        except Misplaced:
+            self._peers.change_identity(replace(stored, former_peers=(self._caller,)))  # for the next start
+            raise
+
     def _take_status(self, peer: int, status: wire.StatusReply | None) -> None:
+        if peer == _CALLER:
+            self._take_status_of_caller(status)
+            return
         has_grown = self._raft.leader_id and len(self._raft.log.committed_configuration[1].voters) > 1
         if self._former_peers and has_grown and not self._storage.identity.replaces_original:
             self._former_peers = {}

@@ -86,7 +86,7 @@ class Identity:
     """The founding members at whose addresses this empty member has found data, while it knows no cluster's id."""
     former_peers: tuple[str, ...] = ()
     """If this member was made of a cluster's data: those of that cluster's addresses that the new one lacks, until it
-    has a leader and a second voter."""
+    has a leader and a second voter. In an empty directory: `CommandLine.callers`."""
     rivals: tuple[bytes, ...] = ()
     """The ids of other clusters of the same origin that this member has met while its own had a leader."""
     is_restored: bool = False

@@ -119,7 +119,7 @@ FORMER_RULES = {
     ),
     "empty-directory-binds": Rule(
         (
-            (empty_member, "_check_place", _nothing),
+            (empty_member, "check_place", _nothing),
             (start, "decide_start", lambda stored, _, *more: _decide_start(stored, stored is None, *more)),
             (member_ids, "identify_again", lambda stored, _, *more: _identify_again(stored, False, *more)),
         ),

@@ -135,7 +135,7 @@ class EmptyMember:
             return stored
         sign = sign_in(status, peer, stored, membership)
         if sign in (Sign.OWN_DATA, Sign.OTHER_DATA):
-            _check_place(stored, membership, status)
+            check_place(stored, membership, status)
             self._holders[peer] = status.cluster_id if sign is Sign.OWN_DATA else b""
             self._warn_of(membership, peer, status)
         else:
@@ -200,7 +200,8 @@ def _without_cluster(stored: Identity) -> Identity:
     return replace(stored, cluster_id=b"", joined=0, removed_by=0, later_members=frozenset())
 
 
-def _check_place(stored: Identity, membership: Membership, status: wire.StatusReply) -> None:
+def check_place(stored: Identity, membership: Membership, status: wire.StatusReply) -> None:
+    """Raises Misplaced."""
     entry = entry_at(membership.address_of(membership.me), status)
     if entry is None or not status.leader_id or not status.cluster_id or entry.joined > status.commit_index:
         return

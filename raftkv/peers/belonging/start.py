@@ -39,6 +39,7 @@ def decide_start(stored: Identity | None, is_empty: bool, command: CommandLine, 
     if founders is None or not stored.members or is_former_list(stored, founders):
         return _join(stored, is_empty, command, peers)
     if is_empty:
+        command = replace(command, callers=stored.former_peers)
         statuses = _ask_founders(command, founders, peers)
         with suppress(CannotJoin):  # it can wait for a leader, or to be added
             place = _place_of_founder(command, founders, statuses, peers)
@@ -67,7 +68,7 @@ def _ask_founders(command: CommandLine, founders: Mapping[int, str], peers: Peer
     """The directory may have been lost, so the cluster may run already. Raises CannotJoin if its leader has another
     member at this node's address: with the id of the command line, the node would be `Misplaced` after each start."""
     address = founders[command.member]
-    others = [other for other in founders.values() if other != address]
+    others = [other for other in (*founders.values(), *command.callers) if other != address]
     statuses = [each for each in ask_around(address, others, command.token, peers) if each.cluster_id]
     newest = newest_of(statuses)
     entry = entry_at(address, newest)
@@ -98,7 +99,7 @@ def _place_of_founder(
 ) -> Place:
     member = command.member
     address, digest = founders[member], digest_of(founders)
-    others = [other for other in founders.values() if other != address]
+    others = [other for other in (*founders.values(), *command.callers) if other != address]
     ours = [status for status in statuses if status.members_digest == digest or has_member(status, member, address)]
     if not ours:
         return Place(address, founders=founders, action=Action.FOUND)

@@ -100,6 +100,8 @@ class CommandLine:
     """`Identity.token`. A founding member ignores clusters that have another one."""
     repairs: bool = True
     """Whether a voter may start with another directory than the one that has its vote."""
+    callers: tuple[str, ...] = ()
+    """Where an empty founder asks too: its directory has noted that a member at this address has a place for it."""
 
 
 @dataclass(frozen=True, slots=True)
