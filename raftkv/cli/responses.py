@@ -23,6 +23,7 @@ from raftkv.client.keys.entries import Entry
 from raftkv.client.keys.space import Quota, Usage, UsagePart
 from raftkv.client.watches.feed import Event
 from raftkv.doctor.report import Report, lease_wait_text
+from raftkv.protocol.founding import AWAITS_INIT
 from raftkv.protocol.units import show_bytes
 from raftkv.view.moment import Moment
 
@@ -140,6 +141,8 @@ class TextPrinter:
                 self._write(
                     f"member {row.id} can't be reached from here, but member {row.seen_by} reaches it\n".encode()
                 )
+            if row.awaits_init:
+                self._write(f"member {row.id} {AWAITS_INIT}\n".encode())
             if row.lease_wait_ms:
                 self._write(f"member {row.id} leads, but {lease_wait_text(row.lease_wait_ms)}\n".encode())
             if row.lacks_vote:

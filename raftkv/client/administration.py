@@ -75,6 +75,8 @@ class NodeStatus:
     """The address of the member through which this leader has responded, if the client can't reach it directly."""
     seen_by: int = 0
     """If it is unreachable for this client, but not down: the id of a member that is in contact with it."""
+    awaits_init: bool = False
+    """Whether it has no data, and waits for its cluster or for `raftkv init`."""
 
 
 _COPIED_FIELDS: Final = [

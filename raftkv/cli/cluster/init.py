@@ -144,7 +144,7 @@ class _Founding:
         return max(leaders, key=lambda reply: reply.status.commit_index, default=None)
 
     def _permit(self, found: Survey) -> None:
-        if holders := [member for member, reply in sorted(found.replies.items()) if reply.status.last_log_index]:
+        if holders := [member for member, reply in sorted(found.replies.items()) if _has_data(reply.status)]:
             raise _NotYet(
                 f"founds no cluster, since {self._name(holders[0])} has data, but no member leads; start all members "
                 f"and repeat the command, or {_RECOVER}"
@@ -192,7 +192,7 @@ class _Founding:
             )
         self._description = replace(self._description, cluster_id=id)
         write_description(self._admin, self._description)
-        verb, origin = "founded" if self._has_permitted else "found", f", the successor of {before}" if before else ""
+        verb, origin = "founded" if self._has_permitted else "reached", f", the successor of {before}" if before else ""
         self._done.append(f"{verb} cluster {id}{origin}, and recorded it in {file}: keep a copy of that folder")
 
     def _switch_users_on(self, found: Survey, leader: wire.StatusReply) -> None:
@@ -224,6 +224,12 @@ class _Founding:
     def _name(self, member: int) -> str:
         machines = (*self._description.members, *self._description.removed)
         return f"member {member}" + next((f" ({each.name})" for each in machines if each.id == member), "")
+
+
+def _has_data(status: wire.StatusReply) -> bool:
+    """A member without the cluster's id has only the entries of a first leader that has failed. It may have no vote,
+    so that the others need another permission."""
+    return bool(status.last_log_index and status.cluster_id)
 
 
 def _is_successor(cluster_id: bytes, recorded: bytes) -> bool:

@@ -13,6 +13,7 @@ from raftkv.client.cluster import Cluster
 from raftkv.client.failures import REFUSALS, member_failure
 from raftkv.client.known_member import KnownMember
 from raftkv.client.threads import start
+from raftkv.protocol.founding import AWAITS_USERS
 from raftkv.rpc import StatusCode
 from raftkv.rpc.clock import monotonic
 from raftkv.rpc.errors import RpcError
@@ -33,7 +34,7 @@ class Survey:
 class NoResponse(Exception):
     def __init__(self, errors: dict[str, RpcError]) -> None:
         super().__init__(", ".join(f"{address} ({_reason(address, error)})" for address, error in errors.items()))
-        self.is_final = all(error.code in (*REFUSALS, StatusCode.FAILED_PRECONDITION) for error in errors.values())
+        self.is_final = all(map(_is_refusal, errors.values()))
         """Whether the nodes run, but do not accept the call."""
 
 
@@ -92,9 +93,16 @@ def _relay(found: Survey) -> str:
     return found.direct[max(found.direct, key=lambda member: found.replies[member].status.last_log_index)]
 
 
+def _is_refusal(error: RpcError) -> bool:
+    return error.code in (*REFUSALS, StatusCode.FAILED_PRECONDITION) or AWAITS_USERS in error.details
+
+
 def _reason(address: str, error: RpcError) -> str:
+    if AWAITS_USERS in error.details:
+        return "the profile's certificate is not that of the user root"
     if error.code is StatusCode.UNIMPLEMENTED:
         return "not the clients' port of a node, or its version is too old"
     if error.code is StatusCode.FAILED_PRECONDITION:
         return error.details
-    return str(member_failure(address, error.code, error.details))
+    reason, advice = member_failure(address, error.code, error.details)  # its advice names the client's options
+    return reason + "; check the profile, and that this is its cluster's port for clients" * bool(advice)
