@@ -234,8 +234,8 @@ def certificate_files(config: NodeConfig) -> dict[str, Path]:
 
 def _shared_settings(config: NodeConfig) -> Iterator[tuple[str, str]]:
     """The numbers and switches that do not have their default values. DOCTOR warns if members differ in them. Other
-    settings are left out: most name files or addresses, in which members differ anyway."""
+    settings are left out: most name files or addresses, in which members differ anyway, as in their priority."""
     for field in dataclasses.fields(config):
         value = getattr(config, field.name)
-        if isinstance(value, int | float) and value != field.default:
+        if isinstance(value, int | float) and value != field.default and field.name != "leader_priority":
             yield field.name.upper(), {True: "on", False: "off"}[value] if isinstance(value, bool) else f"{value:.15g}"

@@ -10,6 +10,7 @@ import grpc
 import pytest
 
 from raftkv import NotApplied
+from raftkv.doctor.diagnosis import diagnose
 from tests.nemesis.measure_priority import seconds_until_it_leads
 from tests.processes.conftest import MakeCluster
 from tests.support.long_tests import long_test, slow_test
@@ -173,4 +174,6 @@ def test_leadership_moves_to_the_node_with_the_highest_priority(make_cluster: Ma
     cluster.leader(60)
     cluster[1].start()
     seconds_until_it_leads(cluster, cluster[1])
+    with cluster.client(timeout=60.0) as client:
+        assert [each.problem for each in diagnose(client).findings if each.name == "settings"] == []
     assert not any(unexpected_in(node.whole_log) for node in cluster.nodes)
