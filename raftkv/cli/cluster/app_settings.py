@@ -44,6 +44,7 @@ app.conf.update(
 
 # ---- Django ----
 # For the command raftkv_worker, also add "raftkv.contrib.django" to INSTALLED_APPS.
+# Before Django 6, tasks need the package django-tasks.
 RAFTKV_URL = "{url}"
 _cache = {{"BACKEND": "raftkv.contrib.django.Cache", "LOCATION": RAFTKV_URL}}
 CACHES = {{
