@@ -84,6 +84,8 @@ class Transfer:
     """If the leader may choose among several voters: these. The first that acknowledges `round` and has the whole log
     becomes the target."""
     round: int = 0
+    prefers_until: float = -math.inf
+    """Until this time, only the alternatives of the highest priority may become the target."""
     by_operator: bool = False
 
 

@@ -54,6 +54,7 @@ def begin_transfer(member: Member, leader: Leader, target: int, by_operator: boo
     if len(targets) > 1:  # the first may have stopped since its last reply
         begin_round(member, leader)
         transfer.alternatives, transfer.round = tuple(targets), leader.rounds.current
+        transfer.prefers_until = leader.heartbeat_due
     member.note(f"hands leadership of term {member.current_term} over to node {target}")
     member.report("transfer", target)
     return target
@@ -77,7 +78,15 @@ def choose_targets(member: Member, leader: Leader, target: int) -> list[int]:
     if target:
         return [target]
     reliable = [voter for voter in responding if leader.progress[voter].failed_at < since]
-    return sorted(reliable or responding, key=lambda voter: -leader.progress[voter].match_index)
+    by_priority = sorted(reliable or responding, key=lambda voter: -_priority_of(leader, voter))
+    return sorted(by_priority, key=lambda voter: -leader.progress[voter].match_index)
+
+
+def _priority_of(leader: Leader, voter: int) -> int:
+    """A voter that has resigned as too slow is preferred to no other."""
+    if voter in leader.priorities and voter in leader.progress and not leader.progress[voter].has_resigned:
+        return leader.priorities[voter]
+    return min(leader.priorities.values(), default=0)
 
 
 def lose_target(member: Member, leader: Leader, transfer: Transfer) -> None:
@@ -113,6 +122,9 @@ def continue_transfer(member: Member, leader: Leader, transfer: Transfer, applie
         and leader.progress[voter].match_index == member.log.last_index
         and leader.rounds.has_acknowledged(voter, transfer.round)
     ]
+    rivals = transfer.alternatives if member.now < transfer.prefers_until else ()
+    highest = max((_priority_of(leader, voter) for voter in rivals or ready), default=0)
+    ready = [voter for voter in ready if _priority_of(leader, voter) == highest]
     if ready:
         if transfer.target not in ready:
             _change_target(member, transfer, ready[0])

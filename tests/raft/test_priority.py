@@ -120,6 +120,37 @@ def test_only_an_operators_transfer_holds(by_operator, hold):
     assert leaders(cluster) == [1, 2, 1]
 
 
+def handing_over(**reply):
+    """The leader may choose. Member 2 has the lower priority, but responds first. Also returns what is sent then."""
+    lone = serving()
+    lone.step(replace(lone.ack(2), priority=-1), replace(lone.ack(3), **reply))
+    lone.raft.transfer(0, lone.now)
+    lone.step()
+    return lone, lone.step(replace(lone.ack(2), priority=-1))
+
+
+def targets(messages):
+    return {request.recipient for request in only(TimeoutNow, messages)}
+
+
+def test_transfer_without_a_target_waits_for_the_higher_priority():
+    lone, sent = handing_over()
+    assert not targets(sent)
+    assert targets(lone.step(lone.ack(3))) == {3}
+
+
+def test_transfer_without_a_target_waits_only_until_the_next_heartbeat():
+    lone, _ = handing_over()
+    assert targets(lone.wait_until(lone.leader.heartbeat_due)) == {2}
+
+
+def test_transfer_without_a_target_does_not_wait_for_a_voter_that_is_slow_or_gone():
+    assert targets(handing_over(has_resigned=True)[1]) == {2}
+    lone, _ = handing_over()
+    lone.raft.unreachable(3, lone.now)
+    assert targets(lone.step()) == {2}
+
+
 # ---- elections -------------------------------------------------------------------------------------------------------
 
 
