@@ -21,6 +21,7 @@ from weakref import WeakSet
 from raftkv.client.errors import Error
 from raftkv.client.pipeline.calls import CANCELLED, PENDING, PendingCall
 from raftkv.client.worker import Worker
+from raftkv.rpc.sockets.portable import has_green_threads
 
 _LOG: Final = logging.getLogger("concurrent.futures")
 _STUCK_S: Final = 0.05
@@ -41,14 +42,15 @@ class _LazyCondition(_thread.RLock):  # type: ignore[misc]
     def notify_all(self) -> None:
         if self._real is not None:
             self._real.notify_all()
+            vars(self).clear()  # a reference cycle, and the program may have disabled the garbage collector
 
 
 class CallFuture(Future[Any]):
     """It can be cancelled until its call is sent. A cancelled call is never carried out."""
 
     def __init__(self, call: PendingCall, futures: Futures) -> None:
-        # As `Future.__init__`, but for the condition.
-        self._condition: Any = _LazyCondition()
+        # As `Future.__init__`, but for the condition. A lock of the system does not tell greenlets apart.
+        self._condition: Any = threading.Condition() if has_green_threads() else _LazyCondition()
         self._state, self._result, self._exception = "PENDING", None, None
         self._waiters = []
         self._done_callbacks: list[object] = []

@@ -347,6 +347,23 @@ def test_futures_that_were_waited_for_are_freed_at_once(cluster: FakeCluster, lo
         gc.enable()
 
 
+def test_wait_for_a_result_leaves_nothing_to_the_garbage_collector(cluster: FakeCluster) -> None:
+    cluster.elect(0)
+    gc.disable()
+    try:
+        with Client(cluster.addresses, timeout=LONG) as client:
+            future = client.get_async("key")
+            with suppress(concurrent.futures.TimeoutError):
+                future.result(0)
+            cluster.elect(1)
+            future.result(LONG)
+            seen = weakref.ref(future._condition)
+            del future
+            wait_until(lambda: seen() is None, "it is freed")
+    finally:
+        gc.enable()
+
+
 def test_end_of_a_with_block_waits_for_futures(cluster: FakeCluster) -> None:
     with Client(cluster.addresses) as client:
         writes = [client.set_async(f"key{i}", "") for i in range(2000)]

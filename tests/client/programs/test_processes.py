@@ -282,6 +282,21 @@ def test_clients_work_if_gevent_leaves_threads_alone(addresses):
     run(addresses, "from gevent import monkey; monkey.patch_all(thread=False, queue=False)", IMPORT, CREATE, EVERYTHING)
 
 
+@slow_test
+def test_all_greenlets_that_wait_for_a_future_are_woken():
+    """Python's own `Event` switches to other greenlets while the future's lock is held."""
+    program = """
+        import concurrent.futures, gevent, socket
+        silent = socket.create_server(("127.0.0.1", 0))
+        future = Client("127.0.0.1:%d" % silent.getsockname()[1], timeout=60).get_async(name)
+        waiting = [gevent.spawn(concurrent.futures.wait, [future]) for _ in range(30)]
+        gevent.idle()
+        assert future.cancel()
+        assert len(gevent.joinall(waiting, 30)) == 30
+    """
+    run([], "from gevent import monkey; monkey.patch_all(Event=False)", IMPORT, program)
+
+
 ONLY_SOCKETS = {
     "gevent": "import gevent as green; from gevent import monkey; monkey.patch_all(thread=False); join = 'get'",
     "eventlet": "import eventlet as green; green.monkey_patch(thread=False); join = 'wait'",
