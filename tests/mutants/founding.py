@@ -52,7 +52,7 @@ FOUNDING = [
         "a sign of a cluster does not end an election",
         *(_CORE, "Raft.expect_cluster", "self.become_follower(self.current_term)", "pass"),
     ),
-    _of_empty("a node that joins may found a cluster", "action", " or self._state is State.JOIN", ""),
+    _of_empty("a node that joins may found a cluster", "expects_cluster", " or self._state is State.JOIN", ""),
     _mutant(
         "a member follows a leader that does not know its cluster",
         *(_MEMBERSHIP, "Membership.admit", "self._require_known_leader(claimed, header.incarnation)", "pass"),
