@@ -35,9 +35,14 @@ put() {
     mv -f "$2/$1.new" "$2/$1"
 }
 
+# While a CA is replaced, one of the files has two. A certificate's first line has its random serial number.
+shares_a_ca() {
+    tr -d '\r' <"$target/peer-ca.pem" | grep -qxF "$(sed -n '/^-----BEGIN/{n;p;}' "$here/peer-ca.pem" | tr -d '\r')"
+}
+
 check_is_same_member() {
     [ -e "$target/node.env" ] || return 0
-    [ "$(setting ID "$here")" = "$(setting ID "$target")" ] && cmp -s "$here/peer-ca.pem" "$target/peer-ca.pem" ||
+    [ "$(setting ID "$here")" = "$(setting ID "$target")" ] && shares_a_ca 2>/dev/null ||
         fail "$target belongs to another member or cluster; to replace that, stop it, and move this folder and its data away"
 }
 

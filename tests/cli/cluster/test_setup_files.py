@@ -66,6 +66,16 @@ def test_script_refuses_another_member_another_cluster_and_half_a_folder(folder,
         assert problem in done.stderr
 
 
+def test_script_lets_the_members_ca_be_replaced(folder, machine, tmp_path):
+    for each in folder, tmp_path / "new":
+        set_up(each, "kv-0")
+    old, new = ((each / "admin/peer-ca.pem").read_bytes() for each in (folder, tmp_path / "new"))
+    for trusted in old, (old + new).replace(b"\n", b"\r\n"), new:
+        (folder / "kv-0/peer-ca.pem").write_bytes(trusted)
+        assert machine.install(folder / "kv-0").returncode == 0
+        assert (machine.root / "etc/raftkv/peer-ca.pem").read_bytes() == trusted
+
+
 def test_script_refuses_a_program_that_the_unit_would_hide(folder, machine):
     set_up(folder, "kv-0")
     write_script(hidden := machine.root / "home" / "venv/bin/raftkv-node", "")
