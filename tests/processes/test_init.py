@@ -338,6 +338,9 @@ def test_machines_join_and_recover_after_the_other_founders_were_replaced(cluste
     cluster.raftkv("BACKUP", backup, "--profile", cluster[5].root / "etc/raftkv/backup")
     for node in cluster.nodes:
         node.wipe()
+    cluster[1].start()
+    assert "was removed" in init("--abandon", recorded(cluster), status=1)
+    cluster[1].wipe()
     recover(cluster[5], "--backup", backup)
     cluster[5].start()
     assert "successor" in init()

@@ -159,6 +159,11 @@ class _Founding:
                 f"{problem}, of which no member has data; check their volumes, or recover from a backup ({_RECOVER}); "
                 f"only to begin again with an empty store, add --abandon {id}"
             )
+        if removed := [each.id for each in self._description.removed if each.is_founder]:
+            raise Failed(
+                f"founds no cluster, since the founder {self._name(removed[0])} was removed; to begin again, write a "
+                "new folder with `raftkv setup`"
+            )
         for member in founders:
             if member not in found.replies:
                 raise _NotYet(
