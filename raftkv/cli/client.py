@@ -153,6 +153,8 @@ def _parse_arguments(program: str, argv: Sequence[str]) -> argparse.Namespace:
         parser.error(unknown(non_address, may_be_address=non_address == arguments.addresses[0]))
     if unexpected:
         known = find(command[0]) if command else None
+        if command and not known:
+            parser.error(unknown(command[0]))
         hint = advice(known, [*command, *unexpected]) if known else ""
         parser.error(f"unrecognized arguments: {' '.join(unexpected)}{hint}")
     return arguments

@@ -48,6 +48,14 @@ def load_key(pem: bytes) -> PrivateKey:
     raise ValueError("it is not a key for ECDSA or RSA without a password, in PEM")
 
 
+def common_name(certificate_pem: bytes) -> str:
+    """Empty if it has none, or is damaged."""
+    with suppress(ValueError, IndexError, x509.InvalidVersion):
+        subject = x509.load_pem_x509_certificate(certificate_pem).subject
+        return str(subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
+    return ""
+
+
 def load_ca(certificate_pem: bytes, key_pem: bytes) -> CertifiedKey:
     """Raises ValueError."""
     try:

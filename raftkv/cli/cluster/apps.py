@@ -22,9 +22,9 @@ from raftkv.cli.cluster.folder import (
     Description,
     app_folder,
     locked,
+    other_owner,
     read_ca,
     read_description,
-    read_file,
     read_key,
     write_profile,
 )
@@ -118,9 +118,8 @@ def _check_folder(folder: Path, ca: CertifiedKey) -> None:
     existing = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
     if not (os.path.isdir(existing) and os.access(existing, os.W_OK | os.X_OK)):
         raise Failed(f"{existing}: the profile can't be written there; make it a folder that you may write")
-    trusted = folder / "ca.pem"
-    if trusted.exists() and b"".join(ca.certificate_pem().split()) not in b"".join(read_file(trusted).split()):
-        raise Failed(f"{folder} is a profile of another cluster; move it away")
+    if owner := other_owner(folder, ca):
+        raise Failed(f"{folder} is a profile of {owner}; move it away")
     read_key(folder / "client.key")
 
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.cli.program import Failed
-from raftkv.node.certificates import CertifiedKey, PrivateKey, load_ca, load_key, new_certificate
+from raftkv.node.certificates import CertifiedKey, PrivateKey, common_name, load_ca, load_key, new_certificate
 from raftkv.storage.disk import OS_DISK
 
 ADMIN: Final = "admin"
@@ -128,6 +128,16 @@ def read_key(path: Path) -> PrivateKey | None:
         return load_key(read_file(path)) if os.path.lexists(path) else None
     except ValueError as error:
         raise Failed(f"{path}: {error}; {_RESTORE}") from None
+
+
+def other_owner(folder: Path, ca: CertifiedKey) -> str:
+    """Whose profile has been copied or moved to this application's folder; empty if nobody's. A new certificate for its
+    key would give the application's rights to all who have that key."""
+    trusted, own = folder / "ca.pem", folder / "client.pem"
+    if trusted.exists() and b"".join(ca.certificate_pem().split()) not in b"".join(read_file(trusted).split()):
+        return "another cluster"
+    user = common_name(read_file(own)) if own.exists() else ""
+    return "" if user in ("", folder.name) else f"the user {user!r}"
 
 
 def write_profile(folder: Path, user: str, addresses: Sequence[str], ca: CertifiedKey, days: int | None = None) -> None:

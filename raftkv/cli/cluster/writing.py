@@ -21,6 +21,7 @@ from raftkv.cli.cluster.folder import (
     SECRET,
     Description,
     locked,
+    other_owner,
     read_ca,
     read_description,
     read_file,
@@ -68,6 +69,11 @@ def write_folder(directory: Path, cluster: Description, before: Description | No
     for folder in app_folders(directory):
         write_profile(folder, folder.name, cluster.client_addresses, client_ca, days)
     notes = [note for name, text in texts.items() for note in _update(directory / name, text, former_texts.get(name))]
+    notes += [
+        f"Warning: {folder} is left as it is, since it is a profile of {owner}."
+        for folder, owner in _other_owners(directory).items()
+        if owner
+    ]
     if before not in (None, cluster):  # last, so that a repeated command sees the same change
         with locked(admin):  # `init` may have recorded the id meanwhile
             write_description(admin, replace(cluster, cluster_id=read_description(admin).cluster_id))
@@ -75,8 +81,14 @@ def write_folder(directory: Path, cluster: Description, before: Description | No
 
 
 def app_folders(directory: Path) -> list[Path]:
+    return [folder for folder, owner in _other_owners(directory).items() if not owner]
+
+
+def _other_owners(directory: Path) -> dict[Path, str]:
+    ca = read_ca(directory / ADMIN)
     folders = sorted(certificate.parent for certificate in (directory / APPS).glob("*/client.pem"))
-    return [each for each in folders if re.fullmatch("[a-z0-9-]{1,64}", each.name)]  # not a copy such as shop.old
+    named = [each for each in folders if re.fullmatch("[a-z0-9-]{1,64}", each.name)]  # not a copy such as shop.old
+    return {each: other_owner(each, ca) for each in named}
 
 
 def _texts(cluster: Description) -> dict[str, str]:

@@ -449,6 +449,7 @@ _WITHOUT_COMMAND: Final = {
     "SNAPSHOT": f"do you mean BACKUP path? {backups.RESTORE}",
     "FORCE-NEW-CLUSTER": 'python -m raftkv.admin has it; first read "Loss of a majority" in the manual',
     "RESTORE": backups.RESTORE,
+    "APP": "it comes before the options, as in raftkv app add NAME --quota SIZE --profile DIR/admin",
     "INIT": "it comes before the options, as in raftkv init --profile DIR/admin",
 }
 """Command of another program without a similar one here -> what to do instead."""

@@ -123,6 +123,7 @@ def test_wrong_input_gets_one_line_and_changes_nothing(cluster, root, add):
     (cluster.profile("foreign")).mkdir(parents=True)
     shutil.copy(cluster.admin / "peer-ca.pem", cluster.profile("foreign") / "ca.pem")
     cluster.profile("file").touch()
+    folder.write_profile(cluster.profile("copied"), "shop", cluster.addresses, folder.read_ca(cluster.admin))
     before = everything(cluster, root)
     for words, expected in [
         *(([name], "a-z") for name in ("", "Shop", "shop.cache", "../x", "a b", "a\n", "é", "a" * 65, "raftkv.backup")),
@@ -134,6 +135,7 @@ def test_wrong_input_gets_one_line_and_changes_nothing(cluster, root, add):
         (["nested"], "can't be nested"),
         (["used"], "would evict"),
         (["foreign"], "another cluster"),
+        (["copied"], "of the user 'shop'"),
         (["file"], "can't be written"),
         (["new", "--address", "nonsense"], "nonsense"),
         (["new", "--address", free_host(), "--timeout", "0.1"], "repeat the command"),
@@ -143,6 +145,11 @@ def test_wrong_input_gets_one_line_and_changes_nothing(cluster, root, add):
         assert (status in (1, 2), out, err.count("\n"), expected in err) == (True, "", 1, True), (words, err)
     assert "--quota" in add("new")[2]
     assert everything(cluster, root) == before
+
+
+def test_profile_before_the_command_is_not_taken_for_the_addition_of_a_member(cluster, capfd):
+    assert main(["--profile", str(cluster.admin), "app", "add", "new", "--quota", "1MiB"]) == 2
+    assert "as in raftkv app add NAME" in capfd.readouterr().err
 
 
 def test_user_that_was_replaced_by_hand_is_not_adopted(root, add):

@@ -187,6 +187,17 @@ def test_renewal_replaces_each_certificate_and_nothing_else(form):
     assert changed == {"client.pem", "server.pem", "peer.pem", *["secrets.yaml"] * (form == "kubernetes")}
 
 
+def test_renewal_certifies_no_key_of_another_user_or_cluster():
+    set_up_with_app()
+    write_profile(copied := DIR / "apps/billing", "shop", ["a:1"], read_ca(ADMIN))
+    write_profile(foreign := DIR / "apps/mail", "mail", ["a:1"], read_ca(ADMIN, "peer-ca"))
+    (damaged := DIR / "apps/shop/client.pem").write_text("")
+    before = contents(copied), contents(foreign)
+    assert re.findall(r"Warning: (\S+)", set_up(DIR, "--renew")) == [str(copied), str(foreign)]
+    assert (contents(copied), contents(foreign)) == before
+    assert x509.load_pem_x509_certificate(damaged.read_bytes()).subject.rfc4514_string() == "CN=shop"
+
+
 def test_replaced_machine_leaves_the_profiles_but_not_the_list_of_founders():
     set_up_with_app()
     founder = (DIR / "kv-0/node.env").read_text()
