@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import _thread
 import os
 import runpy
 import sys
 import threading
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from multiprocessing.connection import Client, Connection
 from types import FrameType
 from typing import Final
@@ -20,6 +22,13 @@ def start() -> None:
     """Count in this thread, and in those that start later. A generator counts each time that it is resumed."""
     threading.settrace(_count)
     sys.settrace(_count)
+    start_thread = _thread.start_new_thread  # the client starts its threads without `threading`
+    vars(_thread)["start_new_thread"] = lambda function, arguments: start_thread(_run_counted, (function, *arguments))
+
+
+def _run_counted(function: Callable[..., object], *arguments: object) -> None:
+    sys.settrace(_count)
+    function(*arguments)
 
 
 def _count(frame: FrameType, _event: str, _argument: object) -> None:
