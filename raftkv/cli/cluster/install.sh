@@ -46,6 +46,16 @@ check_is_same_member() {
         fail "$target belongs to another member or cluster; to replace that, stop it, and move this folder and its data away"
 }
 
+# Other variables, such as TZ, may be intended, so they only get a warning.
+check_settings() {
+    [ "$(LC_ALL=C tr -cd '\000' <"$here/node.env" | wc -c)" -eq 0 ] ||
+        fail "$here/node.env has text in UTF-16; save it as UTF-8"
+    LC_ALL=C sed -n '/^[[:space:]]*RAFTKV_/!s/^[[:space:]]*\([A-Za-z0-9_]\{1,\}\)[[:space:]]*=.*/\1/p' "$here/node.env" |
+        while read -r key; do
+            echo "install.sh: warning: if $key in node.env is a setting of raftkv, it has no effect; write RAFTKV_$key=..." >&2
+        done
+}
+
 check_memory() {
     needed=$(sed -n '1s/^#.* for \([0-9]*\) MiB.*/\1/p' "$here/node.env")
     total=$(awk '/^MemTotal:/ { print int($2 / 1024) }' /proc/meminfo 2>/dev/null) || return 0
@@ -74,6 +84,7 @@ fi
 for file in $units $keys $others; do
     [ -s "$here/$file" ] || fail "$here/$file is missing; repeat raftkv setup, and copy the whole folder"
 done
+check_settings
 name=$(setting NAME "$here")
 if [ $form = systemd ]; then
     target=$root/etc/raftkv owner=raftkv manager=systemctl restart="systemctl restart raftkv"

@@ -76,6 +76,19 @@ def test_script_lets_the_members_ca_be_replaced(folder, machine, tmp_path):
         assert (machine.root / "etc/raftkv/peer-ca.pem").read_bytes() == trusted
 
 
+def test_script_points_out_settings_that_the_node_would_not_read(folder, machine):
+    set_up(folder, "kv-0")
+    path = folder / "kv-0/node.env"
+    text = f"{path.read_text()}LEASES = off\n# PATIENCE = 0\nRAFTKV_LEADER_PRIORITY=1\n"
+    path.write_text(text, "utf-16")
+    assert "save it as UTF-8" in machine.install(path.parent).stderr
+    assert not (machine.root / "etc").exists()
+    path.write_text(text, "utf-8-sig", newline="\r\n")
+    done = machine.install(path.parent)
+    assert (done.returncode, done.stderr.count("no effect")) == (0, 1)
+    assert "write RAFTKV_LEASES=" in done.stderr
+
+
 def test_script_refuses_a_program_that_the_unit_would_hide(folder, machine):
     set_up(folder, "kv-0")
     write_script(hidden := machine.root / "home" / "venv/bin/raftkv-node", "")
