@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks import ROOT
 from benchmarks.python_calls.__main__ import changes, report
-from tests.support.long_tests import slow_test
+from tests.support.long_tests import long_test, slow_test
 from tests.support.releases import LAST_RELEASE, program_of
 
 
@@ -34,7 +34,7 @@ def test_new_and_removed_functions_are_listed():
     assert [*changes(now, calls(50))] == ["* client: -10 c.py:h", "* client: +3 c.py:new"]
 
 
-@slow_test
+@long_test
 def test_each_operation_is_counted_here_and_in_the_last_release(tmp_path):
     program_of(LAST_RELEASE, tmp_path)
     done = run("--times", "5", "--tolerance", "inf")
