@@ -229,13 +229,22 @@ class _JobTicket(Ticket):
         backoff, doubt = Backoff(), None
         while self._has_key:
             try:
-                await self.apply(ops.AckJob(self._name, self.lease.id, self.revision, self.job.id))
+                is_done = await self._try_apply(ops.AckJob(self._name, self.lease.id, self.revision, self.job.id))
+                if not (is_done or (doubt and await self._was_acknowledged())):
+                    self._lose()
                 self.report_loss, self._has_key = None, False
             except Error as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 if self.lease.trusts_clock or self.is_void() or not self._store.outage.is_transient(error):
                     raise doubt or error from None
                 await self._store.outage.pause(error, backoff)
+
+    async def _was_acknowledged(self) -> bool:
+        """Whether an attempt with an unknown outcome has succeeded: the job is gone, though its lease has lasted."""
+        request = rpc.RangeRequest(key=self._name + JOBS + self.job.id, keys_only=True)
+        if self.is_void() or any(kv.create_revision < self.revision for kv in (await self._store.range(request)).kvs):
+            return False
+        return await self._store.keep_alive(self.lease.id) > 0 and not self.is_void()
 
     async def release(self, delay: int | None = None, counts: bool = True) -> None:
         sets_aside = counts and 0 < self._jobs.max_attempts <= self.job.attempts

@@ -327,10 +327,13 @@ class Ticket:
 
     async def apply(self, operation: tuple[Any, ...]) -> None:
         """Apply an operation whose lease and revision prove that the ticket is still held. Otherwise raise NotHeld."""
+        if not await self._try_apply(operation):
+            self._lose()
+
+    async def _try_apply(self, operation: tuple[Any, ...]) -> bool:
         call = self._store.new_call(*encode_arguments(operation))
         call.is_void = self.is_void
-        if self.is_void() or not await self._store.finish(call):
-            self._lose()
+        return not self.is_void() and bool(await self._store.finish(call))
 
     async def _guard(self) -> None:
         """Report the loss if any client deletes the key. Most tickets are released before this begins."""

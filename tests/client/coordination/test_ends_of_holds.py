@@ -6,6 +6,7 @@ import itertools
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from uuid import uuid4
 
 import pytest
@@ -138,6 +139,25 @@ def test_repeated_ack_does_not_report_success_for_a_job_that_was_lost_meanwhile(
     with pytest.raises(OutcomeUnknown):
         job.ack()
     assert queue.take(30).attempts == 2
+
+
+@pytest.mark.parametrize("was_applied", [True, False], ids=["applied", "the hold was deleted"])
+def test_repeated_ack_finds_out_whether_an_attempt_that_timed_out_was_applied(client, name, monkeypatch, was_applied):
+    async def lose_response(call):
+        if call.code != Code.ACK_JOB:
+            return await finish(call)
+        monkeypatch.undo()
+        await (finish(call) if was_applied else client._store.apply(Code.DELETE, hold_key, b"", b""))
+        raise OutcomeUnknown("no response", "DEADLINE_EXCEEDED")
+
+    queue, finish = client.queue(name), client._store.finish
+    queue.put("job")
+    job = queue.take(through_outages=True)
+    hold_key = job.compare().key
+    monkeypatch.setattr(client._store, "finish", lose_response)
+    with nullcontext() if was_applied else pytest.raises(OutcomeUnknown):
+        job.ack()
+    assert (queue.count(), job.lost.is_set()) == ((0, False) if was_applied else (1, True))
 
 
 @slow_test
