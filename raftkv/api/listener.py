@@ -198,6 +198,10 @@ class Listener:
         """The bytes received from clients, the bytes sent to them, and the number of all connections."""
         return *self._rpc.traffic(self.client_loop), self._rpc.connection_count
 
+    def pending_handshakes(self) -> int:
+        """The number of clients that are in their TLS handshake."""
+        return self._rpc.pending_handshakes()
+
     def count_transfers(self) -> Calls:
         """Create a limit for calls with snapshots or backups."""
         return Calls(self._transfers, f"{self._transfers} calls of this kind are under way already")

@@ -186,7 +186,15 @@ class NodeRuntime:
         incoming = IncomingSnapshot(partial(storage.begin_snapshot, at_disks_pace=True))
         self._receiver = SnapshotReceiver(self, incoming, log.info)
         limits, profile = service_limits(config), own_profile(config)
-        self.server = Server(self, limits, config.election_timeout, listener.run_call, listener.needs_proof, profile)
+        self.server = Server(
+            self,
+            limits,
+            config.election_timeout,
+            listener.run_call,
+            listener.needs_proof,
+            profile,
+            listener.pending_handshakes,
+        )
         self._peer_calls = PeerCalls(self, config.peer_timeout, self._receiver, listener.needs_proof)
         self._space = DiskReading(lambda: measurements.of_space(storage))
         self.apis = Apis(config, self.server, listener, self._peer_calls, self._measure, self._reachability)

@@ -27,6 +27,7 @@ from raftkv.rpc.loop import Loop
 from raftkv.rpc.sockets.accounts import Account
 from raftkv.rpc.sockets.ports import SHARED, Audience, Port
 from raftkv.rpc.tls.members import MEMBER
+from raftkv.rpc.tls.secure_socket import SecureSocket
 from raftkv.rpc.tls.server import ServerTls
 
 _IDLE_PROBES: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 10, "TCP_USER_TIMEOUT": 30_000}
@@ -386,6 +387,11 @@ class ServerConnection(Http2Connection):
             call.end()
         if self._plain is not None:
             self.call(self._plain.closed)
+
+    @property
+    def is_in_handshake(self) -> bool:
+        """Whether a client has begun TLS, and sent nothing through it yet."""
+        return self._beginning is not None and isinstance(self.socket, SecureSocket) and not self.is_member
 
     def _greet(self, data: bytes) -> None:
         assert self._beginning is not None

@@ -207,6 +207,9 @@ class RpcServer:
     def connection_count(self) -> int:
         return len(self._connections)
 
+    def pending_handshakes(self) -> int:
+        return 0 if self.tls is None else sum(connection.is_in_handshake for connection in [*self._connections])
+
     def account_of(self, host: str) -> Account:
         """What the clients at this IP address use."""
         return self._accounts.setdefault(host, Account(host))

@@ -61,6 +61,7 @@ class Server:
         run_in_background: RunInBackground,
         needs_proof: Callable[[], bool] = lambda: False,
         profile: Profile = DEFAULT_PROFILE,
+        pending_handshakes: Callable[[], int] = lambda: 0,
     ) -> None:
         """For `needs_proof` see `Callers`. `profile` is that of this member."""
         self.host = host
@@ -93,7 +94,9 @@ class Server:
             self.backend, self._sorter, run_in_background, limits.max_txn_ops, largest, budget.lacks_budget, alarm
         )
         self.watches = EventHub(self.read_locally, Encoder(self.backend.encoded_header), limits.watch_progress_interval)
-        self.leases = LeaseService(self.backend, self.kv, self.callers, self.link, self.read_locally, election_timeout)
+        self.leases = LeaseService(
+            self.backend, self.kv, self.callers, self.link, self.read_locally, election_timeout, pending_handshakes
+        )
         self.locks = Locks(self.kv, self.callers, self.leases, self.watches, partial(is_corrupt, machine))
         self.waits = Waits(self.backend)
         self.queues = Queues(self.backend)

@@ -118,6 +118,8 @@ class SecureSocket:
         sends no more, it drops the data that arrives, and raises Incomplete too."""
         if flags:
             return self._socket.recv(size, flags)  # the caller only looks whether something has arrived
+        if self._early and self._has_peer_left():
+            return b""
         data, self._early = self._early or self._socket.recv(size), b""
         if not data:
             return b""
@@ -131,6 +133,13 @@ class SecureSocket:
                 with suppress(OSError):
                     self._flush()  # the alert that tells the peer why
                 raise
+
+    def _has_peer_left(self) -> bool:
+        """Under overload, clients give up before their turn. Their handshakes would make the next ones late too."""
+        try:
+            return not self._socket.recv(1, socket.MSG_PEEK | DONT_WAIT)
+        except BlockingIOError:
+            return False
 
     def _decrypt(self, data: bytes) -> bytes:
         self._incoming.write(data)

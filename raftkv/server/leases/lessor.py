@@ -26,6 +26,12 @@ CHECK_INTERVAL_S: Final = 0.5
 _MAX_GRACE_S: Final = 1.0
 _STALL_S: Final = 2 * CHECK_INTERVAL_S
 """If checks are further apart, the leader has stalled, for example in a long deletion. Renewals have waited as well."""
+_CROWD: Final = 8
+_CROWD_GRACE_S: Final = 5.0
+"""After an election all clients connect at once. If a new leader finds `_CROWD` of them in TLS handshakes, holders
+may be among them or behind them, so it ends no lease for this long."""
+_MAX_CROWD_S: Final = 60.0
+"""Only this early in its term, since anybody can begin a handshake."""
 _SLACK: Final = 1000
 """The deadlines of leases that have ended are dropped when they outnumber the others by so many."""
 
@@ -53,6 +59,7 @@ class Lessor:
         revoke: Callable[[Mapping[int, LeaseRecord], int], None],
         record_time: Callable[[int], None],
         election_timeout: float,
+        pending_handshakes: Callable[[], int] = lambda: 0,
     ) -> None:
         """`revoke` gets leases by id, and a term. It proposes to revoke the leases if this member still leads that
         term. `record_time` gets a term, and appends an entry likewise."""
@@ -62,7 +69,8 @@ class Lessor:
         self._grace = min(election_timeout, _MAX_GRACE_S)
         """A new leader ends no lease for so many seconds, in which the holders can find it. After a stall, the renewals
         that have waited get as much time."""
-        self._checked_at = self._grace_until = 0.0
+        self._pending_handshakes = pending_handshakes
+        self._checked_at = self._grace_until = self._leads_since = self._crowded_until = 0.0
         self._lock = threading.Lock()  # guards the next four
         self._expired_until = 0.0
         """Leases with a deadline up to this time have expired. Only a check moves it."""
@@ -125,19 +133,31 @@ class Lessor:
         now = time.monotonic()  # only now: no lease may be timed from before its grant
         if is_new_term:
             self._checked_term, self._checked_at, self._grace_until = table.term, now, now
+            self._leads_since = self._crowded_until = now
             for lease in new.values():
                 known.setdefault(lease.grant, now + max(_rest_of(lease, table.time_ms), self._grace))
         for lease in new.values():
             rest = _rest_of(lease, table.time_ms) if lease.ends_with_keys else lease.ttl  # it may have been a deadline
             self._deadlines[lease.grant] = known.get(lease.grant, now + rest)
         self._push(new)
+        if not self._awaits_crowd(now):
+            self._advance(now)
+        self._checked_at = now
+        return self._pop_due(table.leases)
+
+    def _awaits_crowd(self, now: float) -> bool:
+        if now >= self._leads_since + _MAX_CROWD_S:
+            return False
+        if self._pending_handshakes() >= _CROWD:
+            self._crowded_until = now + _CROWD_GRACE_S
+        return now < self._crowded_until
+
+    def _advance(self, now: float) -> None:
         if now - self._checked_at > _STALL_S:
             # Up to the check before, so that leases also end if one stall follows the other.
             self._expired_until, self._grace_until = self._checked_at, now + self._grace
         elif now >= self._grace_until:
             self._expired_until = now
-        self._checked_at = now
-        return self._pop_due(table.leases)
 
     def _push(self, leases: Mapping[int, LeaseRecord]) -> None:
         """The leases that one check finds share a deadline if they have the same TTL, as keys often have."""

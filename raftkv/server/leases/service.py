@@ -56,6 +56,7 @@ class LeaseService:
         leader: LeaderLink,
         read_locally: Callable[[Callable[[StateMachine], Any]], Any],
         election_timeout: float,
+        pending_handshakes: Callable[[], int] = lambda: 0,
     ) -> None:
         """Only the leader knows when leases expire. For `read_locally` see `Server`."""
         self._backend = backend
@@ -64,7 +65,9 @@ class LeaseService:
         self._leader = leader
         self._read_locally = read_locally
         self._renewals = RenewalLog(backend)
-        self.lessor = Lessor(self._read_table, self.end_expired, self._renewals.record_time, election_timeout)
+        self.lessor = Lessor(
+            self._read_table, self.end_expired, self._renewals.record_time, election_timeout, pending_handshakes
+        )
         self.min_ttl = math.ceil(1.5 * election_timeout)
         self._most_in_entry = min(_MAX_REVOKED, backend.entry_bytes // _REVOCATION_BYTES) or 1
         self._expired: deque[tuple[int, LeaseRecord]] = deque()

@@ -261,3 +261,16 @@ def test_older_versions_of_tls_are_refused(server: Serving) -> None:
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=20)
     assert done.returncode == 1
     assert b"alert protocol version" in done.stderr
+
+
+def test_handshake_is_pending_until_the_client_has_greeted(own: Files, authority: Authority) -> None:
+    context = ssl.create_default_context(cafile=authority.ca)
+    with (
+        serving(tls=server_tls(own)) as running,
+        socket.create_connection(("127.0.0.1", running.port)) as plain,
+        context.wrap_socket(plain, server_hostname="localhost") as secure,
+    ):
+        assert running.server.pending_handshakes() == 1
+        secure.sendall(frames.PREFACE)
+        assert secure.recv(1)
+        assert running.server.pending_handshakes() == 0

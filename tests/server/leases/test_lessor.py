@@ -39,7 +39,7 @@ class Member:
     """A leader with one lease. Its inputs wait until they are worked on."""
 
     member_id = cluster_id = term = 1
-    revision = log_time_ms = 0
+    revision = log_time_ms = handshakes = 0
     etcd_api_enabled = is_leader = True
 
     def __init__(self):
@@ -54,7 +54,13 @@ class Member:
         """The number of applied entries with revocations."""
         self.backend = backend = Backend(self, self, 60.0)
         self.leases = LeaseService(
-            backend, KV(backend, None, None, 100), Callers(self.machine, str), self, self._read, 1.0
+            backend,
+            KV(backend, None, None, 100),
+            Callers(self.machine, str),
+            self,
+            self._read,
+            1.0,
+            lambda: self.handshakes,
         )
         self.lessor = self.leases.lessor
         self.lessor.check()
@@ -462,3 +468,26 @@ def test_new_id_has_too_many_digits_for_a_hexadecimal_one(member, monkeypatch):
     member.work()
     (id,) = member.machine.leases.keys() - {LEASE}
     assert lease_id(str(id)) == id
+
+
+def test_holder_that_waits_behind_many_handshakes_at_a_new_leader_keeps_its_lease(recording):
+    recording.handshakes = 100
+    recording.change_leader()
+    recording.pass_time(2 * TTL)
+    recording.now += 3  # the load stalls the checks too
+    recording.pass_time(0)
+    recording.handshakes = 0
+    recording.pass_time(4)
+    recording.renew()
+    recording.pass_time(TTL - 1)
+    assert recording.has_lease
+
+
+@pytest.mark.parametrize(("handshakes", "lasting", "ends_at"), [(7, 99, TTL), (8, 2, TTL), (8, 20, 25), (8, 99, 60)])
+def test_handshakes_delay_the_end_of_a_lease_only_for_a_limited_time(recording, handshakes, lasting, ends_at):
+    recording.change_leader()
+    for second in range(ends_at + 1):
+        assert recording.has_lease or second == ends_at
+        recording.handshakes = handshakes if second < lasting else 0
+        recording.pass_time(1)
+    assert not recording.has_lease
