@@ -16,6 +16,10 @@ _FIRST_SILENCE_S: Final = 2.5
 member behind it is silent for two round trips."""
 STATUS_MARGIN_S: Final = 1.0
 """How much longer than usual a caller waits for a member's status."""
+_FARTHEST_S: Final = 1.0
+"""Distance alone hardly makes a status take longer."""
+_BACKOFF_RATIO: Final = 4
+_MAX_BACKOFF_S: Final = 4.0
 
 
 class Route(IntEnum):
@@ -52,6 +56,11 @@ class KnownMember:
         self.response_s = 0.0
         """How long its last response took, on a new connection: two round trips, or three with TLS."""
         self.responded_at = 0.0
+        self._fastest_s = _FARTHEST_S
+        self.backoff_s = 0.0
+        """For so long after its response, it is asked again only if the search can't go on without that."""
+        self.is_crowded = False
+        """It was down or overloaded at the last call, so other clients' TLS handshakes may be ahead of the next one."""
         self.silence_s = _FIRST_SILENCE_S
         """For its next call in a search."""
         self.asked_at = 0.0
@@ -62,6 +71,15 @@ class KnownMember:
         """Unless it is DIRECT, this is the `relay` of a member, and not in `Search.members`."""
         self.relay: KnownMember | None = None
         """The leader as it is reached through this address."""
+
+    def estimate_load(self) -> None:
+        """Call this after a response. The time by which it was slower than the fastest was spent in queues."""
+        self._fastest_s = min(self._fastest_s, self.response_s)
+        self.backoff_s = min(_BACKOFF_RATIO * (self.response_s - self._fastest_s), _MAX_BACKOFF_S)
+        self.is_crowded = self.backoff_s > STATUS_MARGIN_S
+
+    def is_backing_off(self, now: float) -> bool:
+        return self.backoff_s > 0 and not self.error and now < self.responded_at + self.backoff_s
 
     def relay_to(self, leader_id: int) -> KnownMember:
         """Return `relay`. Each leader has an object of its own, by which the driver notices a change."""

@@ -43,7 +43,7 @@ def cut_off_from_leader(members: Sequence[KnownMember]) -> list[tuple[KnownMembe
         for member, status in statuses
         if status.leader_id not in (0, status.id)
         and not any(each.term > status.term and each.cluster_id == status.cluster_id for _, each in statuses)
-        and not any(_may_reach_leader(other, status, 2 * member.response_s) for other in members)
+        and not any(_may_reach_leader(other, status, 2 * member.response_s + member.backoff_s) for other in members)
     ]
 
 

@@ -7,6 +7,10 @@ is no leader, the pauses between rounds grow. At worst, the client finds a new l
 or 1.5 seconds if a member hangs. The end of a round cancels no call: a distant member's response counts in a later
 round. A leader that the client can't reach is asked through another member (routes.py).
 
+Each status call has a connection of its own. With TLS, hundreds of clients that search at once can keep the members so
+busy with handshakes that every call is late, and is made again. So a client waits longer for a member that was down or
+slow, and backs off from the calls that only check whether the leader has changed.
+
 The client trusts a leader for a second after its last response, and opens a stream only to a trusted leader. While no
 stream is open, new writes are not sent, so one that times out has definitely not been applied. On an open stream, calls
 are sent without a search (but see pipeline/connection.py). If the leader's process ends, the client notices that before
@@ -259,10 +263,21 @@ class Search:
             self._round, self.asked_at = _Round(now + self._round_s), now
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:
-                self._ask_in_round(self._round, member)
+                if not (member.is_backing_off(now) and self._awaits_leader_of(member)):
+                    self._ask_in_round(self._round, member)
             if self._has_found_none:  # a distant follower may have responded between two rounds
                 self._ask_relay(self._round)
         return self._next_round if self._round is None else self._round.ends_at
+
+    def _awaits_leader_of(self, follower: KnownMember) -> bool:
+        """Whether the leader that this member has named is in use, or is being asked."""
+        named = follower.status.leader_id if follower.status and not follower.is_shared else 0
+        return named not in (0, follower.id) and any(
+            member.id == named
+            and member.error in ("", NOT_ASKED)
+            and (member.call is not None or member is self.leader)
+            for member in self.members
+        )
 
     def _ask_in_round(self, current: _Round, member: KnownMember) -> None:
         current.waiting.add(member)
@@ -335,6 +350,8 @@ class Search:
         # A new member may be as far away.
         expected_s = member.response_s or max(other.response_s for other in self.members)
         silence_s = max(silence_s, _SILENCE_S, min(expected_s, CONNECT_S))
+        # The member's system accepts a connection however busy the member is, so only the rest needs more time.
+        longest_s = 2 * CONNECT_S if is_search and member.is_crowded else silence_s
 
         def ended(data: bytes, status: RpcError) -> None:
             reply = _parsed(data) if status.code is StatusCode.OK else None
@@ -370,9 +387,14 @@ class Search:
                         member.silence_s = min(2 * silence_s, CONNECT_S)
                     elif failure.reason == StatusCode.UNAVAILABLE.name:
                         member.error = StatusCode.DEADLINE_EXCEEDED.name
+                if self._access.has_tls:
+                    if reply is not None:
+                        member.estimate_load()
+                    else:
+                        member.is_crowded = True
                 on_status(member, reply, identifies_cluster)
 
-        return self._access.call(member.address, "Status", b"", ended, silence_s=silence_s)
+        return self._access.call(member.address, "Status", b"", ended, silence_s=longest_s, connect_s=silence_s)
 
     def _may_identify_cluster(self, leader: KnownMember, reply: StatusReply) -> bool:
         """Whether this response may identify the client's cluster (`_identity`). Called without the lock."""

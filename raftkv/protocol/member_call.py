@@ -48,10 +48,12 @@ class MemberCall:
         silence_s: float | None = None,
         open_stream: OpenStream = Stream,
         needs_login: Callable[[str], bool] | None = None,
+        connect_s: float = CONNECT_S,
     ) -> None:
         """`method` is the name of a method of the service RaftNode, or the full path of a method of another service.
         `received` gets each message. `done` is called once, when the call has ended. Both may run in any thread.
         `silence_s`: end the call if nothing arrives for this long while it connects or waits for a response.
+        `connect_s` is a further limit for TCP's handshake.
         `needs_login` says whether a failure's details mean that the member has refused the token. Then the call is
         repeated once, because `open_stream` fetches a new token."""
         self._message = b""
@@ -67,7 +69,7 @@ class MemberCall:
             path,
             self._take,
             self._ended,
-            min(silence_s or CONNECT_S, CONNECT_S),
+            min(silence_s or connect_s, connect_s),
             silence_s=silence_s,
         )
         self._begin()

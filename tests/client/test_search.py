@@ -497,12 +497,13 @@ class Rounds:
     """A search whose members respond when the test says so."""
 
     login = None
+    has_tls = False
 
     def __init__(self, *addresses: str) -> None:
         self.search = Search(OneThread(), addresses, cast(Any, self))
         self.asked: dict[str, Callable[[bytes, RpcError], object]] = {}
 
-    def call(self, address: str, method: str, request: bytes, ended: Any, silence_s: float) -> None:
+    def call(self, address: str, method: str, request: bytes, ended: Any, **timeouts: float) -> None:
         self.asked[address] = ended
 
     def begin(self) -> None:

@@ -42,6 +42,7 @@ class Access:
         self.arguments = arguments or {}
         """The arguments of `make_access`. The command-line client hands them on to the program that it runs while it
         holds a lock or a lease. If they contain the password, it is kept up to date."""
+        self.has_tls = tls is not None
         self.login: Login | None = None
         stream = Stream if transport == BUILTIN else stream_type(transport)  # the simulator replaces `Stream` here
         self.open: OpenStream = partial(open_route, stream, tls=tls, metadata=metadata)

@@ -88,7 +88,7 @@ class HealthCheck:
             if waited > self._backoff * self._timeout or self._is_silent(connection, is_reachable, now):
                 self._backoff *= 2
                 return Health.DEAD
-            if not is_serving:
+            if not (is_serving or leader.is_backing_off(now)):
                 return Health.NEEDS_STATUS
         return Health.NEEDS_STATUS if session.awaits_etcd_api() or now > self.status_due_at else Health.GOOD
 
@@ -100,6 +100,7 @@ class HealthCheck:
         elif is_reachable:
             connection.silent_since = min(connection.silent_since, now)
         allowed_s = min(_SILENCE_S, self._timeout / 5) + connection.leader.response_s + session.upload_s()
+        allowed_s += connection.leader.backoff_s
         return now - connection.silent_since > self._backoff * allowed_s
 
     def _status_interval_s(self) -> float:

@@ -53,6 +53,8 @@ TICK_S: Final = 0.02
 """The time between steps while there are calls and nothing arrives."""
 LONG_TICK_S: Final = SLOW_S / 2
 """The same while responses are slow. Short ticks of many clients would make them slower still."""
+_CONNECTING_TICK_S: Final = 0.1
+"""The same while the client searches or connects. The responses wake the worker."""
 IDLE_TICK_S: Final = 1.0
 """The same while there are only waits for locks and jobs."""
 _FRESH_S: Final = 0.001
@@ -409,8 +411,13 @@ class Driver(ABC):
                 self.close()
             if not self._is_supervised:
                 return now + IDLE_TICK_S if self.waits and self._connection and not self._readable else NEVER
-            only_waits = session.waited(now) >= TICK_S and not session.has_unsent()
-            return min(*wake_at, session.next_deadline, now + (self._spaced(LONG_TICK_S) if only_waits else TICK_S))
+            return min(*wake_at, session.next_deadline, now + self._tick_s(session.waited(now)))
+
+    def _tick_s(self, waited: float) -> float:
+        if waited >= TICK_S and not self._session.has_unsent():
+            return self._spaced(LONG_TICK_S)
+        is_connecting = self._connection is None or (self._readable is None and waited > SLOW_S)
+        return self._spaced(_CONNECTING_TICK_S) if is_connecting else TICK_S
 
     def _supervise(self, now: float) -> float:
         if self._connection is None and self._search.is_refused():

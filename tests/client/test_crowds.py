@@ -1,0 +1,114 @@
+"""Many clients that connect with TLS at once must not keep the members busy with handshakes."""
+
+import socket
+import ssl
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.client.pipeline.connection import Connection, Health, HealthCheck
+from raftkv.client.search import Search
+from raftkv.protocol.member_call import CONNECT_S
+from raftkv.rpc import StatusCode
+from raftkv.rpc.errors import RpcError
+from raftkv.rpc.tls.secure_socket import SecureSocket
+from raftkv.wire.raft_pb2 import Member, StatusReply
+from tests.client.test_search import OneThread
+from tests.support.certificates import Authority
+
+LEADER, FOLLOWER = "kv:1", "kv:2"
+
+
+class Members:
+    """They respond when the test says so, by its clock."""
+
+    login, has_tls, now = None, True, 100.0
+
+    def __init__(self):
+        self.search = Search(OneThread(), [LEADER, FOLLOWER], self)
+        self.calls = {}
+
+    def call(self, address, method, request, ended, **timeouts):
+        self.calls[address] = SimpleNamespace(ended=ended, **timeouts)
+        return self.calls[address]
+
+    def search_for(self, seconds):
+        for _ in range(round(seconds * 100)):
+            self.search.poll()
+            self.now += 0.01
+
+    def respond(self, address, leader_id=1):
+        id, members = int(address[-1]), [Member(id=1, address=LEADER), Member(id=2, address=FOLLOWER)]
+        role = "leader" if id == leader_id else "follower"
+        reply = StatusReply(id=id, role=role, term=1, leader_id=leader_id, cluster_id=b"id", members=members)
+        self.calls.pop(address).ended(reply.SerializeToString(), RpcError(StatusCode.OK, ""))
+
+    def refuse(self, address):
+        self.calls.pop(address).ended(b"", RpcError(StatusCode.UNAVAILABLE, "connection refused"))
+
+
+@pytest.fixture
+def members(monkeypatch):
+    members = Members()
+    for module in ("search", "routes"):
+        monkeypatch.setattr(f"raftkv.client.{module}.monotonic", lambda: members.now)
+    return members
+
+
+def test_member_that_was_down_gets_time_for_its_handshakes_until_it_is_fast_again(members):
+    members.search_for(0.01)
+    first = members.calls[FOLLOWER]
+    members.refuse(FOLLOWER)
+    members.search_for(0.2)
+    assert members.calls[FOLLOWER].silence_s > CONNECT_S > first.silence_s
+    assert members.calls[FOLLOWER].connect_s == first.connect_s, "its name may have a new address"
+    members.respond(FOLLOWER)
+    members.search_for(1)
+    assert members.calls[FOLLOWER].silence_s <= first.silence_s
+
+
+def test_overloaded_follower_is_left_alone_for_a_while_if_its_leader_may_still_respond(members):
+    members.search_for(2)
+    members.respond(FOLLOWER)
+    members.search_for(3)
+    assert FOLLOWER not in members.calls
+    members.search_for(3)
+    assert FOLLOWER in members.calls
+
+
+@pytest.mark.parametrize("reason", ["it is only distant", "it knows no leader", "its leader is down"])
+def test_slow_follower_is_asked_in_the_next_round(members, reason):
+    members.search_for(0.9 if reason == "it is only distant" else 2)
+    members.respond(FOLLOWER, leader_id=0 if reason == "it knows no leader" else 1)
+    if reason == "its leader is down":
+        members.refuse(LEADER)
+    members.search_for(1.5)
+    assert FOLLOWER in members.calls
+
+
+def test_late_response_of_an_overloaded_leader_begins_no_search_at_once(members):
+    members.search_for(2)
+    members.respond(LEADER)
+    session = SimpleNamespace(response_s=0.0, etcd_api_enabled=False, waited=lambda now: now - members.now)
+    session.awaits_etcd_api = session.is_probing = session.upload_s = lambda: 0
+    connection, health = Connection(members.search.leader), HealthCheck(session, members.search, 10.0)
+    connection.stream = None
+    assert [health.check(connection, members.now + late) for late in (3, 5)] == [Health.GOOD, Health.NEEDS_STATUS]
+
+
+@pytest.mark.parametrize("has_given_up", [False, True])
+def test_server_begins_no_handshake_for_a_client_that_has_given_up(tmp_path, has_given_up):
+    files, context = Authority(tmp_path).issue("node", ("kv",)), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.cert, files.key)
+    hello = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), hello, server_hostname="kv").do_handshake()
+    client, server = socket.socketpair()
+    with client:
+        if has_given_up:
+            client.shutdown(socket.SHUT_WR)
+        with server, suppress(BlockingIOError):
+            server.setblocking(False)
+            SecureSocket(server, context, is_server=True, early=hello.read()).recv(1)
+        assert bool(client.recv(1)) != has_given_up
