@@ -1,10 +1,12 @@
 """The application of benchmarks/celery_tasks.py. Each run of a task appends its number to a file.
 
-The environment has the URLs BROKER and BACKEND, the file RUNS, and for a run with faults the time of a LEASE.
+The environment has the URLs BROKER and BACKEND, and the file RUNS. A run with faults adds the KEY_PREFIX, and the time
+of a LEASE or the file GATE.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sys
 import time
@@ -18,8 +20,12 @@ app = Celery("benchmark", broker=os.environ["BROKER"], backend=os.environ.get("B
 app.conf.task_acks_late = True
 if os.environ["BROKER"].startswith("amqp"):
     app.conf.update(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
+if _PREFIX := os.environ.get("KEY_PREFIX"):
+    app.conf.broker_transport_options = {"key_prefix": _PREFIX}
+    app.conf.result_backend_transport_options = {"key_prefix": _PREFIX}
 if _LEASE_S := int(os.environ.get("LEASE", 0)):
-    app.conf.update(task_track_started=True, broker_transport_options={"ttl": _LEASE_S})
+    app.conf.task_track_started = True
+    app.conf.broker_transport_options["ttl"] = _LEASE_S
 _RUNS = os.open(os.environ["RUNS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 
@@ -33,6 +39,13 @@ def note_and_retry(self: Task, number: int) -> None:
     note.run(number + self.request.retries)
     if not self.request.retries:
         raise self.retry(countdown=1)
+
+
+@app.task(name="note_and_wait", track_started=True)
+def note_and_wait(number: int) -> None:
+    note.run(number)
+    with open(os.environ["GATE"]) as gate:
+        fcntl.flock(gate, fcntl.LOCK_SH)
 
 
 def note_end(**_: object) -> None:
@@ -56,6 +69,11 @@ def send_mixed(start: int, end: int) -> None:
                     break
                 except StoreFull:
                     time.sleep(0.2)
+
+
+def send_waiting(start: int, end: int) -> None:
+    for number in range(start, end):
+        note_and_wait.delay(number)
 
 
 def send(start: int, end: int, threads: int) -> None:

@@ -4,7 +4,9 @@ python -m benchmarks.celery_tasks [--tasks N] [--rounds N]    needs rabbitmq-ser
 python -m benchmarks.celery_tasks --chord [--tasks N]         the time of a chord beside Redis
 python -m benchmarks.celery_tasks --kills [--tasks N]         exits with 1 if a task is lost or wrongly repeated
 
---kills kills and pauses workers, kills the leader, and fills the store, with countdowns, retries and chains.
+--kills runs on the files of `raftkv setup`, with the rights that `raftkv app add` gives. It kills and pauses workers,
+kills the leader, fills the quota, renews the certificates and replaces a machine, with countdowns, retries and chains.
+Then it restarts all nodes while 200 processes run a task each, first with the certificate and then with a password.
 The tasks do nothing, and are acknowledged late. A worker has two processes, and Celery's defaults otherwise.
 """
 
@@ -26,12 +28,17 @@ from uuid import uuid4
 
 from benchmarks.rabbitmq import kill, rabbitmq
 from raftkv import Client, NotApplied, Put
+from tests.nemesis.application import KEYS, NAME, url_of
+from tests.nemesis.fleet import WORKERS, add_logins, closed_gate
 from tests.support.processes import ROOT, Cluster, free_addresses, wait_until
+from tests.support.secured_cluster import SecuredCluster
 
 Process = subprocess.Popen[str]
 Run = tuple[int, float, int]
 """The worker, the time, and the process of its pool."""
 _KILLS = 4
+_FAULTS = "kill", "full quota", "pause", "renewal", "replacement", "leader"
+_PREFIX = KEYS + "celery/"
 _LEASE_S = 4
 _ACK_S = 2.0
 """A task counts as running for so long after its end, since it is acknowledged a little later."""
@@ -74,7 +81,7 @@ class Application(ExitStack):
 
     def worker(self, *options: str) -> Process:
         log = Path(tempfile.mkdtemp(dir=self._directory)) / "log"
-        options = *options, f"--concurrency={_PROCESSES}", "--hostname", log.parent.name, "--logfile", str(log)
+        options = f"--concurrency={_PROCESSES}", *options, "--hostname", log.parent.name, "--logfile", str(log)
         return self._start("celery", "--app", "benchmarks.celery_app", "worker", *options)
 
     def read_runs(self) -> bool:
@@ -99,11 +106,20 @@ class Application(ExitStack):
 
 
 @contextmanager
-def raftkv(**settings: str) -> Iterator[tuple[str, Cluster]]:
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3, settings) as cluster:
+def raftkv() -> Iterator[tuple[str, Cluster]]:
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
         cluster.start()
         cluster.leader()
         yield f"raftkv://{','.join(cluster.addresses)}", cluster
+
+
+@contextmanager
+def secured(quota: str) -> Iterator[SecuredCluster]:
+    with tempfile.TemporaryDirectory() as directory, SecuredCluster(directory) as cluster:
+        cluster.start()
+        cluster.init()
+        cluster.add_app(NAME, quota)
+        yield cluster
 
 
 @contextmanager
@@ -168,33 +184,33 @@ def compare_chords(count: int) -> None:
                 print(f"{name}: a chord of {size:,} takes {ended - began:.1f} s")
 
 
-def fill(client: Client, reserve: int) -> None:
-    """Write keys under `filler/` until the store has no space left."""
+def fill(client: Client, reserve: int, prefix: str = "filler/") -> None:
+    """Write keys under the prefix until the store or their quota has no space left."""
     for size in (1 << 18, 1 << 15, 1 << 12, 1 << 9, 1):
         with suppress(NotApplied):
             while True:
-                client.transaction(then=Put(f"filler/{uuid4().hex[:12]}", "x" * size), reserve=reserve)
+                client.transaction(then=Put(prefix + uuid4().hex[:12], "x" * size), reserve=reserve)
 
 
 def fill_until_workers_wait(app: Application, client: Client) -> None:
-    before = app.count_in_logs("waits for space")
-    wait_until(lambda: fill(client, reserve=1) or app.count_in_logs("waits for space") > before, "a worker waits")
-    wait_until(app.answers_ping, "workers answer on a full store")
-    client.delete_prefix("filler/")
+    before, prefix = app.count_in_logs("waits for space"), KEYS + "filler/"
+    wait_until(lambda: fill(client, 1, prefix) or app.count_in_logs("waits for space") > before, "a worker waits")
+    wait_until(app.answers_ping, "workers answer at a full quota")
+    client.delete_prefix(prefix)
 
 
 def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
     """Cause each kind of fault `kills` times. Return the tasks that ran again although they were not running on a
     killed or paused worker. Raises AssertionError if a task is lost."""
     stops: list[tuple[int, float, float]] = []  # the worker, and from when until when it stood still
-    share = max(count // (40 * kills), 1) * 10
+    share = max(count // (10 * len(_FAULTS) * kills), 1) * 10
     with (
-        raftkv(MAX_STATE_BYTES=f"{2048 + 2 * count} KiB") as (url, cluster),
-        Application(url, BACKEND=url, LEASE=str(_LEASE_S)) as app,
-        cluster.client() as client,
+        secured(f"{2048 + 2 * count}KiB") as cluster,
+        Application(url := url_of(cluster.profile(NAME)), BACKEND=url, KEY_PREFIX=_PREFIX, LEASE=str(_LEASE_S)) as app,
+        Client(url) as client,
     ):
         workers = [app.worker("--queues=a,b,c") for _ in range(2)]
-        for fault in ["kill", "full store", "pause", "leader"] * kills:
+        for fault in _FAULTS * kills:
             sender = app.sender("send_mixed", share)
             app.wait_for(app.sent - share * 3 // 4)
             began, victim = time.monotonic(), workers[0].pid
@@ -210,14 +226,15 @@ def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
             elif fault == "leader":
                 (leader := cluster.leader()).kill()
                 leader.start()
+            elif fault == "renewal":
+                cluster.renew()
+            elif fault == "replacement":
+                cluster.add_machine()
+                cluster.remove_machine(cluster.leader())
             else:
                 fill_until_workers_wait(app, client)
             assert sender.wait() == 0
-        app.wait_for(app.sent)
-        wait_until(lambda: not any(client.queue(f"celery/queues/{name}").count() for name in "abc"), "all is done")
-        app.read_runs()
-        results = client.view("celery/results/celery-task-meta-").values()
-        assert [each["status"] for each in results] == ["SUCCESS"] * (app.sent * 9 // 10), "results are missing"
+        wait_for_results(app, client, _PREFIX, app.sent * 9 // 10)
     repeated = {number: runs for number, runs in app.runs.items() if len(runs) > 1}
     running = {run for stop in stops for run in running_at(app, *stop)}
     wrong = [number for number, runs in repeated.items() if len({*runs} - running) > 1]
@@ -225,6 +242,36 @@ def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
     print(f"{len(repeated)} ran again; {len(wrong)} of them were not running on a killed or paused worker")
     for number in wrong:
         print(f"task {number} ran as {repeated[number]}; the workers stood still at {stops}")
+    return wrong
+
+
+def wait_for_results(app: Application, client: Client, prefix: str, count: int) -> None:
+    app.wait_for(app.sent)
+    queues = [client.queue(f"{prefix}queues/{name}") for name in ("a", "b", "c", "celery")]
+    wait_until(lambda: not any(queue.count() for queue in queues), "all is done")
+    app.read_runs()
+    results = client.view(f"{prefix}results/celery-task-meta-").values()
+    assert [each["status"] for each in results] == ["SUCCESS"] * count, "results are missing"
+
+
+def run_with_restarts() -> list[int]:
+    """Restart all nodes while each of many processes runs a task, which ends during the outage. Return the tasks that
+    ran again. Raises AssertionError if a task is lost."""
+    wrong = []
+    with secured("256MiB") as cluster:
+        for login, url in add_logins(cluster).items():
+            prefix, path = f"{KEYS}{login}/", cluster.directory / "gate"
+            with closed_gate(path) as gate, Application(url, BACKEND=url, KEY_PREFIX=prefix, GATE=str(path)) as app:
+                for _ in range(4):
+                    app.worker(f"--concurrency={WORKERS // 4}", "--prefetch-multiplier=1")
+                assert app.sender("send_waiting", 2 * WORKERS).wait() == 0
+                app.wait_for(WORKERS)
+                cluster.kill()
+                gate.close()
+                cluster.start()
+                wait_for_results(app, cluster.client(user=NAME), prefix, app.sent)
+            wrong += (again := [number for number, runs in app.runs.items() if len(runs) > 1])
+            print(f"a restart under {WORKERS} processes with a {login}: {len(app.runs)} tasks ran, {len(again)} again")
     return wrong
 
 
@@ -244,7 +291,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     if arguments.kills:
-        return int(bool(run_with_kills(arguments.tasks or 4000)))
+        return int(bool(run_with_kills(arguments.tasks or 4000) + run_with_restarts()))
     if arguments.chord:
         compare_chords(arguments.tasks or 1000)
     else:

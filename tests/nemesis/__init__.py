@@ -10,6 +10,9 @@
     lock_programs.py programs that share locks; lock_program.py is what each of them does
     backups.py       backups at random members, which must have all that the member has shown
     users.py         a cluster with users, and callers without rights
+    application.py   the prefix of the clients' keys, and how they connect
+    secured_run.py   a run on the cluster of `raftkv setup`; secured.py has that cluster and its maintenance
+    fleet.py         a restart of all its nodes under 200 workers; fleet_program.py is what they do
     final_checks.py  what must hold after the faults
     report.py        figures and the plot
     sandbox.py       Linux namespaces for the run: its own network, mounts and processes

@@ -24,10 +24,12 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import Event
 from tests.linearizability.etcd import observe
 from tests.linearizability.history import Kind, Recorder
+from tests.nemesis.application import KEYS, Application
+from tests.support.plain_caller import open_channel
 
-PREFIX: Final = b"etcd/"
-LEASED: Final = b"leased/"
-_KEYS: Final = 4
+PREFIX: Final = f"{KEYS}etcd/".encode()
+LEASED: Final = f"{KEYS}leased/".encode()
+_KEYS_IN_USE: Final = 4
 _KEYS_LAST: Final = 5.0
 """How long the same keys are used, seconds."""
 _TIMEOUT_S: Final = 3.0
@@ -47,9 +49,9 @@ def behind(prefix: bytes) -> bytes:
 class Caller:
     """Calls any of the nodes."""
 
-    def __init__(self, addresses: Sequence[str], rng: random.Random) -> None:
+    def __init__(self, application: Application, rng: random.Random) -> None:
         options = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 500)]
-        self._channels = [grpc.insecure_channel(address, options) for address in addresses]
+        self._channels = [open_channel(address, options, *application.tls_files) for address in application.addresses]
         self._rng = rng
 
     def call(self, path: str, request: Any, response_type: Any) -> Any:
@@ -89,7 +91,7 @@ class Writer:
     def work(self, elapsed: float) -> None:
         """Do one call."""
         prefix = PREFIX + b"%d/" % (elapsed / _KEYS_LAST)
-        keys = [prefix + b"%d" % number for number in range(_KEYS)]
+        keys = [prefix + b"%d" % number for number in range(_KEYS_IN_USE)]
         everything = rpc.RangeRequest(key=prefix, range_end=behind(prefix))
         request: Any = everything if self._rng.random() < 0.3 else self._transaction(keys, everything)
         call = self._recorder.invoke(self.name, Kind.TRANSACTION, b"")
@@ -139,6 +141,7 @@ class Watcher:
         self._caller = caller
         self._rng = rng
         self._prefix = prefix
+        self._responses: Any = None
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
@@ -147,6 +150,9 @@ class Watcher:
 
     def stop(self) -> None:
         self._stopping.set()
+        self._thread.join(1.0)  # for the events that are on their way
+        if self._responses is not None:
+            self._responses.cancel()
         self._thread.join()
 
     def wait_for(self, revision: int, seconds: float) -> bool:
@@ -164,7 +170,8 @@ class Watcher:
             # A stream that ends by its timeout is one that the client leaves of its own accord.
             stays = self._rng.choice([1.0, 3.0, 10.0])
             try:
-                for response in self._caller.stream("Watch/Watch", iter(requests.get, None), rpc.WatchResponse, stays):
+                self._responses = self._caller.stream("Watch/Watch", iter(requests.get, None), rpc.WatchResponse, stays)
+                for response in self._responses:
                     self._take(response)
                     if self._stopping.is_set():
                         break
@@ -245,7 +252,7 @@ class Holder:
 class EtcdClients:
     """All of them, from `start` to `stop`."""
 
-    def __init__(self, addresses: Sequence[str], rng: random.Random, recorder: Recorder) -> None:
+    def __init__(self, application: Application, rng: random.Random, recorder: Recorder) -> None:
         self._began = time.monotonic()
         self._stopping = threading.Event()
         self.trouble: list[BaseException] = []
@@ -253,7 +260,7 @@ class EtcdClients:
 
         def new_caller() -> tuple[Caller, random.Random]:
             own = random.Random(rng.random())
-            self._callers.append(Caller(addresses, own))
+            self._callers.append(Caller(application, own))
             return self._callers[-1], own
 
         self._writers = [Writer(f"etcd-{number}", *new_caller(), recorder) for number in (1, 2, 3)]

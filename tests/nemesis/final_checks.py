@@ -33,6 +33,7 @@ from tests.linearizability.checker import check
 from tests.linearizability.history import Kind, Operation, Recorder
 from tests.linearizability.search import Undecided
 from tests.linearizability.verdict import Verdict
+from tests.nemesis.application import KEYS
 from tests.nemesis.data_faults import REFUSALS
 from tests.nemesis.workload import acknowledged_ledger, keys_of, read_everything
 from tests.support.machines import digest_of, record_of
@@ -40,6 +41,7 @@ from tests.support.processes import Cluster, Node, unexpected_in, wait_until
 
 _CATCH_UP_SECONDS: Final = 60.0
 _PROGRESS_SECONDS: Final = 10.0
+_PROGRESS_KEY: Final = f"{KEYS}progress".encode()
 _EXPLAINED: Final = ("No space left on device", "Input/output error", "Too many open files", *REFUSALS)
 """The reasons to end that a fault of a node's disk or its descriptors explains."""
 _LAST_RESPONSES_S: Final = re.compile(r"^(?:node \d+ stopped|raft_node\.py): (.*)$", re.MULTILINE)
@@ -66,14 +68,17 @@ class FinalChecks:
         recorder: Recorder,
         tell: Callable[[str], None],
         more: Callable[[], Iterable[tuple[str, Sequence[str], str]]] = tuple,
+        url: str = "",
     ) -> None:
-        """`more` makes other checks while all nodes run: (what has to hold, what is wrong, details)."""
+        """`more` makes other checks while all nodes run: (what has to hold, what is wrong, details). The keys are
+        read with `url`."""
         self.findings: list[Finding] = []
         self.verdict: Verdict | None = None
         self._cluster = cluster
         self._recorder = recorder
         self._tell = tell
         self._more = more
+        self._target = url or cluster.addresses
 
     def examine(self) -> None:
         """Run all checks, except those that a failed one makes impossible."""
@@ -82,11 +87,11 @@ class FinalChecks:
             self.note(self._more())
             keys = keys_of(self._recorder.history())
             self._tell(f"reading {len(keys)} keys")
-            read_everything(self._cluster.addresses, keys, self._recorder, "after the schedule")
+            read_everything(self._target, keys, self._recorder, "after the schedule")
             self._tell("killing all nodes, starting them, reading everything again")
             self._cluster.kill()
             self._cluster.start()
-            read_everything(self._cluster.addresses, keys, self._recorder, "after kill -9 of all")
+            read_everything(self._target, keys, self._recorder, "after kill -9 of all")
             self._cluster.wait_caught_up(_CATCH_UP_SECONDS)
         except (AssertionError, TimeoutError, Error) as error:
             self._find("the cluster makes progress after the schedule", False, str(error))
@@ -114,8 +119,8 @@ class FinalChecks:
             node.wait_ready()
         began = time.monotonic()
         with self._cluster.client(timeout=_PROGRESS_SECONDS) as client:
-            call = self._recorder.invoke("after the schedule", Kind.SET, b"progress", b"made")
-            client.set("progress", "made")
+            call = self._recorder.invoke("after the schedule", Kind.SET, _PROGRESS_KEY, b"made")
+            client.set(_PROGRESS_KEY, "made")
             call.returned()
         written = time.monotonic() - began
         self._cluster.wait_caught_up(_CATCH_UP_SECONDS)
@@ -184,12 +189,13 @@ class FinalChecks:
         saved, sent = logs.count("has saved its state"), logs.count("by a snapshot up to entry")
         self._tell(f"nodes have saved their state {saved} times, and got another's {sent} times")
         for node in self._cluster.nodes:
-            said = [
-                words for words in _LAST_RESPONSES_S.findall(node.whole_log) if not any(e in words for e in _EXPLAINED)
-            ]
-            sign = unexpected_in(node.whole_log)
-            if said or sign:
-                self._find(f"{node} ended only for reasons that a fault explains", False, "; ".join([*said, sign]))
+            if reasons := unexplained_ends(node):
+                self._find(f"{node} ended only for reasons that a fault explains", False, "; ".join(reasons))
+
+
+def unexplained_ends(node: Node) -> list[str]:
+    said = [words for words in _LAST_RESPONSES_S.findall(node.whole_log) if not any(e in words for e in _EXPLAINED)]
+    return [*said, sign] if (sign := unexpected_in(node.whole_log)) else said
 
 
 def lost_writes(history: Sequence[Operation], ledger: dict[bytes, bytes]) -> list[bytes]:

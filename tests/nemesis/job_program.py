@@ -23,11 +23,12 @@ from typing import Final, TextIO
 from uuid import uuid4
 
 from raftkv import Client, Error, Job, NotApplied, OutcomeUnknown
+from tests.nemesis.application import KEYS
 
-QUEUE: Final = "work"
-COUNTERS: Final = "counters/"
+QUEUE: Final = KEYS + "work"
+COUNTERS: Final = KEYS + "counters/"
 SHARED: Final = COUNTERS + "shared"
-EXPIRING: Final = "expiring/"
+EXPIRING: Final = KEYS + "expiring/"
 TTL: Final = 2
 _TIMEOUT_S: Final = 3.0
 """Of the client's calls, seconds."""

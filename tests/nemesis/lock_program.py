@@ -18,10 +18,11 @@ from typing import Final, TextIO
 from raftkv import Client, Error
 from raftkv.client.coordination.elections import Election
 from raftkv.client.coordination.locks import Lock
+from tests.nemesis.application import KEYS
 
-LOCK: Final = b"locks/lock"
-ELECTION: Final = b"locks/election"
-FENCED: Final = b"fenced/"
+LOCK: Final = f"{KEYS}locks/lock".encode()
+ELECTION: Final = f"{KEYS}locks/election".encode()
+FENCED: Final = f"{KEYS}fenced/".encode()
 """Before the lock's name: the key that only its holder writes. The value begins with the token."""
 _TTL: Final = 2
 _TIMEOUT_S: Final = 3.0

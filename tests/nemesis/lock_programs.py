@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 import grpc
 
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.nemesis.application import Application
 from tests.nemesis.etcd_clients import SOON, Caller, Watcher, behind
 from tests.nemesis.lock_program import ELECTION, FENCED, LOCK
 from tests.support.processes import ROOT
@@ -66,9 +67,9 @@ class Belief(NamedTuple):
 
 
 class LockPrograms:
-    def __init__(self, addresses: Sequence[str], rng: random.Random, directory: Path) -> None:
-        self.programs = [Program(f"program-{number}", addresses, directory) for number in range(1, _PROGRAMS + 1)]
-        self._caller = Caller(addresses, rng)
+    def __init__(self, application: Application, rng: random.Random, directory: Path) -> None:
+        self.programs = [Program(f"program-{n}", [application.url], directory) for n in range(1, _PROGRAMS + 1)]
+        self._caller = Caller(application, rng)
         self._watcher = Watcher("watcher-of-locks", self._caller, rng, FENCED)
 
     def start(self) -> None:

@@ -18,7 +18,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -26,6 +26,7 @@ from typing import Final
 from tests.linearizability.history import Operation, Recorder, dump
 from tests.linearizability.timeline import draw
 from tests.nemesis import conditions, data_faults, faults, report, sandbox
+from tests.nemesis.application import Application
 from tests.nemesis.backups import Backups
 from tests.nemesis.conditions import Conditions
 from tests.nemesis.etcd_clients import EtcdClients
@@ -64,7 +65,11 @@ other settings have their defaults."""
 class FaultSchedule:
     """Runs the faults of each lane until the time is over."""
 
-    def __init__(self, context: FaultContext, lanes: dict[str, list[Fault]], seconds: float) -> None:
+    def __init__(
+        self, context: FaultContext, lanes: dict[str, list[Fault]], seconds: float, first: Sequence[Fault] = ()
+    ) -> None:
+        """A lane begins with those of its faults that are in `first`, and the time is not over before their end."""
+        self._first = [fault for fault in first if any(fault in chosen for chosen in lanes.values())]
         self.done_faults: list[DoneFault] = []
         self.progress = Progress(context)
         self._in_place: dict[str, Fault] = {}
@@ -99,14 +104,17 @@ class FaultSchedule:
 
     def _lane(self, lane: str, chosen: list[Fault]) -> Script:
         rng = random.Random(self._context.rng.random())
-        for fault in itertools.islice(_shuffled_for_ever(chosen, rng), _LARGE_VALUES if lane == "load" else None):
+        order = itertools.chain([fault for fault in self._first if fault in chosen], _shuffled_for_ever(chosen, rng))
+        for fault in itertools.islice(order, _LARGE_VALUES if lane == "load" else None):
             yield rng.uniform(*_PAUSE_SECONDS)
-            if time.monotonic() >= self._ends_at:
+            if time.monotonic() >= self._ends_at and not self._first:
                 return
             began = time.monotonic()
             self._in_place[lane] = fault
             had_no_effect = (yield from fault(self._context)) is False
             del self._in_place[lane]
+            if fault in self._first:
+                self._first.remove(fault)
             done_fault = DoneFault(lane, faults.name_of(fault), began, time.monotonic())
             if not had_no_effect:
                 self.done_faults.append(done_fault)
@@ -139,6 +147,8 @@ class Run:
     """A whole run, from the first node's start to the verdict."""
 
     _cluster_type = Cluster
+    _operations_per_second = OPERATIONS_PER_SECOND
+    _first_faults: Sequence[Fault] = ()
 
     def __init__(
         self,
@@ -169,17 +179,16 @@ class Run:
             context = self._make_context()
             lanes = self._lanes(context)
             cluster = context.cluster
-            cluster.start()
-            cluster.leader()
+            application = self._start(cluster)
             began = time.monotonic()
-            pace = OPERATIONS_PER_SECOND * (self._lasting.quota / 100 or 1)
-            workload = Workload(cluster.addresses, random.Random(self._seed), pace)
-            etcd_clients = EtcdClients(cluster.addresses, random.Random(f"{self._seed}/etcd"), workload.recorder)
-            programs = LockPrograms(cluster.addresses, random.Random(f"{self._seed}/locks"), self._directory)
-            workers = JobPrograms(cluster.addresses, self._directory)
+            pace = self._operations_per_second * (self._lasting.quota / 100 or 1)
+            workload = Workload(application, random.Random(self._seed), pace)
+            etcd_clients = EtcdClients(application, random.Random(f"{self._seed}/etcd"), workload.recorder)
+            programs = LockPrograms(application, random.Random(f"{self._seed}/locks"), self._directory)
+            workers = JobPrograms([application.url], self._directory)
             backups = Backups(cluster, random.Random(f"{self._seed}/backups"))
             backups.start()
-            waiters = Waiters(cluster.addresses, self._directory)
+            waiters = Waiters([application.url], self._directory)
             context.programs = [*programs.programs, *workers.programs, waiters.program]
             workload.start()
             etcd_clients.start()
@@ -189,7 +198,7 @@ class Run:
             try:
                 _warm_up(workload)
                 self._impose(context, self._lasting)
-                schedule = FaultSchedule(context, lanes, self._seconds)
+                schedule = FaultSchedule(context, lanes, self._seconds, self._first_faults)
                 schedule.run(workload)
                 self._undo_faults(context)
                 if not schedule.progress.wrong:
@@ -215,26 +224,43 @@ class Run:
                 workload.recorder,
                 tell,
                 lambda: itertools.chain(
-                    data_faults.examine(context), etcd_clients.examine(), programs.examine(), workers.examine()
+                    data_faults.examine(context),
+                    etcd_clients.examine(),
+                    programs.examine(),
+                    workers.examine(),
+                    self._further_checks(cluster),
                 ),
+                application.url,
             )
             final_checks.note(schedule.progress.examine())
             final_checks.note(sickness.examine() if self._has_sickness else ())
             final_checks.note(backups.examine())
             final_checks.note(waiters.examine())
             final_checks.examine()
-            self._keep(final_checks, workload.recorder.history())
+            self._keep(cluster, final_checks, workload.recorder.history())
             kinds = [faults.name_of(fault) for lane, there in lanes.items() if lane != "load" for fault in there]
             self._seconds -= schedule.progress.seconds
             return self._report(final_checks, schedule.done_faults, kinds, during, began, ended)
+
+    def _start(self, cluster: Cluster) -> Application:
+        cluster.start()
+        cluster.leader()
+        return Application(cluster.addresses)
+
+    def _further_checks(self, cluster: Cluster) -> Iterable[tuple[str, list[str], str]]:
+        """After the faults, while all nodes run."""
+        return ()
 
     def _impose(self, context: FaultContext, lasting: Conditions) -> None:
         if self._lasting:
             context.conditions = lasting
             lasting.impose(context.cluster, context.network)
 
+    def _possible_faults(self, context: FaultContext) -> tuple[dict[str, list[Fault]], list[str]]:
+        return faults.lanes(context.own_disks, context.network.loses_packets)
+
     def _lanes(self, context: FaultContext) -> dict[str, list[Fault]]:
-        lanes, missing = faults.lanes(context.own_disks, context.network.loses_packets)
+        lanes, missing = self._possible_faults(context)
         if self._lasting:
             lanes["load"] = [faults.write_a_large_value]
         if self._lasting.loss and not context.network.loses_packets:
@@ -249,11 +275,17 @@ class Run:
     def _is_wanted(self, fault: Fault) -> bool:
         return any(word in faults.name_of(fault) for word in self._only)
 
+    def _make_network(self) -> SwitchedNetwork | ProxiedNetwork:
+        return SwitchedNetwork(self._size) if sandbox.is_inside() else ProxiedNetwork(self._size)
+
+    def _make_cluster(self, addresses: list[str]) -> Cluster:
+        return self._cluster_type(self._directory, addresses=addresses, settings=SETTINGS)
+
     def _make_context(self) -> FaultContext:
-        network = SwitchedNetwork(self._size) if sandbox.is_inside() else ProxiedNetwork(self._size)
+        network = self._make_network()
         self._opened.callback(network.close)
         tell(f"network: {network.name}")
-        cluster = self._cluster_type(self._directory, addresses=network.addresses, settings=SETTINGS)
+        cluster = self._make_cluster(network.addresses)
         network.connect(cluster)
         if self._lasting:
             cluster.configure(SETTINGS | conditions.prepare(cluster))
@@ -279,13 +311,13 @@ class Run:
 
     # ---- what remains ------------------------------------------------------------------------------------------------
 
-    def _keep(self, final_checks: FinalChecks, history: Sequence[Operation]) -> None:
+    def _keep(self, cluster: Cluster, final_checks: FinalChecks, history: Sequence[Operation]) -> None:
         dump(history, self._directory / "history.jsonl")
         if final_checks.verdict and final_checks.verdict.violations:
             (self._directory / "violation.html").write_text(draw(final_checks.verdict.violations))
         if not final_checks.all_is_well and sandbox.is_inside():  # the disks are gone with the sandbox
-            for number in range(1, self._size + 1):
-                shutil.copytree(self._directory / f"node-{number}", self._directory / f"node-{number}-data")
+            for node in cluster.nodes:
+                shutil.copytree(node.data_dir, self._directory / f"node-{node.id}-data")
 
     def _report(
         self,
@@ -390,11 +422,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     nodes = f"--nodes {arguments.nodes}" + (f" --grpcio {arguments.grpcio}" if arguments.grpcio else "")
     nodes += f" --lasting {arguments.lasting}" if arguments.lasting else ""
     nodes += " --users" if arguments.users else ""
-    nodes += " --service" * arguments.service + " --sick" * arguments.sick
+    nodes += " --service" * arguments.service + " --sick" * arguments.sick + " --secured" * arguments.secured
     tell(f"seed {seed}: scripts/nemesis.py --seed {seed} --minutes {arguments.minutes:g} {nodes}")
-    from tests.nemesis.service_run import ServiceRun  # here, because it imports this module
-
-    run = (ServiceRun if arguments.service else RunWithUsers if arguments.users else Run)(
+    run = _kind_of_run(arguments)(
         seed,
         arguments.minutes * 60,
         arguments.nodes,
@@ -409,6 +439,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         tell(f"interrupted; logs are in {directory}")
         return 1
+
+
+def _kind_of_run(arguments: argparse.Namespace) -> type[Run]:
+    from tests.nemesis.secured_run import SecuredRun  # here, because both import this module
+    from tests.nemesis.service_run import ServiceRun
+
+    if arguments.secured:
+        return SecuredRun
+    return ServiceRun if arguments.service else RunWithUsers if arguments.users else Run
 
 
 def _parse(words: Sequence[str]) -> argparse.Namespace:
@@ -432,6 +471,9 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--service", action="store_true", help="the service of docs/programming/workers.md, and long outages"
     )
+    parser.add_argument(
+        "--secured", action="store_true", help="on the files of `raftkv setup`, with an application's own rights"
+    )
     parser.add_argument("--out", type=Path, help="a new directory for what is kept (default: a temporary one)")
     parser.add_argument(
         "--network",
@@ -454,6 +496,10 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
         parser.error("--service has neither lasting conditions nor users")
     if arguments.sick and (arguments.users or arguments.service):
         parser.error("--sick goes with neither --users nor --service")
+    if arguments.secured and any(
+        getattr(arguments, name) for name in ("grpcio", "lasting", "sick", "users", "service")
+    ):
+        parser.error("--secured goes with none of --grpcio, --lasting, --sick, --users and --service")
     if arguments.out and arguments.out.exists():
         parser.error(f"{arguments.out} exists: name a new directory")
     return arguments

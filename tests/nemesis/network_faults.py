@@ -11,7 +11,7 @@ from tests.nemesis.network import CUT, WHOLE, Link, Pair, all_pairs, between
 def _change(context: FaultContext, pairs: list[Pair], link: Link) -> Script:
     context.network.change(pairs, link)
     yield context.hold()
-    context.network.change(all_pairs(node.id for node in context.nodes), WHOLE)
+    context.network.change(pairs, WHOLE)
     yield 0.5
 
 

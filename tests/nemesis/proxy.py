@@ -41,8 +41,8 @@ class ProxiedNetwork:
     name = "loopback, with a proxy for each pair of nodes"
     loses_packets = False
 
-    def __init__(self, size: int) -> None:
-        self.addresses = free_addresses(size)
+    def __init__(self, size: int, addresses: Sequence[str] = ()) -> None:
+        self.addresses = [*addresses] or free_addresses(size)
         targets = dict(enumerate(self.addresses, start=1))
         self._keeper = Keeper([sys.executable, "-m", "tests.nemesis.proxy", json.dumps(targets)], cwd=ROOT)
         self._ports: dict[Pair, int] = {(a, b): port for a, b, port in self._keeper.greeting}
@@ -56,11 +56,15 @@ class ProxiedNetwork:
         """By address: where this node has to connect to."""
         return {self.addresses[b - 1]: f"127.0.0.1:{port}" for (a, b), port in self._ports.items() if a == node_id}
 
+    def inside(self, host: int) -> list[str]:
+        """Words before a node's command that give it the proxies of this host."""
+        return ["env", f"{PROXIES}={json.dumps(self.proxies_of(host))}"]
+
     def connect(self, cluster: Cluster) -> None:
         """Let the cluster's nodes use the proxies."""
         cluster.program = PROGRAM
         cluster.environment["PYTHONPATH"] = str(ROOT)
-        cluster.launcher = lambda node: ["env", f"{PROXIES}={json.dumps(self.proxies_of(node.id))}"]
+        cluster.launcher = lambda node: self.inside(node.id)
 
 
 # ---- the proxies' own process ----------------------------------------------------------------------------------------

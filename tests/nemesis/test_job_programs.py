@@ -2,11 +2,13 @@
 
 import pytest
 
+from tests.nemesis.fleet import not_run_once
+from tests.nemesis.job_program import SHARED
 from tests.nemesis.job_programs import held_twice, read_lines, wrong_counts, wrong_jobs
 
 
 def lines(text):
-    return [line.replace("S", "counters/shared").split() for line in text.split(",")]
+    return [line.replace("S", SHARED).split() for line in text.split(",")]
 
 
 @pytest.mark.parametrize(
@@ -33,7 +35,7 @@ def test_jobs(log, left, wrong):
     ],
 )
 def test_counters(log, final, wrong):
-    found = wrong_counts(lines(log), {"k": final, "counters/shared": final})
+    found = wrong_counts(lines(log), {"k": final, SHARED: final})
     assert [wrong in each for each in found] == [True] * bool(wrong)
 
 
@@ -45,3 +47,11 @@ def test_job_that_is_held_after_a_later_worker_has_it_is_noticed():
 def test_unfinished_line_of_a_killed_program_is_left_out(tmp_path):
     (tmp_path / "log").write_text("\nincr k 12 .\nincr k 1\nput a  .\n")
     assert read_lines(tmp_path / "log") == [["incr", "k", "12"], ["put", "a"]]
+
+
+def test_a_job_that_a_restart_has_lost_or_repeated_is_noticed():
+    assert not_run_once(lines("began 0, acked 0, began 1, began 1, acked 1, began 2"), 4) == [
+        "job 1 began 2 times, and was acknowledged 1 times",
+        "job 2 began 1 times, and was acknowledged 0 times",
+        "job 3 began 0 times, and was acknowledged 0 times",
+    ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -52,6 +53,10 @@ RUNS = {
     ],
     "test_a_run_with_users_ends_well": [
         *("--network", "proxy", "--nodes", "3", "--minutes", "0.3", "--users", "--only", "wipe", "kill all"),
+    ],
+    "test_a_run_with_the_files_of_setup_ends_well": [
+        *("--network", "proxy", "--nodes", "3", "--minutes", "0.2", "--secured"),
+        *("--only", "renew", "replace", "wipe", "kill all", "part the leader", "reset"),
     ],
     "test_a_run_with_harmed_data_ends_well": ["--network", "proxy", "--minutes", "0.75", "--only", "data"],
     "test_a_run_with_all_faults_in_namespaces_ends_well": ["--nodes", "3", "--minutes", "0.25"],
@@ -125,6 +130,15 @@ def test_a_run_with_users_ends_well(run_of_its_own: NemesisRun) -> None:
 
 
 @long_test
+def test_a_run_with_the_files_of_setup_ends_well(run_of_its_own: NemesisRun) -> None:
+    said = run_of_its_own.said()
+    assert "ALL IS WELL" in said
+    assert "ok    a restart of all nodes under 200 workers with a certificate or password" in said
+    assert re.search(r"[1-9] renewals, [1-9] replaced machines", said)
+    assert "no caller without rights was served: 0 calls" not in said
+
+
+@long_test
 def test_a_run_with_harmed_data_ends_well(run_of_its_own: NemesisRun) -> None:
     said = run_of_its_own.said()
     assert "ALL IS WELL" in said
@@ -168,13 +182,17 @@ def test_a_cancelled_call_is_recorded_with_its_certain_outcome(
 
 def test_a_lost_acknowledged_write_is_noticed() -> None:
     recorder = Recorder()
-    for key in (b"ledger/kept", b"ledger/lost"):
+    for key in (b"shop/ledger/kept", b"shop/ledger/lost"):
         recorder.invoke("c", Kind.SET, key, key).returned()
-    recorder.invoke("c", Kind.SET, b"ledger/doubtful", b"?").unknown()
-    for key, found in ((b"ledger/kept", b"ledger/kept"), (b"ledger/lost", None), (b"ledger/doubtful", None)):
+    recorder.invoke("c", Kind.SET, b"shop/ledger/doubtful", b"?").unknown()
+    for key, found in (
+        (b"shop/ledger/kept", b"shop/ledger/kept"),
+        (b"shop/ledger/lost", None),
+        (b"shop/ledger/doubtful", None),
+    ):
         recorder.invoke("reader", Kind.GET, key).returned(found)
     history = recorder.history()
-    assert lost_writes(history, acknowledged_ledger(history)) == [b"ledger/lost"]
+    assert lost_writes(history, acknowledged_ledger(history)) == [b"shop/ledger/lost"]
 
 
 def test_a_write_that_was_applied_twice_is_noticed() -> None:

@@ -10,18 +10,19 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import grpc
 
 from raftkv import Client
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.nemesis.application import KEYS
 from tests.nemesis.job_program import COUNTERS, EXPIRING, QUEUE
 from tests.nemesis.lock_program import ELECTION, FENCED, LOCK
 from tests.support.processes import Cluster, Node, PlainCaller, wait_until
 
-SECRET: Final = b"secret"
+SECRET: Final = f"{KEYS}secret".encode()
 _PASSWORD: Final = "password"
 _TOKEN_SECONDS: Final = 60.0
 """Members that have restarted accept a token only for five minutes after the login."""
@@ -42,6 +43,14 @@ ATTEMPTS: Final[Mapping[str, tuple[Any, Callable[[bytes], bool]]]] = {
     ),
 }
 """Path -> a request, and whether the first response shows that it was served."""
+
+
+class Stranger(NamedTuple):
+    """A caller without the right to read SECRET."""
+
+    name: str
+    channel: grpc.Channel
+    metadata: tuple[tuple[str, str], ...] = ()
 
 
 class ClusterWithUsers(Cluster):
@@ -95,6 +104,11 @@ class ClusterWithUsers(Cluster):
     def metadata_of(self, user: str) -> tuple[tuple[str, str], ...]:
         return (("token", self._tokens[user]),) if user in self._tokens else ()
 
+    def stranger_at(self, node: Node, rng: random.Random) -> Stranger:
+        self.log_in(node)
+        user = rng.choice(["no user", "nobody"])
+        return Stranger(user, self.caller(node.address).channel, self.metadata_of(user))
+
     def client(self, timeout: float = 10.0) -> Client:
         login: dict[str, Any] = {"user": "root", "password": _PASSWORD} if self._tokens else {}
         return Client(self.addresses, timeout=timeout, ca=self.ca, **login)
@@ -115,8 +129,8 @@ class UnauthorizedCallers:
         self._refusals: list[str] = []
         self._stopping = threading.Event()
         self._threads = [
-            threading.Thread(target=self._run, args=(node, random.Random(rng.random())), name=f"unauthorized-{node.id}")
-            for node in cluster.nodes
+            threading.Thread(target=self._run, args=(place, random.Random(rng.random())), name=f"unauthorized-{place}")
+            for place in range(len(cluster.nodes))
         ]
 
     def start(self) -> None:
@@ -134,21 +148,21 @@ class UnauthorizedCallers:
         detail = f"{len(self._refusals)} calls have failed, {early} of them at members that had not caught up"
         yield "no caller without rights was served", [*sorted(self._served), *map(repr, self.trouble)], detail
 
-    def _run(self, node: Node, rng: random.Random) -> None:
+    def _run(self, place: int, rng: random.Random) -> None:
         try:
             while not self._stopping.wait(_PAUSE_SECONDS):
-                self._cluster.log_in(node)
-                self._attempt(node, rng.choice([*ATTEMPTS]), rng.choice(["no user", "nobody"]))
+                node = self._cluster.nodes[place]  # machines may be replaced
+                self._attempt(node, rng.choice([*ATTEMPTS]), self._cluster.stranger_at(node, rng))
         except BaseException as error:
             self.trouble.append(error)
 
-    def _attempt(self, node: Node, path: str, user: str) -> None:
+    def _attempt(self, node: Node, path: str, stranger: Stranger) -> None:
         request, is_served = ATTEMPTS[path]
-        method: Any = self._cluster.caller(node.address).channel.unary_stream(path)
-        responses = method(request.SerializeToString(), timeout=1.0, metadata=self._cluster.metadata_of(user))
+        method: Any = stranger.channel.unary_stream(path)
+        responses = method(request.SerializeToString(), timeout=1.0, metadata=stranger.metadata)
         try:
             if is_served(next(responses)):
-                self._served.add(f"{node} has served {path} for {user}")
+                self._served.add(f"{node} has served {path} for {stranger.name}")
         except grpc.RpcError as error:
             self._refusals.append(error.details())
         finally:

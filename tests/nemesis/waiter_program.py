@@ -17,8 +17,9 @@ from contextlib import suppress
 from typing import Final, TextIO
 
 from raftkv import Client, Error
+from tests.nemesis.application import KEYS
 
-PREFIX: Final = "waiters/"
+PREFIX: Final = KEYS + "waiters/"
 _BEAT: Final = PREFIX + "beat"
 _TTL: Final = 2
 _TIMEOUT_S: Final = 2.0
@@ -98,7 +99,7 @@ def main(_: str, log: str, *addresses: str) -> None:
     is_ending = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: is_ending.set())
     logging.basicConfig(filename=f"{log}.warnings", format="%(asctime)s %(message)s")
-    with open(log, "a", buffering=1) as told, Client(addresses, _TIMEOUT_S) as client:
+    with open(log, "a", buffering=1) as told, Client(",".join(addresses), _TIMEOUT_S) as client:
         for call in (*CALLS, lock, semaphore, election):  # twice, so that one waits for the other
             threading.Thread(target=_run, args=(call, client, told, is_ending), daemon=True).start()
         while not is_ending.is_set():

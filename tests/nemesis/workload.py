@@ -29,11 +29,11 @@ import grpc
 
 from raftkv import Client, NotApplied, OutcomeUnknown
 from tests.linearizability.history import Call, Kind, Operation, Outcome, Recorder
+from tests.nemesis.application import KEYS, Application
 from tests.support.processes import PlainCaller
 from tests.support.ways import PIPELINED, Futures
 
-_KEYS: Final = 8
-"""In use at a time."""
+_KEYS_IN_USE: Final = 8
 _KEYS_LAST: Final = 5.0
 """How long the same keys are used, seconds."""
 _TIMEOUT_S: Final = 3.0
@@ -44,7 +44,7 @@ _GIVEN_UP_AFTER: Final = (0.0, 0.001, 0.01, 0.1)
 """Seconds: before the call is sent, while it is in progress, and when a fault delays it."""
 GIVEN_UP: Final = "GIVEN_UP"
 """The note of such a call in the history."""
-LEDGER: Final = b"ledger/"
+LEDGER: Final = f"{KEYS}ledger/".encode()
 _LEDGER_SHARE: Final = 0.05
 _PAUSE_AFTER_FAILURE: Final = 0.05
 """Seconds. A worker whose calls are refused leaves processor time to others."""
@@ -65,11 +65,11 @@ class Wish(NamedTuple):
 class Workload:
     """Workers that run from `start` to `stop`."""
 
-    def __init__(self, addresses: Sequence[str], rng: random.Random, operations_per_second: float) -> None:
+    def __init__(self, application: Application, rng: random.Random, operations_per_second: float) -> None:
         self.recorder = Recorder()
         self.trouble: list[BaseException] = []
         """The exceptions that ended workers; there should be none."""
-        self._addresses = addresses
+        self._application = application
         self._began = time.monotonic()
         self._stopping = threading.Event()
         self._opened = ExitStack()
@@ -81,15 +81,16 @@ class Workload:
         def new_rng() -> random.Random:
             return random.Random(rng.random())
 
-        clients = [self._opened.enter_context(Client(self._addresses, timeout=_TIMEOUT_S)) for _ in range(5)]
-        callers = [PlainCaller(address) for address in self._addresses]
+        url, tls_files = self._application.url, self._application.tls_files
+        clients = [self._opened.enter_context(Client(url, timeout=_TIMEOUT_S)) for _ in range(5)]
+        callers = [PlainCaller(address, *tls_files) for address in self._application.addresses]
         for caller in callers:
             self._opened.callback(caller.channel.close)
         workers: list[Worker] = [
             LibraryWorker(f"client-{i}", new_rng(), client) for i, client in enumerate([clients[0], *clients], start=1)
         ]
         for way in PIPELINED:
-            shared = self._opened.enter_context(closing(way(self._addresses, timeout=_TIMEOUT_S)))
+            shared = self._opened.enter_context(closing(way(url, timeout=_TIMEOUT_S)))
             workers += [CancellingWorker(f"{way.__name__.lower()}-{i}", new_rng(), shared) for i in (1, 2)]
         workers += [PlainWorker(f"plain-{i}", new_rng(), callers) for i in (1, 2)]
         workers += [BoundReader(f"reader-{i}", new_rng(), [caller]) for i, caller in enumerate(callers, start=1)]
@@ -151,7 +152,7 @@ class Worker:
 
 def shared_key(rng: random.Random, elapsed: float) -> bytes:
     """One of the keys that all workers use now."""
-    return f"shared/{int(elapsed / _KEYS_LAST)}/{rng.randrange(_KEYS)}".encode()
+    return f"{KEYS}shared/{int(elapsed / _KEYS_LAST)}/{rng.randrange(_KEYS_IN_USE)}".encode()
 
 
 class LibraryWorker(Worker):
@@ -261,7 +262,8 @@ class PlainWorker(Worker):
         return False
 
     def _follow(self, leader_id: int) -> None:
-        self._current = leader_id - 1 if leader_id else self.rng.randrange(len(self._callers))
+        hosts = len(self._callers)  # the ids of new members go round the hosts
+        self._current = (leader_id - 1) % hosts if leader_id else self.rng.randrange(hosts)
 
 
 class BoundReader(PlainWorker):
@@ -274,7 +276,7 @@ class BoundReader(PlainWorker):
         pass
 
 
-def read_everything(addresses: Sequence[str], keys: Sequence[bytes], recorder: Recorder, name: str) -> None:
+def read_everything(addresses: str | Sequence[str], keys: Sequence[bytes], recorder: Recorder, name: str) -> None:
     """Read all these keys, into the history. Raises raftkv.Error if the cluster does not respond."""
     with Client(addresses, timeout=20.0) as client:
         for key in keys:

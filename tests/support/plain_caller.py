@@ -9,11 +9,18 @@ import grpc
 from raftkv.wire import raft_pb2 as wire
 
 
+def open_channel(address: str, options: list[tuple[str, int]], ca: Path | None = None, *own: Path) -> grpc.Channel:
+    if ca is None:
+        return grpc.insecure_channel(address, options)
+    certificate, key = [file.read_bytes() for file in own] or (None, None)
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(ca.read_bytes(), key, certificate), options)
+
+
 class PlainCaller:
     """Calls a single node. It never follows a leader, and never repeats a call."""
 
-    def __init__(self, address: str, ca: Path | None = None) -> None:
-        """With `ca`, it connects with TLS."""
+    def __init__(self, address: str, ca: Path | None = None, *own: Path) -> None:
+        """With `ca`, it connects with TLS. `own` are its certificate and its key."""
         self.metadata: tuple[tuple[str, str], ...] = ()
         """Sent with each call."""
         options = [
@@ -24,10 +31,7 @@ class PlainCaller:
             ("grpc.min_reconnect_backoff_ms", 1000),
             ("grpc.max_receive_message_length", -1),
         ]
-        if ca is None:
-            self.channel = grpc.insecure_channel(address, options)
-        else:
-            self.channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(ca.read_bytes()), options)
+        self.channel = open_channel(address, options, ca, *own)
         self.serve: grpc.UnaryUnaryMultiCallable[wire.ServeClientRequest, wire.ServeClientReply] = (
             self.channel.unary_unary(
                 "/RaftNode/ServeClient",

@@ -79,8 +79,13 @@ class SecuredNode(StandaloneNode):
     def _spawn(self, stdout, stderr):
         self.data_dir.mkdir(0o700, parents=True, exist_ok=True)
         streams = {"stdin": subprocess.DEVNULL, "stdout": stdout, "stderr": stderr}
+        # Linux shares the processors among sessions, as among services, so a test's clients can't starve the node.
         return subprocess.Popen(
-            tied_to_this_process(self.command()), cwd=self.data_dir, env=self.environment, **streams
+            tied_to_this_process(self.command()),
+            cwd=self.data_dir,
+            env=self.environment,
+            start_new_session=True,
+            **streams,
         )
 
     def wipe(self):
