@@ -562,7 +562,7 @@ class AsyncClient(BaseClient):
         await self._in_thread(self._administration.remove_member, member)
 
     async def transfer_leadership(self, target: int | None = None) -> int:
-        """Transfer the leadership to the member `target`; if it is None, to the most up-to-date follower. Returns the
+        """Transfer the leadership to the member `target`; if it is None, to a follower that is up to date. Returns the
         id of the new leader. Raises `NotApplied` with the reason if the old leader still leads."""
         return await self._in_thread(self._administration.transfer_leadership, target)
 
