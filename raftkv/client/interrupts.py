@@ -48,6 +48,8 @@ class IoState:
 
     owners: set[int] = field(default_factory=set)
     """The thread that runs an I/O step, and those that wait to run one."""
+    holder: int = 0
+    """The owner that has the lock; 0 if there is none, or if it has only just got it."""
     step: Literal["running", "complete"] = "complete"
     """A step that is still "running" when the next one begins was interrupted."""
     is_suspended: bool = False
@@ -56,6 +58,10 @@ class IoState:
     """An unexpected exception in one of the client's own threads, such as MemoryError. Another attempt would probably
     fail too, so the next step fails all calls, and begins a new session."""
     _last_bug: BaseException | None = None
+
+    def is_blocked_by_caller(self, own_threads: set[int]) -> bool:
+        """The client's own threads run no signal handlers. If they are late, a spare connection only adds load."""
+        return self.is_suspended and self.holder not in own_threads and not self.owners <= own_threads
 
     def report(self, bug: BaseException) -> None:
         """An exception counts once, although both the step and its thread report it."""

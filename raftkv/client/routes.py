@@ -19,6 +19,8 @@ from raftkv.wire.raft_pb2 import StatusReply
 
 _HEAD_START_S: Final = 0.25
 """How long the leader's own address may be silent before a relay is tried, besides twice the follower's time."""
+_CROWDED_HEAD_START_S: Final = 1.0
+"""The same for a leader that was reachable, and may be busy with TLS handshakes, to which a relay would add."""
 ATTEMPTS_PER_MEMBER: Final = 8
 """To reach a certain member behind a load balancer, connect at most this many times for each member."""
 NO_RELAY: Final = "a relay needs a version after 1.2.0 on both members"
@@ -50,7 +52,10 @@ def cut_off_from_leader(members: Sequence[KnownMember]) -> list[tuple[KnownMembe
 def _may_reach_leader(member: KnownMember, follower: StatusReply, distance_s: float) -> bool:
     if member.id != follower.leader_id:
         return False
-    if member.call is not None and monotonic() > member.asked_at + _HEAD_START_S + distance_s:
+    waited_s = monotonic() - member.asked_at - distance_s
+    if member.call is not None and member.is_crowded and member.responded_at and waited_s < _CROWDED_HEAD_START_S:
+        return True
+    if member.call is not None and waited_s > _HEAD_START_S:
         return False
     if member.error or member.status is None:
         return member.error == NOT_ASKED

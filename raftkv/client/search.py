@@ -56,6 +56,8 @@ LONGEST_ROUND_S: Final = 1.0
 """Each further round waits 1.5 times as long as the one before, up to this limit, for members on slow networks."""
 _PROBE_INTERVAL_S: Final = 0.1
 """The pause between rounds while a leader is known, but may have been replaced."""
+_SAME_SEARCH_S: Final = 3.0
+"""Within this time a new call continues the pauses of the last one. In an outage, a renewal begins every second."""
 _TRUST_S: Final = 1.0
 """How long a leader is trusted after its last response."""
 _SILENCE_S: Final = 1.5
@@ -222,9 +224,8 @@ class Search:
         return _NO_LOGIN if login is not None and member.address in login.asked else member.error
 
     def reset(self) -> None:
-        """Let the next search begin at once, and with the shortest pauses. Called when no caller needs the leader any
-        more."""
-        self._next_round, self._round_s, self._backoff = 0.0, FIRST_ROUND_S, Backoff()
+        """Let the next search begin at once. Called when no caller needs the leader any more."""
+        self._next_round, self._round_s = 0.0, FIRST_ROUND_S
         self._has_found_none = False
 
     def forget_cluster(self) -> None:
@@ -260,6 +261,8 @@ class Search:
         if self._round is not None and now >= self._round.ends_at:
             self._end_round(self._round)
         if self._round is None and now >= self._next_round:
+            if now > self.asked_at + _SAME_SEARCH_S:
+                self._backoff = Backoff()
             self._round, self.asked_at = _Round(now + self._round_s), now
             self._round_s = min(self._round_s * 1.5, LONGEST_ROUND_S)
             for member in self.members:

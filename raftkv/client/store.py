@@ -224,12 +224,15 @@ class RemoteStore:
         method = "LeaseKeepAlive" if is_single else "RenewLeases"
         request = rpc.LeaseKeepAliveRequest(ID=ids[0]) if is_single else wire.RenewLeasesRequest(ids=ids)
         while True:
+            had_leader = self.cluster.search.leader is not None
             seconds = min(self.timeout, _ATTEMPT_S + 2 * self.cluster.search.distance_s)
             try:
                 return _renewal_of(await self._call(method, request, NOT_DONE, monotonic() + seconds), ids).ttls
             except Error as error:
                 if error.code != "DEADLINE_EXCEEDED" or monotonic() >= deadline:
                     raise
+            if not had_leader:  # the search has used the time, and a new leader has enough handshakes to do
+                continue
             # Large messages may block the shared connection for longer than the lease lasts. A restored copy of the
             # cluster may respond on a new one: it may have the lease, but not its keys.
             data = await self._call_on_new_connection(method, request, deadline)

@@ -2,12 +2,15 @@
 
 import socket
 import ssl
+import threading
 from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
 
+from raftkv import Client, NotApplied
 from raftkv.client.pipeline.connection import Connection, Health, HealthCheck
+from raftkv.client.routes import cut_off_from_leader
 from raftkv.client.search import Search
 from raftkv.protocol.member_call import CONNECT_S
 from raftkv.rpc import StatusCode
@@ -15,7 +18,9 @@ from raftkv.rpc.errors import RpcError
 from raftkv.rpc.tls.secure_socket import SecureSocket
 from raftkv.wire.raft_pb2 import Member, StatusReply
 from tests.client.test_search import OneThread
+from tests.client.timeouts import timeout_of
 from tests.support.certificates import Authority
+from tests.support.fake_cluster import FakeCluster
 
 LEADER, FOLLOWER = "kv:1", "kv:2"
 
@@ -112,3 +117,40 @@ def test_server_begins_no_handshake_for_a_client_that_has_given_up(tmp_path, has
             server.setblocking(False)
             SecureSocket(server, context, is_server=True, early=hello.read()).recv(1)
         assert bool(client.recv(1)) != has_given_up
+
+
+def test_calls_that_time_out_one_after_the_other_do_not_search_faster(members):
+    rounds = 0
+    for _ in range(20):
+        members.search.reset()
+        for _ in range(100):
+            members.search_for(0.01)
+            rounds += LEADER in members.calls
+            for address in [*members.calls]:
+                members.refuse(address)
+    assert 2 * 20 <= rounds <= 5 * 20
+
+
+def test_restarted_leader_gets_time_to_respond_before_a_relay_is_tried(members):
+    for end in members.respond, members.refuse:
+        members.search_for(0.01)
+        end(FOLLOWER), end(LEADER)
+        members.now += 1
+    members.search_for(0.01)
+    members.respond(FOLLOWER)
+    assert not cut_off_from_leader(members.search.members)
+    members.now += 5
+    assert cut_off_from_leader(members.search.members)
+
+
+def test_client_whose_own_thread_is_late_opens_no_spare_connection():
+    with FakeCluster() as cluster, Client(cluster.addresses, 30) as client:
+        client.set("key", "value")
+        driver, is_late, go_on = client._driver, threading.Event(), threading.Event()
+        driver.worker.post(lambda: driver.run_step(False, lambda: is_late.set() or go_on.wait(30), -1))
+        assert is_late.wait(30)
+        with timeout_of(client, 0.01), pytest.raises(NotApplied, match="overload"):
+            client.get("key")
+        needs_spare = driver.io.is_blocked_by_caller(driver.worker.threads)
+        go_on.set()
+        assert not needs_spare

@@ -24,7 +24,7 @@ from tests.support.processes import ROOT, wait_until
 from tests.support.secured_cluster import SecuredCluster
 
 WORKERS: Final = 200
-_PROCESSES: Final = 4
+_CLIENTS_PER_PROCESS: Final = 10
 """With a process for each worker, their timers alone would take much of a small machine."""
 _JOBS: Final = WORKERS + 100
 _LEASE_S: Final = 10
@@ -59,7 +59,8 @@ def closed_gate(path: Path) -> TextIO:
 
 def _restart_under_workers(cluster: SecuredCluster, urls: list[str], clients: int, name: str) -> tuple[list[str], str]:
     log, errors, *gates = (cluster.directory / f"{name}.{end}" for end in ("log", "errors", "early", "late"))
-    arguments = [KEYS + name, str(WORKERS // _PROCESSES), str(clients // _PROCESSES), log, *gates]
+    processes = clients // _CLIENTS_PER_PROCESS
+    arguments = [KEYS + name, str(WORKERS // processes), str(_CLIENTS_PER_PROCESS), log, *gates]
 
     def wait_for(kind: str, count: int) -> None:
         what = f"{name}: {count} lines with `{kind}`"
@@ -72,9 +73,8 @@ def _restart_under_workers(cluster: SecuredCluster, urls: list[str], clients: in
             client.transaction(then=[queue.putting(job) for job in range(first, first + 20)])
         early, late = (opened.enter_context(closed_gate(gate)) for gate in gates)
         with errors.open("w") as file:
-            # Each session gets its share of the processors, like a machine of its own.
-            how = {"cwd": ROOT, "stdin": subprocess.PIPE, "stderr": file, "start_new_session": True}
-            for url in urls * (_PROCESSES // len(urls)):
+            how = {"cwd": ROOT, "stdin": subprocess.PIPE, "stderr": file}
+            for url in urls * (processes // len(urls)):
                 command = [sys.executable, "-m", "tests.nemesis.fleet_program", url, *arguments]
                 opened.enter_context(subprocess.Popen(command, **how))
         wait_for("began", WORKERS)
@@ -82,7 +82,7 @@ def _restart_under_workers(cluster: SecuredCluster, urls: list[str], clients: in
         killed_at = time.monotonic()
         early.close()
         cluster.start()
-        cluster.leader()
+        cluster.leader(90)
         served_at = time.monotonic()
         client.set(timer := f"{KEYS}{name}.timer", "", ttl=_LEASE_S + 1)
         wait_for("acked", _JOBS - WORKERS // 2)

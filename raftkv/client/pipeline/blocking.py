@@ -70,7 +70,7 @@ class BlockingDriver(Driver):
     async def finish(self, call: PendingCall) -> Any:
         if RUNNER.get() is CALLERS_THREAD:
             return self.run(call)
-        if self.io.is_suspended and self.io.owners and not (call.is_submitted or self.worker.refusal()):
+        if self.io.is_blocked_by_caller(self.worker.threads) and not (call.is_submitted or self.worker.refusal()):
             return await self._get_spare().finish(call)
         return await self._finish_in_background(call)
 

@@ -269,7 +269,9 @@ class Driver(ABC):
         try:
             owners.add(thread)
             if lock.acquire(False) or lock.acquire(True, seconds):
+                self.io.holder = thread
                 self._step(reads, work)
+                self.io.holder = 0
                 lock.release()
             else:
                 self._wake_worker()
