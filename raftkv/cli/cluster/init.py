@@ -31,7 +31,7 @@ from raftkv.cli.cluster.folder import (
 from raftkv.cli.cluster.survey import NoResponse, Survey, Surveyor
 from raftkv.cli.program import Failed, exit_status, print_result
 from raftkv.client.access.access import make_access
-from raftkv.client.access.profile import choose_target
+from raftkv.client.access.profile import VARIABLE, choose_target
 from raftkv.client.errors import WrongValue
 from raftkv.protocol.addresses import check_address
 from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
@@ -66,13 +66,13 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     parser = Parser(prog=PROGRAM, description=_DESCRIPTION)
     add = parser.add_argument
     add("addresses", nargs="*", metavar="ADDRESS", help="of any member, such as a forwarded port (default: all)")
-    add("--profile", type=path, metavar="FOLDER", help=f"DIR/{ADMIN} (default: $RAFTKV_PROFILE)")
+    add("--profile", type=path, metavar="FOLDER", help=f"DIR/{ADMIN} (default: ${VARIABLE})")
     add("--timeout", type=float, default=30.0, metavar="SECONDS", help="to wait for the members (default: 30)")
     add("--abandon", default="", metavar="ID", help="give up the recorded cluster with this id, and all its data")
     arguments = parser.parse_intermixed_args(argv)
-    arguments.profile = arguments.profile or os.environ.get("RAFTKV_PROFILE")
+    arguments.profile = arguments.profile or os.environ.get(VARIABLE)
     if not arguments.profile:
-        raise WrongUsage(f"name the administrator's folder with --profile DIR/{ADMIN}, or in RAFTKV_PROFILE")
+        raise WrongUsage(f"name the administrator's folder with --profile DIR/{ADMIN}, or in {VARIABLE}")
     if not 0 < arguments.timeout < math.inf:
         raise WrongUsage("--timeout must be a positive number of seconds")
     for address in arguments.addresses:
