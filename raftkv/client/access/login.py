@@ -27,6 +27,8 @@ from raftkv.wire.etcd.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 _AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 _STATUS: Final = "/RaftNode/Status"
+_NO_TOKEN: Final = "none"
+"""An invalid token. Without any, a member would take the name in the client's certificate for the user."""
 _TOKEN_WAIT_S: Final = 0.3
 """How long to wait for another refused stream to ask for a token."""
 _LOGIN_WAIT_S: Final = 3.0
@@ -85,7 +87,7 @@ class Login:
                     self._token_refused(token, address, method)
                 ended(status)
 
-            metadata = (("token", token),) if token else ()
+            metadata = (("token", token or _NO_TOKEN),)
             return self._open(
                 address, method, received, ended_with_token, connect_s, silence_s=silence_s, metadata=metadata
             )

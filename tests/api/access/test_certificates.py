@@ -4,11 +4,14 @@ import json
 import ssl
 import urllib.error
 import urllib.request
+from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
 from raftkv import Client, NotApplied, RaftNode
 from tests.support.certificates import Authority
+from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, free_addresses
 
 
@@ -76,3 +79,33 @@ def test_certificate_does_not_log_in_if_that_is_switched_off(tmp_path):
         assert refused.value.code == "UNAUTHENTICATED"
         with Client(addresses, 30, user="root", password="secret", **access) as client:
             assert client.get("key") is None
+
+
+@slow_test
+def test_password_takes_precedence_over_the_certificate_also_if_users_are_enabled_later(tmp_path):
+    authority = Authority(tmp_path)
+    cert, key = authority.issue("member", names=("127.0.0.1", "member.raftkv"))
+    settings = {"TLS_CERT": cert, "TLS_KEY": key, "TLS_CA": authority.ca, "PEER_TLS_NAME": "member.raftkv"}
+    certificates = [authority.issue(name) for name in ("root", "nobody")]
+    with Cluster(tmp_path, 1, {**settings, "BCRYPT_COST": 4}, is_forked=True) as cluster, ExitStack() as stack:
+
+        def connect_as_ann():
+            login = {"ca": authority.ca, "user": "ann", "password": "secret"}
+            return [stack.enter_context(Client(cluster.addresses, 30, cert=c, key=k, **login)) for c, k in certificates]
+
+        cluster.ca = authority.ca
+        cluster.start()
+        early = connect_as_ann()
+        assert [client.get("k") for client in early] == [None, None]
+        users = cluster.client(30).users
+        users.add("root", "p")
+        users.add("ann", "secret")
+        users.enable()
+        for client in *early, *connect_as_ann():
+            for call in client.members, client.status:
+                assert len(call()) == 1
+            for call in client.users.all, partial(client.put, "k", "v"), partial(client.get, "k"):
+                with pytest.raises(NotApplied, match="permission denied"):
+                    call()
+            with pytest.raises(NotApplied, match="permission denied: user 'ann'"):
+                client.set("k", "v")
