@@ -4,12 +4,11 @@ import json
 import re
 import shutil
 import ssl
-from contextlib import suppress
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import pytest
 
-from raftkv import Client, NotApplied
+from raftkv import Client
 from raftkv.cli.daemon.health import check_health
 from raftkv.config import NodeConfig
 from raftkv.testing.cluster import write_config
@@ -17,7 +16,7 @@ from tests.support.certificates import Authority
 from tests.support.long_tests import long_test
 from tests.support.processes import Cluster, Node, free_addresses, run, unexpected_in, wait_until
 from tests.support.releases import LAST_RELEASE, program_of
-from tests.support.rolling import Writers
+from tests.support.rolling import Writers, takes_over
 
 pytestmark = long_test
 
@@ -38,12 +37,6 @@ def restart(node, client, **settings):
         return any(row.id == node.id and row.commit_index > index for row in client.status())
 
     wait_until(has_caught_up, f"{node} has caught up")
-
-
-def takes_over(node, client):
-    """A new leader refuses the transfer until the node has responded to it."""
-    with suppress(NotApplied):
-        return client.transfer_leadership(node.id) == node.id
 
 
 @pytest.mark.parametrize("has_tls", [False, True])

@@ -1,15 +1,12 @@
 """Queues, locks and times to live of 1.0.0 go on: from its data, beside its clients, and through an upgrade."""
 
-import os
-import subprocess
 import sys
-from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 from raftkv import QueueStats
 from raftkv.protocol.versions import STATE_VERSION
+from tests.releases.workers import Workers
 from tests.storage.test_released_data import SAMPLES, unpack
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
@@ -44,48 +41,17 @@ def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(comm
     released = program_of(commit, tmp_path / "released")
     older = program_of(RELEASE, tmp_path / "older")
     sources = {"old-1": older.parent, "old-2": released.parent, "new-1": ROOT, "new-2": ROOT}
-    with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, ExitStack() as stack:
+    with Cluster(tmp_path / "cluster", 3, is_forked=True) as cluster, Workers(cluster, cluster.client(60)) as workers:
         now, cluster.program = cluster.program, [str(released)]
         cluster.start()
-        client = stack.enter_context(cluster.client(60))
-        workers = {name: _start(stack, name, source, cluster) for name, source in sources.items()}
-
-        def rounds():
-            assert [name for name, worker in workers.items() if worker.poll() is not None] == [], _errors(cluster)
-            return {name: int(client.get(f"rounds/{name}", 0)) for name in workers}
-
-        def let_all_work():
-            before = rounds()
-            wait_until(lambda: all(count > before[name] + 3 for name, count in rounds().items()), "all go on", 60)
-
+        for name, source in sources.items():
+            workers.start(name, source)
         cluster.program = now
         for node in cluster.nodes:
-            let_all_work()
+            workers.wait_for_progress()
             assert node.stop().status == 0
             node.start()
             wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 60)
         wait_until(lambda: cluster.leader().status(60).state_version >= STATE_VERSION, "the version is raised", 60)
-        let_all_work()
-        client.set("stop", "now")
-        assert [worker.wait(60) for worker in workers.values()] == [0] * len(workers), _errors(cluster)
-
-        counts = {name: int(client.get(f"rounds/{name}")) for name in workers}
-        done = [line for name in workers for line in (cluster.directory / f"{name}.out").read_text().splitlines()]
-        put = [f"{name}-{number}" for name in workers for number in range(counts[name])]
-        assert sorted(done) == sorted(put)
-        assert [int(value) for value in client.get_many(["locked", "limit"])] == [len(put)] * 2
-        assert all(client.ttl(key) for key in ("limit", *(f"expiring/{name}" for name in workers)))
-        assert client.keys("jobs/") + client.keys("lock/") + client.keys("semaphore/") == []
-
-
-def _start(stack, name, source, cluster):
-    command = [sys.executable, Path(__file__).with_name("worker_program.py"), name, *cluster.addresses]
-    out, err = (stack.enter_context((cluster.directory / f"{name}.{end}").open("w")) for end in ("out", "errors"))
-    environment = {**os.environ, "PYTHONPATH": str(source)}
-    worker = stack.enter_context(subprocess.Popen(command, stdout=out, stderr=err, env=environment))
-    stack.callback(worker.kill)
-    return worker
-
-
-def _errors(cluster):
-    return "".join(file.read_text() for file in cluster.directory.glob("*-?.errors"))
+        workers.wait_for_progress()
+        workers.stop_and_check()

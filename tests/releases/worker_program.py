@@ -1,6 +1,8 @@
 """Uses a queue, a lock, a semaphore and times to live, with the library of 1.0.0 or a later one, until the key `stop`
-exists. Arguments: a name, and addresses. Prints the jobs that it has done, and fails at any error."""
+exists. Arguments: a name, options of the client as JSON, and addresses. Prints the jobs that it has done, and fails
+at any error."""
 
+import json
 import sys
 
 from raftkv import Client
@@ -23,5 +25,5 @@ def work(client, name):
 
 
 if __name__ == "__main__":
-    with Client(sys.argv[2:], timeout=60) as client:
+    with Client(sys.argv[3:], timeout=60, **json.loads(sys.argv[2])) as client:
         work(client, sys.argv[1])

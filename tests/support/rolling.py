@@ -5,11 +5,12 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from raftkv import Client, Error
+from raftkv import Client, Error, NotApplied
 from tests.support.processes import Cluster, Finished, Node, wait_until
 
 
@@ -78,6 +79,12 @@ def restart_each(cluster: Cluster, stopped: Callable[[Node, Finished], None] = l
         stopped(node, node.stop())
         node.start()
         wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up")  # type: ignore[misc]
+
+
+def takes_over(node, client):
+    """A new leader refuses the transfer until the node has responded to it."""
+    with suppress(NotApplied):
+        return client.transfer_leadership(node.id) == node.id
 
 
 def has_caught_up(cluster: Cluster, node: Node) -> bool:

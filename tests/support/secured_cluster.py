@@ -59,6 +59,8 @@ class SecuredNode(StandaloneNode):
         self.access = make_access(**cluster.admin_files)
         self.settings = {}
         """Overrides for this node alone, by their keys in config.ini."""
+        self.source = ROOT
+        """The folder with the package that it runs."""
 
     def install(self):
         environment = plain_environment() | {"DESTDIR": str(self.root)}
@@ -67,7 +69,7 @@ class SecuredNode(StandaloneNode):
     @property
     def environment(self):
         own = {f"RAFTKV_{key}": str(value) for key, value in (self._cluster.settings | self.settings).items()}
-        return plain_environment() | unit_environment(self.root) | own
+        return plain_environment() | {"PYTHONPATH": str(self.source)} | unit_environment(self.root) | own
 
     @property
     def is_ready(self):

@@ -1,0 +1,93 @@
+"""A cluster of the last release with TLS, users and a quota is upgraded member by member while it serves."""
+
+import pytest
+
+from raftkv import Client, NotApplied, __version__
+from raftkv.cli.cluster.folder import read_ca, write_certificate
+from raftkv.protocol.versions import STATE_VERSION
+from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
+from tests.releases.workers import PREFIXES, Workers
+from tests.support.long_tests import slow_test
+from tests.support.processes import ROOT, unexpected_in, wait_until
+from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.rolling import has_caught_up, takes_over
+from tests.support.secured_cluster import SecuredCluster
+
+pytestmark = [slow_test, pytest.mark.builtin_transport]
+
+
+def start_release(cluster, source):
+    for node in cluster.nodes:
+        settings = node.root / "etc/raftkv/node.env"
+        settings.write_text(settings.read_text().replace('RAFTKV_FOUNDING="init"\n', ""))  # 1.2.0 lacks this setting
+        node.source = source
+    cluster.start()
+    wait_until(lambda: all(node.status(60).state_version for node in cluster.nodes), "the version is recorded", 60)
+
+
+def add_users(cluster, root):
+    """Returns the arguments of `Client` for each way to log in as the workers' user."""
+    root.users.add("root", "secret")
+    root.users.add("shop", "password")
+    root.users.add("nobody", "unused")  # a client of 1.2.0 needs that, even if it logs in with a password
+    root.users.add_role("worker")
+    root.users.grant("shop", "worker")
+    for prefix in PREFIXES:
+        root.users.allow("worker", "readwrite", prefix=prefix)
+    root.users.enable()
+
+    def certificate(name):
+        write_certificate(path := cluster.directory / f"{name}.pem", name, (), read_ca(cluster.admin))
+        return {"ca": cluster.ca, "cert": path, "key": path.with_suffix(".key")}
+
+    password = {**certificate("nobody"), "user": "shop", "password": "password"}
+    return {"certificate": certificate("shop"), "password": password}
+
+
+def hash_of(node, revision):
+    return node.call("/etcdserverpb.Maintenance/HashKV", HashKVRequest(revision=revision), HashKVResponse, 60).hash
+
+
+def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
+    released = program_of(LAST_RELEASE, tmp_path / "released").parent
+    with SecuredCluster(tmp_path / "cluster", settings={"BCRYPT_COST": 4}) as cluster:
+        start_release(cluster, released)
+        [version] = {node.status(60).version for node in cluster.nodes}
+        assert f'"{version}"' in (released / "raftkv/version.py").read_text()
+        root = cluster.client(60)
+        logins = add_users(cluster, root)
+        root.set("private", "kept", ttl=3600)
+        root.set_quota("jobs/", "1MiB")
+        with Workers(cluster, root) as workers:
+            clients = [workers.enter_context(Client(cluster.addresses, 60, **login)) for login in logins.values()]
+            for name, login in logins.items():
+                workers.start(f"old-{name}", released, **login)
+                workers.start(f"new-{name}", ROOT, **login)
+
+            def check_service():
+                workers.wait_for_progress()
+                for client in clients:
+                    with pytest.raises(NotApplied, match="permission denied"):
+                        client.set("private", "overwritten")
+
+            check_service()
+            for node in cluster.leader_first():
+                node.stop()
+                assert node.exit_status == 0
+                node.source = ROOT
+                node.start()
+                wait_until(lambda node=node: has_caught_up(cluster, node), f"node {node.id} has caught up", 60)
+                check_service()
+                wait_until(lambda node=node: takes_over(node, root), f"node {node.id} leads", 60)
+                check_service()
+            wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen", 60)
+            check_service()
+            workers.stop_and_check()
+
+        assert {node.status(60).version for node in cluster.nodes} == {__version__}
+        assert (root.get("private"), 3000 < root.ttl("private") < 3600) == (b"kept", True)
+        assert [quota.max_bytes for quota in root.quotas()] == [1 << 20]
+        revision = root.put("last", "")
+        cluster.wait_caught_up(60)
+        assert len({hash_of(node, revision) for node in cluster.nodes}) == 1
+        assert [unexpected_in(node.log) for node in cluster.nodes] == [""] * 3
