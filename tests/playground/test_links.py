@@ -7,7 +7,7 @@ import zlib
 import pytest
 
 from raftkv.playground.actions import ActionError
-from raftkv.playground.links import encode_link
+from raftkv.playground.links import decode_link, encode_link
 from raftkv.playground.run import Script
 from raftkv.version import __version__
 from tests.playground.learner import Learner
@@ -32,6 +32,14 @@ def test_link_continues_a_lesson_without_its_rule(learner):
     assert student.picture() == learner.picture()
     student.do("play")
     assert student.take_steps()["playground"]["violations"]
+
+
+def test_link_of_format_1_still_opens():
+    sample = (
+        "eNplyDsOgCAQBcC7vPpJWGBJ9CobKqX0E8TKeHd7nXJMCHHReTBQGWmYr9bq1ode24rCIFkTzVKOI28sOyacvR54Ck190l-K-Bw-W8oL-uMeBw"
+    )
+    steps = tuple((at, {"do": "step"}) for at in (4639, 5045, 11062))
+    assert decode_link(sample) == (Script(2, 5, 3, frozenset({"current-term"}), steps), 21654, "1.3.0")
 
 
 BAD = {

@@ -253,3 +253,14 @@ def test_command_can_be_repeated_after_the_disk_was_full_at_any_file(change, mon
         assert keys.items() <= contents(folder).items()
         assert (texts(folder), len(certificates(folder))) == (texts(DIR), len(certificates(DIR)))
     assert step >= 4
+
+
+def test_description_of_format_1_still_opens():
+    """In the sample, kv-3 has replaced the founder kv-1."""
+    set_up(DIR, *HOSTS)
+    (ADMIN / "cluster.json").write_bytes((ROOT / "tests/cli/cluster/samples/description-1.json").read_bytes())
+    set_up(DIR, "--add", "kv-4")
+    cluster = read_description(ADMIN)
+    assert (cluster.cluster_id, cluster.memory_bytes) == ("ab" * 16, 8 << 30)
+    assert {each.id: each.host for each in cluster.members} == {1: "kv-0", 3: "kv-2", 4: "kv-3", 5: "kv-4"}
+    assert variables_in(DIR / "kv-0/node.env")["RAFTKV_MEMBERS"] == "kv-0:2380 kv-1:2380 kv-2:2380"
