@@ -4,7 +4,7 @@
     7   raftkv 1.0.0: learners that are promoted only on request; the schemes of the members' peer URLs
     8   raftkv 1.1.0: operations for times to live, locks and queues
     9   raftkv 1.2.0: deadlines, quotas, priorities and expiry of jobs, and entries that several sessions share
-    10  the deadlines' clock tells a correction of the wall clocks from an outage
+    10  raftkv 1.3.0: the deadlines' clock tells a correction of the wall clocks from an outage
 
 A new operation raises the version by its row in operations.py.
 
