@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from raftkv import Client, Error, NotApplied
+from raftkv import Client, Error, NotApplied, OutcomeUnknown
 from tests.support.processes import Cluster, Finished, Node, wait_until
 
 
@@ -82,8 +82,9 @@ def restart_each(cluster: Cluster, stopped: Callable[[Node, Finished], None] = l
 
 
 def takes_over(node, client):
-    """A new leader refuses the transfer until the node has responded to it."""
-    with suppress(NotApplied):
+    """A new leader refuses the transfer until the node has responded to it. If an election has interrupted an earlier
+    attempt, the client reports that refusal as an unknown outcome."""
+    with suppress(NotApplied, OutcomeUnknown):
         return client.transfer_leadership(node.id) == node.id
 
 
