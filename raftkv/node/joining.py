@@ -112,13 +112,14 @@ def _as_committed(member: int, cluster: Cluster, deadline: float) -> tuple[str, 
     """A leader that has just served a read: everything that was committed before this call is in its log. If its status
     names the member, the entry that added the member is committed, too. Raises NotApplied or CannotJoin."""
     backoff = Backoff()
-    error: Exception
+    error: Exception | None = None
     while True:
         leader = cluster.leader(deadline)
         status = _status_after_a_read(cluster, leader, deadline)
         if status is None:
             cluster.suspect(leader)
-            error = cluster.no_leader()
+            if error is None or time.monotonic() < deadline:  # else the attempt may only have been too short
+                error = cluster.no_leader()
         else:
             place = entry_of(member, status)
             if place is None or place.joined <= status.commit_index:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 import pytest
@@ -12,13 +13,18 @@ from raftkv.storage.interface import Identity
 from tests.support.fake_cluster import FakeCluster
 from tests.support.long_tests import slow_test
 from tests.support.places import find_place
-from tests.support.processes import free_addresses
+from tests.support.processes import free_addresses, wait_until
 
 CLUSTER = b"the tests' own !"
 
 
 @pytest.fixture(autouse=True)
-def _short_timeouts(monkeypatch: pytest.MonkeyPatch):
+def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(joining, "AGAIN_S", joining.FIRST_TIME_S)
+
+
+@pytest.fixture
+def short_timeouts(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(joining, "FIRST_TIME_S", 2.0)
     monkeypatch.setattr(joining, "AGAIN_S", 0.5)
 
@@ -44,6 +50,7 @@ def test_new_node_learns_which_entry_added_it():
 
 
 @slow_test
+@pytest.mark.usefixtures("short_timeouts")
 def test_response_of_a_leader_that_can_not_serve_reads_is_ignored():
     """It may have been stopped or cut off, and tell of an earlier member with this id."""
     with FakeCluster() as cluster:
@@ -54,8 +61,21 @@ def test_response_of_a_leader_that_can_not_serve_reads_is_ignored():
 
 
 @slow_test
-def test_uncommitted_addition_does_not_count():
+@pytest.mark.usefixtures("short_timeouts")
+@pytest.mark.parametrize("is_last_attempt_late", [False, True])
+def test_uncommitted_addition_does_not_count(monkeypatch: pytest.MonkeyPatch, is_last_attempt_late: bool):
     """The member may yet be added by another entry, with a lower index."""
+
+    def miss_the_deadline(cluster, leader, deadline):
+        wait_until(lambda: time.monotonic() >= deadline, "the deadline")
+
+    def ask_once(*arguments):
+        monkeypatch.setattr(joining, "_status_after_a_read", miss_the_deadline)
+        return ask(*arguments)
+
+    ask = joining._status_after_a_read
+    if is_last_attempt_late:
+        monkeypatch.setattr(joining, "_status_after_a_read", ask_once)
     with FakeCluster() as cluster:
         cluster.learners, cluster.joined = {3}, {3: cluster.machine.applied_index + 1}
         with pytest.raises(CannotJoin, match=r"node 3 has not been committed yet; start a majority of the members$"):
@@ -121,11 +141,13 @@ def test_outdated_leader_can_not_refuse_a_directory():
 
 
 @slow_test
+@pytest.mark.usefixtures("short_timeouts")
 def test_new_node_needs_a_leader():
     with pytest.raises(CannotJoin, match=r"cannot join the cluster: no member responds at .*; name members that are"):
         find_place(3, None, free_addresses(1))
 
 
+@pytest.mark.usefixtures("short_timeouts")
 def test_node_that_has_joined_before_starts_without_a_leader():
     nobody = tuple(free_addresses(1))
     assert find_place(3, known(3, "here:1"), nobody) == Place("here:1", CLUSTER, others=nobody)
