@@ -190,7 +190,8 @@ def test_heartbeat_is_processed_by_another_thread(node: FakeNode) -> None:
         stream.call.cancel()
 
 
-def test_stopping_server_ends_both_streams_of_a_peer(node: FakeNode) -> None:
+def test_stopping_server_ends_both_streams_of_a_peer(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.api.listener._LAST_RESPONSES_S", 60.0)
     entries, heartbeats = PeerStream(node), PeerStream(node)
     entries.send(1, entries=(Entry(1, 1, EntryKind.TEXT, b"SET k v"),))
     heartbeats.send(2)
@@ -203,7 +204,7 @@ def test_stopping_server_ends_both_streams_of_a_peer(node: FakeNode) -> None:
     began = time.monotonic()
     node.server.stop()
     wait_until(lambda: len(ended) == 2, "both streams have ended")
-    assert max(ended) - began < 0.5, "the server must not wait for a stream"
+    assert max(ended) - began < 30, "the server must not wait for a stream"
 
 
 def test_peer_may_have_one_stream_for_entries_and_one_for_heartbeats(node: FakeNode) -> None:

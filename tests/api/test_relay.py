@@ -97,7 +97,6 @@ def test_relay_counts_at_both_members_and_ends_with_the_leader(tmp_path):
     with closing(Members(tmp_path, 3, replace(STEADY, max_client_streams=4, max_share_per_address=0.25))) as members:
         members.start()
         members.elect(1)
-        members.wait_until_settled()
         wait_until(lambda: all(node.status().leader_id for node in members.nodes.values()), "all know the leader")
         relayed = open_stream(members, 2, [RELAY])
         assert next(relayed).code == 0

@@ -50,7 +50,6 @@ def original(tmp_path: Path) -> Iterator[Members]:
     with closing(Members(tmp_path / "original", 2, STEADY)) as members:
         members.start()
         members.elect(1)
-        members.wait_until_settled()
         with Client([members.addresses[1]]) as client:
             client.add_member(3, *free_addresses(1))
             client.remove_member(3)

@@ -8,6 +8,7 @@ import pytest
 
 from raftkv import Client
 from raftkv.node.discovery import find_id
+from raftkv.node.joining import RemotePeers
 from raftkv.peers.belonging.types import CannotJoin
 from raftkv.protocol.addresses import AddressError, parse_members
 from tests.support.nodes import QUICK, STEADY, Members
@@ -83,7 +84,14 @@ def test_member_that_was_added_later_joins(tmp_path):
 
 
 def test_members_without_a_leader_know_who_was_added_again(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftkv.node.joining.FIRST_TIME_S", 0.5)
+    def search_briefly(*arguments, **options):
+        """The same limit applies to the members' statuses, which must not be missed."""
+        with monkeypatch.context() as patch:
+            patch.setattr("raftkv.node.joining.FIRST_TIME_S", 0.5)
+            return search(*arguments, **options)
+
+    search = RemotePeers.leader
+    monkeypatch.setattr(RemotePeers, "leader", search_briefly)
     members = Members(tmp_path, 3, QUICK)
     members.start(1, 2)
     try:

@@ -16,6 +16,7 @@ from raftkv.node.node import NodeRuntime
 from raftkv.peers.probe import seems_stopped
 from tests.support.compiled import plain_only
 from tests.support.long_tests import slow_test
+from tests.support.nodes import are_settled
 from tests.support.processes import free_addresses, wait_until
 from tests.support.settings import STEADY
 
@@ -33,6 +34,7 @@ def test_three_nodes_in_one_process_survive_the_end_of_their_leader(tmp_path):
     addresses = free_addresses(3)
     with ExitStack() as stack:
         nodes = [stack.enter_context(RaftNode(id, addresses, tmp_path / str(id))) for id in (1, 2, 3)]
+        wait_until(lambda: are_settled([node._node for node in nodes]), "all have their votes")
         client = nodes[0].client(30)
         client.set("k", "v")
         leader = wait_until(lambda: max(row.leader_id for row in client.status()), "a leader", 30)
@@ -73,13 +75,17 @@ def test_failing_disk_stops_the_node_but_not_the_program(tmp_path, monkeypatch):
     def fail(*_):
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
+    def stops_at_a_write():
+        with pytest.raises(Error):
+            client.set("k", "w")
+        return seems_stopped(node.address)
+
     node = RaftNode(1, free_addresses(1), tmp_path)
     node.client().set("k", "v")
+    client = node.client(1)
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", fail)
-        with pytest.raises(Error):
-            node.client(1).set("k", "w")
-        wait_until(lambda: seems_stopped(node.address), "the node stops", 30)
+        wait_until(stops_at_a_write, "the node stops", 30)
     with pytest.raises(OSError, match=r"node 1 has stopped by itself: .*Input/output error"):
         node.close()
     with RaftNode(1, node.address, tmp_path) as again:

@@ -32,7 +32,6 @@ def test_heartbeats_get_a_response_and_reads_wait_while_all_members_delete_a_ran
     try:
         members.start()
         leader = members.elect(1)
-        members.wait_until_settled()
         with Client(list(members.addresses.values()), timeout=60) as client:
             for first in range(0, 1500, 100):
                 client.transaction(then=[Put(f"k{number}", "") for number in range(first, first + 100)])
@@ -73,7 +72,6 @@ def test_new_leader_counts_a_renewal_that_it_has_not_applied_when_it_begins_to_s
 
     members.start()
     leader, successor = members.elect(1), members.nodes[2]
-    members.wait_until_settled()
     with Calls(members.addresses[1]) as calls:
         calls.Lease.LeaseGrant(ID=7, TTL=1000)
         wait_until(lambda: successor.state.has_renewals, "the successor knows the time of the lease")

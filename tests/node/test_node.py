@@ -173,6 +173,7 @@ def test_watches_follow_new_changes_before_the_same_entry_compacts_them(
 
 def test_stopped_leader_is_replaced_and_catches_up_later(three: Members) -> None:
     three.start()
+    three.wait_until_settled()
     three.ask_leader("SET a 1")
     old = three.leader().membership.me
     three.stop(old)
@@ -286,17 +287,10 @@ def test_message_limit_has_space_for_the_shortest_entries_and_one_batch() -> Non
 # ---- stopping --------------------------------------------------------------------------------------------------------
 
 
-def elect_with_settings(members: Members) -> NodeRuntime:
-    """A leader that has applied its settings: it proposes them by itself, some time after its election."""
-    leader = members.elect(1)
-    members.wait_until_settled()
-    return leader
-
-
 def cut_off(members: Members) -> NodeRuntime:
     """A leader whose followers have stopped, and which does not know it yet."""
     members.start()
-    leader = elect_with_settings(members)
+    leader = members.elect(1)
     members.stop(*(node.membership.me for node in members.followers()))
     return leader
 
@@ -370,10 +364,10 @@ def test_read_without_a_quorum_gets_a_response_when_the_node_stops(steady: Membe
 def test_node_completes_writes_before_it_stops(steady: Members) -> None:
     steady.start()
     leader = steady.elect(1)
-    calls = [steady.begin(leader, f"SET k{i} v", timeout=3) for i in range(50)]
+    calls = [steady.begin(leader, f"SET k{i} v", timeout=10) for i in range(50)]
     wait_until(lambda: leader.status().last_log_index > 10, "some writes are under way")
-    steady.nodes.pop(1).stop()
-    done = [call.exception(timeout=5) is None and call.result().success for call in calls]
+    steady.nodes.pop(1).stop(grace=30)
+    done = [call.exception() is None and call.result().success for call in calls]
     assert any(done)
     steady.stop()
     steady.start()  # a follower that remembers the leader would not vote
@@ -384,7 +378,7 @@ def test_node_completes_writes_before_it_stops(steady: Members) -> None:
 
 def test_node_that_stops_waits_for_the_quorum_of_a_write(steady: Members) -> None:
     steady.start()
-    leader = elect_with_settings(steady)
+    leader = steady.elect(1)
     last = leader.status().last_log_index
     with ExitStack() as held:
         for follower in steady.followers():
@@ -475,9 +469,10 @@ def test_exception_in_any_thread_stops_the_node(doomed: Members, thread: str, is
     leader = doomed.elect(1)
     victim = doomed.followers()[0] if is_followers else leader
     sabotage = Sabotage(victim, thread)
+    calls = []  # grpcio cancels a call that is dropped
 
     def has_failed() -> bool:
-        doomed.begin(leader, "SET k v", timeout=0.2)
+        calls.append(doomed.begin(leader, "SET k v", timeout=0.2))
         return bool(doomed.failures[victim.membership.me])
 
     wait_until(has_failed, "the node is told to stop")
@@ -501,12 +496,13 @@ def test_node_sends_nothing_after_a_failed_write_to_the_disk(doomed: Members) ->
     leader._storage.persist = persist  # type: ignore[method-assign]
     for sender in leader._peers.senders.values():
         sender.send = sent.append  # type: ignore[assignment, method-assign]
-    leader._replica._send = sent.append
+    leader._replica.send = sent.append
     codes = set()
 
     def has_failed() -> bool:
         calls = [doomed.begin(leader, "SET k v", timeout=0.3) for _ in range(3)]
-        codes.update(call.exception().code() for call in calls)
+        assert [call.result() for call in calls if call.exception() is None] == []
+        codes.update(call.code() for call in calls)
         return bool(doomed.failures[id])
 
     wait_until(has_failed, "the node is told to stop", 60)

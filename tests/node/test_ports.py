@@ -21,7 +21,9 @@ from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.certificates import Authority
 from tests.support.long_tests import long_test
+from tests.support.nodes import are_settled
 from tests.support.processes import free_addresses, wait_until
+from tests.support.settings import STEADY
 
 AS_MEMBER = ((CLUSTER_HEADER, ""),)
 PROBES = ("/metrics", "/health", "/livez", "/readyz", "/readyz/non_learner")
@@ -310,7 +312,7 @@ def test_clients_are_told_only_client_addresses_also_of_a_member_that_is_down(tm
     def start(id, name=""):
         port = clients[id - 1].rpartition(":")[2]
         settings = {"NAME": name or f"m{id}", "CLIENT_LISTEN": clients[id - 1], "CLIENT_ADVERTISE": f":{port}"}
-        return running.enter_context(RaftNode(id, members, tmp_path / str(id), settings))
+        return running.enter_context(RaftNode(id, members, tmp_path / str(id), STEADY | settings))
 
     def has_all(node):
         return len(node._node.state.profiles) == 3
@@ -319,6 +321,7 @@ def test_clients_are_told_only_client_addresses_also_of_a_member_that_is_down(tm
     with ExitStack() as running, Client(clients[:1], timeout=30) as client:
         nodes = [start(id) for id in (1, 2, 3)]
         wait_until(lambda: all(map(has_all, nodes)), "the log has all profiles")
+        wait_until(lambda: are_settled([node._node for node in nodes]), "all have their votes")
         assert [row.address for row in client.status()] == [row.address for row in client.members()] == clients
         for address in clients:
             put = rpc.PutRequest(key=b"k", value=address.encode())

@@ -21,7 +21,6 @@ def connected(new_members):
     members = new_members(3, replace(STEADY, listen="127.0.0.1:1"))
     members.start()
     members.elect(1)
-    members.wait_until_settled()
     wait_until(lambda: calls(members, "AppendEntriesStream") >= 12, "each has two streams to each other")
     senders = [sender for node in members.nodes.values() for sender in node._peers.senders_in_use.values()]
     wait_until(lambda: all(sender.link.round_trip for sender in senders), "pings")

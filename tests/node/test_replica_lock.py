@@ -27,6 +27,8 @@ class Worker:
         self.more = 0
         """How many more rounds it asks for."""
         self.wanted_at = NEVER
+        self.delays: list[float] = []
+        """Each round takes one of these, and sets the deadline so many seconds ahead."""
         self.during: Callable[[], None] = lambda: None
         """Called in each round."""
         self.overlaps = 0
@@ -37,10 +39,12 @@ class Worker:
             self.overlaps += 1
             return False
         try:
-            self.batches.append(inputs)
             self.threads.append(threading.current_thread().name)
+            self.batches.append(inputs)
             if now >= self.wanted_at:
                 self.wanted_at = NEVER
+            if self.delays:
+                self.wanted_at = now + self.delays.pop(0)
             self.during()
             self.more -= 1
             return self.more > 0
@@ -71,6 +75,7 @@ class Running:
         self.failures: list[BaseException] = []
         self.lock: ReplicaLock[int] = ReplicaLock(self.worker, clock.now, self.failures.append, max_rounds)
         self.lock.start()
+        wait_until(lambda: self.lock._sleeps_until == NEVER, "the timer has found the queue empty")
 
     def submit_from_another_thread(self, item: int) -> threading.Thread:
         thread = threading.Thread(target=self.lock.submit, args=(item,), name=f"submitter of {item}")
@@ -316,7 +321,7 @@ def test_input_that_arrives_just_before_the_release_is_processed(holder: str) ->
         if visits and (running.worker.told if holder == "stepper" else has_worked):
             running.submit_from_another_thread(visits.pop()).join(10)
 
-    running.lock._lock = LockWithAVisitor(visit)  # type: ignore[assignment]
+    running.lock._lock = visited = LockWithAVisitor(visit)  # type: ignore[assignment]
     if holder == "timer":
         running.worker.wanted_at = clock.now()
         running.lock._wake.set()
@@ -325,7 +330,7 @@ def test_input_that_arrives_just_before_the_release_is_processed(holder: str) ->
     else:
         running.submit_from_another_thread(1)
     wait_until(lambda: 2 in running.worker.seen, "the input that came last")
-    running.lock._lock = threading.Lock()
+    running.lock._lock = visited._lock  # its holder may not have released it yet
     running.lock.finish(Worker)
 
 
@@ -350,13 +355,14 @@ def test_timer_takes_over_while_inputs_keep_arriving(running: Running) -> None:
 
 def test_timer_runs_all_remaining_rounds_without_further_inputs(running: Running) -> None:
     for rounds in range(1, 12):
-        running.worker.more = rounds
+        with running.lock._lock:  # the previous round may not have ended yet
+            running.worker.more = rounds
         running.lock.submit(rounds)
         running.worker.wait_for_rounds(sum(range(rounds + 1)))
 
 
 def test_timer_runs_a_round_at_the_deadline(running: Running) -> None:
-    running.worker.wanted_at = due = clock.now() + 0.05
+    running.worker.delays, due = [0.05], clock.now() + 0.05
     running.lock.submit(1)  # the timer learns the deadline
     wait_until(lambda: len(running.worker.batches) == 2, "the timer's round")
     assert clock.now() >= due
@@ -365,9 +371,8 @@ def test_timer_runs_a_round_at_the_deadline(running: Running) -> None:
 
 
 def test_earlier_deadline_wakes_the_timer(running: Running) -> None:
-    running.worker.wanted_at = clock.now() + 30
+    running.worker.delays = [30, 0.05]
     running.lock.submit(1)
-    running.worker.wanted_at = clock.now() + 0.05
     running.lock.submit(2)
     wait_until(lambda: len(running.worker.batches) == 3, "the timer's round", seconds=5)
 
@@ -377,14 +382,11 @@ def test_no_round_follows_an_exception(by_the_timer: bool) -> None:
     running = Running()
 
     def fail() -> None:
-        raise OSError("the disk is gone")
+        if not by_the_timer or threading.current_thread().name == "timer":
+            raise OSError("the disk is gone")
 
-    if by_the_timer:
-        running.worker.wanted_at = clock.now() + 0.03
-        running.lock.submit(0)
-    running.worker.during = fail
-    if not by_the_timer:
-        running.lock.submit(1)
+    running.worker.delays, running.worker.during = [0.03], fail
+    running.lock.submit(1)
     wait_until(lambda: running.failures, "the failure is reported")
     rounds = len(running.worker.batches)
     running.worker.during = lambda: None

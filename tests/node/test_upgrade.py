@@ -26,32 +26,33 @@ def trouble(leader: NodeRuntime, peer: int) -> str:
     return " ".join(path.failure for path in sender._paths).strip() if sender else ""
 
 
-def test_members_can_be_upgraded_one_after_the_other(three: Members) -> None:
-    three.start()
-    assert three.ask_leader("SET k 1").success
+def test_members_can_be_upgraded_one_after_the_other(steady: Members) -> None:
+    steady.start()
+    steady.elect(1)
+    assert steady.ask_leader("SET k 1").success
     # The first new member follows the old version, and counts for its majority, but can't lead.
-    first = three.followers()[0].membership.me
-    upgrade(three, first)
-    stopped = next(node.membership.me for node in three.followers() if node.membership.me != first)
-    three.stop(stopped)
-    assert three.ask_leader("SET k 2").success
-    assert three.leader().membership.me != first
-    three.start(stopped)
-    assert three.ask_leader("SET k 3").success
-    three.wait_until_equal()
+    first = steady.followers()[0].membership.me
+    upgrade(steady, first)
+    stopped = next(node.membership.me for node in steady.followers() if node.membership.me != first)
+    steady.stop(stopped)
+    assert steady.ask_leader("SET k 2").success
+    assert steady.leader().membership.me != first
+    steady.start(stopped)
+    assert steady.ask_leader("SET k 3").success
+    steady.wait_until_equal()
     # With a majority the new version can lead. The old member refuses its entries, and disturbs no other member.
-    second = next(node.membership.me for node in three.followers() if node.membership.me != first)
-    upgrade(three, second)
-    three.wait_until_equal()
+    second = next(node.membership.me for node in steady.followers() if node.membership.me != first)
+    upgrade(steady, second)
+    steady.wait_until_equal()
     (old,) = {1, 2, 3} - {first, second}
-    three.stop(old)
-    assert three.ask_leader("SET k 4").success
-    three.start(old)
-    last = three.nodes[old].status().last_log_index
-    wait_until(lambda: "which is older than node" in trouble(three.leader(), old), "the old member refuses")
-    assert three.ask_leader("SET k 5").success
-    assert three.nodes[old].status().last_log_index == last
+    steady.stop(old)
+    assert steady.ask_leader("SET k 4").success
+    steady.start(old)
+    last = steady.nodes[old].status().last_log_index
+    wait_until(lambda: "which is older than node" in trouble(steady.leader(), old), "the old member refuses")
+    assert steady.ask_leader("SET k 5").success
+    assert steady.nodes[old].status().last_log_index == last
     # After its upgrade the last member catches up.
-    upgrade(three, old)
-    three.wait_until_equal()
-    assert three.ask_leader("GET k").data == "5"
+    upgrade(steady, old)
+    steady.wait_until_equal()
+    assert steady.ask_leader("GET k").data == "5"

@@ -23,8 +23,9 @@ def test_process_that_listens_runs(monkeypatch: pytest.MonkeyPatch) -> None:
             assert not probe.seems_stopped(f"127.0.0.1:{listener.getsockname()[1]}", is_former)
 
 
-def test_port_that_closes_only_after_the_connection_is_tried_again() -> None:
+def test_port_that_closes_only_after_the_connection_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """A process that ends closes its sockets one after the other."""
+    monkeypatch.setattr(probe, "_TIMEOUT_S", 60.0)
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def end() -> None:
@@ -50,8 +51,9 @@ def test_host_that_cannot_be_reached_counts_only_at_a_former_address(
     assert probe.seems_stopped("host:1", is_former=True)
 
 
-def test_server_that_always_hangs_up_is_not_tried_for_ever() -> None:
+def test_server_that_always_hangs_up_is_not_tried_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
     accepted = []
+    monkeypatch.setattr(probe, "_TIMEOUT_S", 60.0)
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def hang_up() -> None:

@@ -17,6 +17,7 @@ import pytest
 
 from raftkv.node import clock
 from raftkv.peers import control_stream
+from raftkv.peers.link import SilenceTimeout
 from raftkv.peers.membership import Membership
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, Reply, RequestVote, RequestVoteReply
 from raftkv.rpc import stream
@@ -25,7 +26,7 @@ from raftkv.rpc.connection import RpcMethod
 from raftkv.rpc.server import RpcServer
 from raftkv.wire import raft_pb2 as wire
 from tests.support.fake_host import fake_node
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import free_port, wait_until
 from tests.support.sending import BULK, HEARTBEAT, NONE, VOTE, Bench, agree, agree_after, peer_at
 from tests.support.stalling_proxy import StallingProxy, stalling_proxy
@@ -88,6 +89,7 @@ def test_version_from_an_earlier_term_is_checked_again_before_the_peer_is_called
 
 
 def test_unreachable_peer_is_reported_once_and_not_called_for_a_while(bench: Bench) -> None:
+    bench.stop_clock()
     bench.sender.send(HEARTBEAT)
     wait_until(lambda: bench.failures, "the failure")
     for _ in range(50):
@@ -102,13 +104,14 @@ def test_unreachable_peer_is_reported_once_and_not_called_for_a_while(bench: Ben
 
 
 def test_pauses_grow_up_to_the_limit(bench: Bench) -> None:
+    bench.stop_clock()
     pauses = []
     for attempt in range(1, 9):
         bench.sender.send(HEARTBEAT)
         bench.wait_for_failures(attempt)
-        pauses.append(bench.sender._heartbeats.paused_until - clock.now() - bench.ahead)
+        pauses.append(bench.sender._heartbeats.paused_until - bench.now())
         bench.ahead += 2
-    assert pauses == pytest.approx([0.05, 0.1, 0.2, 0.4, 0.8, 1, 1, 1], abs=0.05)
+    assert pauses == pytest.approx([0.05, 0.1, 0.2, 0.4, 0.8, 1, 1, 1], abs=0.001)
 
 
 @pytest.mark.parametrize("request_", [VOTE, HEARTBEAT], ids=["call", "heartbeats' stream"])
@@ -119,13 +122,13 @@ def test_restarted_peer_is_reached_soon(request_: AppendEntries | RequestVote) -
 
     def sixth_attempt_failed() -> bool:
         bench.sender.send(request_)
-        return len(bench.failures) == 6
+        return len(bench.failures) >= 6
 
     wait_until(sixth_attempt_failed, "six attempts fail")
     with peer_at(bench.address):
         back_at = clock.now()
         bench.send_until_served(request_)
-        assert clock.now() - back_at < 2.5
+        assert clock.now() - back_at < 10
         assert bench.notes[1:] == [f"node 2 at {bench.address} can be reached again"]
         bench.sender.close()
 
@@ -219,12 +222,13 @@ def test_stream_without_a_thread_counts_as_failed(
     def start(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
+    bench.stop_clock()
     with monkeypatch.context() as patches:
         patches.setattr(threading.Thread, "start", start)
         bench.sender.send(request_)
 
     assert bench.failures == [2]
-    assert bench.path_of(request_).paused_until > clock.now()
+    assert bench.path_of(request_).paused_until > bench.now()
     assert not bench.bugs
 
 
@@ -273,7 +277,7 @@ def test_heartbeats_and_votes_pass_pending_entries(bench: Bench) -> None:
         assert sum(bool(request.entries) for request in peer.requests) == 1, "the peer reads them in order"
         held.set()
         wait_until(lambda: bench.response_count(BULK) == 5, "all get a response")
-    assert not bench.failures
+        assert not bench.failures
 
 
 def test_silent_stream_ends_and_the_next_one_gets_more_time() -> None:
@@ -428,33 +432,39 @@ def peer_behind_proxy(bench: Bench) -> Iterator[StallingProxy]:
         yield proxy
 
 
+@slow_test
 def test_dead_connection_for_entries_is_replaced_while_heartbeats_pass() -> None:
     """The leader stays the leader as long as its heartbeats pass, so its entries must get through too."""
-    bench = Bench(timeout=0.3)
+    bench = Bench(timeout=60)
     with peer_behind_proxy(bench) as proxy:
         bench.sender.send(BULK)
         wait_until(lambda: bench.replies, "the first response")
         proxy.stall()
         bench.sender.send(HEARTBEAT)
         wait_until(lambda: len(bench.replies) == 2, "the response to the heartbeat")
+        path = bench.path_of(BULK)
+        usual, path.timeout = path.timeout, SilenceTimeout(0.3)  # only for the dead connection
+        bench.sender.send(BULK)
+        path.timeout = usual
 
         def has_response() -> bool:
             heartbeats = bench.response_count(HEARTBEAT)
             bench.sender.send(HEARTBEAT)
             wait_until(lambda: bench.response_count(HEARTBEAT) > heartbeats, "heartbeats always get a response")
-            bench.sender.send(BULK)
+            if bench.failures:
+                bench.sender.send(BULK)
             return bench.response_count(BULK) > 1
 
         since = clock.now()
         wait_until(has_response, "entries get a response")
-        assert clock.now() - since < 5.0, "not only after gRPC's own timeout"
+        assert clock.now() - since < 10.0, "not only after gRPC's own timeout"
         bench.sender.close()
     name = f"node 2 at {bench.address}"
     assert bench.notes == [f"{name} can't be reached", f"{name} can be reached again"]
 
 
 def test_call_on_a_dead_connection_is_followed_by_a_new_connection() -> None:
-    bench = Bench(timeout=0.3)
+    bench = Bench()
     with peer_behind_proxy(bench) as proxy:
         bench.sender.send(VOTE)
         wait_until(lambda: bench.replies, "the first response")

@@ -8,7 +8,6 @@ from typing import Any
 
 import grpc
 
-from raftkv.node import clock
 from raftkv.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
 from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import RpcError
@@ -67,12 +66,13 @@ def test_pending_heartbeat_delays_neither_the_next_one_nor_a_vote(bench: Bench) 
 
 def test_malformed_response_counts_as_a_failure(bench: Bench) -> None:
     """Or a new stream would be opened at once for every request."""
+    bench.stop_clock()
     with peer_at(bench.address) as peer:
         peer.garbage = True
         for count, request in enumerate((HEARTBEAT, BULK, HEARTBEAT, BULK), start=1):
             bench.sender.send(request)
             bench.wait_for_failures(count)
-            assert bench.path_of(request).paused_until > clock.now() + bench.ahead
+            assert bench.path_of(request).paused_until > bench.now()
             bench.ahead += 2.0
         peer.garbage = False
         bench.send_until_served()
@@ -83,6 +83,7 @@ def test_malformed_response_counts_as_a_failure(bench: Bench) -> None:
 
 
 def test_no_heartbeat_is_sent_for_a_while_after_a_stream_has_ended(bench: Bench) -> None:
+    bench.stop_clock()
     with peer_at(bench.address) as peer:
         peer.takes_another = lambda: False
         for count in (1, 2, 3):

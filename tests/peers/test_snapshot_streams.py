@@ -265,6 +265,7 @@ def test_next_transfer_continues_an_interrupted_one() -> None:
         assert (leader.submitted, leader.lost) == ([], [1])
         assert "term 1 is over" in leader.notes[-1]
 
+        wait_until(lambda: not node.count_calls(), "the follower knows, and won't write the remaining chunks")
         gate.open(20)
         node.host.term = 2
         leader.send_and_wait()
@@ -370,6 +371,7 @@ def test_stopping_leader_cancels_its_transfers() -> None:
 
         leader.senders.close()
         leader.wait()
+        wait_until(lambda: not node.count_calls(), "the follower knows, and won't write the remaining chunks")
         gate.open(20)
         leader.lost.clear()
         leader.send()

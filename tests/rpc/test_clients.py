@@ -14,7 +14,7 @@ import pytest
 from raftkv.rpc import StatusCode, frames, messages, server
 from raftkv.rpc.connection import ServerConnection
 from raftkv.rpc.frames import END_HEADERS, END_STREAM, frame
-from tests.support.bare_rpc import Bare, Serving, message, serving
+from tests.support.bare_rpc import Bare, Noted, Serving, message, serving
 from tests.support.long_tests import slow_test
 
 
@@ -55,10 +55,11 @@ def test_five_thousand_calls_at_once_all_succeed() -> None:
 
 
 def test_a_client_that_was_frozen_goes_on_with_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "SILENCE_S", 0.05)
     with serving() as rpc, rpc.connect() as client:
         assert call(client, 1)[1]["grpc-status"] == "0"
+        monkeypatch.setattr(server, "SILENCE_S", 0.05)
         threading.Event().wait(0.5)  # ten times as long as it may be silent with a call
+        monkeypatch.undo()
         assert call(client, 3)[1]["grpc-status"] == "0"
 
 
@@ -69,12 +70,12 @@ def test_a_client_of_http_1_may_wait_long_for_its_response(monkeypatch: pytest.M
 
         def received(self, data: bytes) -> None:
             self._connection.set_responding(True)
+            monkeypatch.setattr(server, "SILENCE_S", 0.05)
             response = threading.Timer(0.5, lambda: self._connection.write(b"HTTP/1.1 200 OK\r\n\r\n"))
             response.start()  # after ten times as long as a connection may be silent
 
         def closed(self) -> None: ...
 
-    monkeypatch.setattr(server, "SILENCE_S", 0.05)
     with serving() as rpc:
         rpc.server.speak_http1 = Waiting
         with socket.create_connection(("127.0.0.1", rpc.port)) as plain:
@@ -127,12 +128,19 @@ def test_a_deadline_that_has_passed_ends_the_call(rpc: Serving) -> None:
 
 @pytest.mark.parametrize("window", [0, messages.HEAD_BYTES + len(b"first")])
 def test_a_deadline_ends_a_call_whose_response_the_client_does_not_take(rpc: Serving, window: int) -> None:
+    class Responding(Noted):
+        def received(self, data: bytes) -> None:
+            """In the thread that checks the deadlines, so that it is never too late."""
+            self.call.send(b"first")
+            self.call.respond(b"answer")
+            rpc.calls.put(self)
+
+    rpc.methods["Responding"] = Responding
     with rpc.connect((frames.INITIAL_WINDOW_SIZE, window)) as client:
         client.hear_until(frames.SETTINGS)
-        client.begin(1, "/Test/Noted", ("grpc-timeout", "200m"))
+        block = client.block("/Test/Responding", ("grpc-timeout", "200m"))
+        client.say(frame(frames.HEADERS, END_HEADERS, 1, block), message(1, b"x"))
         noted = rpc.next_call()
-        noted.call.send(b"first")
-        noted.call.respond(b"answer")
         data, fields = client.read_response(1)
         assert (len(data), fields["grpc-status"]) == (window, str(grpc.StatusCode.DEADLINE_EXCEEDED.value[0]))
         noted.over.get(timeout=10)

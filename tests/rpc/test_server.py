@@ -326,7 +326,10 @@ def test_client_of_http_1_that_waits_for_a_response_is_not_idle(rpc: Serving, mo
         assert client.read(6) == b"answer"
 
 
-def test_shutdown_accepts_calls_in_transit_and_names_the_last_one(rpc: Serving) -> None:
+def test_shutdown_accepts_calls_in_transit_and_names_the_last_one(
+    rpc: Serving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "_GRACE_PERIOD_S", 30.0)
     with rpc.connect() as client:
         client.begin(1)
         client.begin(3)
@@ -345,6 +348,7 @@ def test_shutdown_accepts_calls_in_transit_and_names_the_last_one(rpc: Serving) 
             assert client.hear_until(frames.GOAWAY).payload == bytes([0, 0, 0, 5, 0, 0, 0, 0])
             client.begin(7)
             assert client.hear_until(frames.RST_STREAM, 7).number == frames.REFUSED_STREAM
+            client.socket.close()
             closing.result()
 
 
@@ -569,14 +573,15 @@ def test_cancelling_a_call_without_window_keeps_its_connection(rpc: Serving) -> 
 
 def test_calls_of_a_silent_client_end_and_its_connection_stays(rpc: Serving, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its connection stays: a client that was suspended finds it again. One that has never said anything has none."""
-    monkeypatch.setattr(server, "SILENCE_S", 0.05)
     with rpc.connect_silently() as mute, rpc.connect() as client:
         client.begin(1)
         noted = rpc.next_call()
+        monkeypatch.setattr(server, "SILENCE_S", 0.05)
         noted.over.get(timeout=10)
         client.hear_until(frames.PING)
         assert client.read_response(1)[1]["grpc-status"] == "14"
         mute.hear_the_end()
+        monkeypatch.undo()
         client.begin(3, "/Test/Single")
         client.say(message(3, b"x", END_STREAM))
         assert client.read_response(3)[0] == messages.head(1) + b"x"
@@ -585,19 +590,18 @@ def test_calls_of_a_silent_client_end_and_its_connection_stays(rpc: Serving, mon
 def test_call_of_a_silent_client_ends_without_the_response_that_it_has_no_capacity_for(
     rpc: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "SILENCE_S", 0.05)
     with rpc.connect((frames.INITIAL_WINDOW_SIZE, 0)) as client:  # after a part of a message, the stream is reset
         client.hear_until(frames.SETTINGS)
         client.begin(1)
         noted = rpc.next_call()
         noted.call.respond(b"answer")
+        monkeypatch.setattr(server, "SILENCE_S", 0.05)
         data, fields = client.read_response(1)
         assert (len(data), fields["grpc-status"]) == (0, "14")
         noted.over.get(timeout=10)
 
 
 def test_client_that_talks_on_after_its_error_is_disconnected(rpc: Serving, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "SILENCE_S", 0.05)
 
     def talk_on(client: Bare) -> None:
         deadline = time.monotonic() + 10
@@ -606,6 +610,7 @@ def test_client_that_talks_on_after_its_error_is_disconnected(rpc: Serving, monk
 
     with rpc.connect() as client:
         client.say(frame(frames.PING, 0, 0, b"short"))
+        monkeypatch.setattr(server, "SILENCE_S", 0.05)
         with pytest.raises(ConnectionError):
             talk_on(client)
 
@@ -627,14 +632,15 @@ def test_client_that_responds_to_pings_keeps_its_calls(rpc: Serving) -> None:
 
 def test_client_whose_response_to_a_ping_is_not_read_yet_keeps_its_calls(rpc: Serving) -> None:
     """The disk may hold up the thread that reads."""
-    go_on = threading.Event()
+    go_on, is_stuck = threading.Event(), threading.Event()
     with rpc.connect() as client:
         client.begin(1)
         noted = rpc.next_call()
         client.hear_until(frames.SETTINGS)
         (connection,) = rpc.server._connections
         now = time.monotonic()
-        rpc.server._acceptor_loop.submit(lambda: go_on.wait(10) and None)
+        rpc.server._acceptor_loop.submit(lambda: is_stuck.set() or (go_on.wait(10) and None))
+        assert is_stuck.wait(10)
         connection.check_liveness(now + 20, 10)
         client.say(frame(frames.PING, frames.ACK, 0, client.hear_until(frames.PING).payload))
         connection.check_liveness(now + 40, 10)

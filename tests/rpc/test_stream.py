@@ -274,9 +274,11 @@ def test_silent_connection_is_closed_when_a_response_is_due(monkeypatch: pytest.
     """Though TCP sees nothing wrong with it. After twelve seconds; here, after a third of one."""
     monkeypatch.setattr(Stream, "_listen_s", 0.05)
     with own_server() as address, stalling_proxy(address) as proxy:
-        opened = Opened(proxy.address)
-        opened.stream.send(b"1")
-        opened.take(1)
+        with monkeypatch.context() as patient:
+            patient.setattr(Stream, "_max_silent_intervals", 1000)
+            opened = Opened(proxy.address)
+            opened.stream.send(b"1")
+            opened.take(1)
         since = clock.now()
         wait_until(lambda: clock.now() - since > 0.5 or not opened.ended.empty(), "more than its timeout")
         assert opened.ended.empty(), "the server gives a sign of life"
@@ -290,6 +292,7 @@ def test_silent_connection_is_closed_when_a_response_is_due(monkeypatch: pytest.
 def test_machine_that_dies_after_its_response_to_the_ping_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """No other ping may follow for minutes."""
     monkeypatch.setattr(Stream, "_listen_s", 0.05)
+    monkeypatch.setattr(Stream, "_max_silent_intervals", 1000)
     monkeypatch.setattr("raftkv.rpc.stream._CUT_S", 0.5)
     is_over = threading.Event()
 
@@ -312,6 +315,7 @@ def test_machine_that_dies_after_its_response_to_the_ping_is_noticed(monkeypatch
 def test_server_without_pending_calls_is_not_pinged(monkeypatch: pytest.MonkeyPatch) -> None:
     """Servers and proxies end connections that ask too often. One ping is sent for a response that is late."""
     monkeypatch.setattr(Stream, "_listen_s", 0.05)
+    monkeypatch.setattr(Stream, "_max_silent_intervals", 1000)
     is_quiet, heard = threading.Event(), SimpleQueue[list[int]]()
 
     def talk(server: Bare) -> None:
@@ -319,6 +323,7 @@ def test_server_without_pending_calls_is_not_pinged(monkeypatch: pytest.MonkeyPa
         server.say(frames.settings(), BEGIN)
         server.hear_until(frames.DATA, 1)
         server.say(message(1, b"answer"))
+        server.hear_now()  # a ping, if this response was late
         is_quiet.wait(0.5)
         server.say(message(1, b"unasked"))
         assert frames.PING not in [one.kind for one in server.hear_all_until(frames.DATA, 1)]

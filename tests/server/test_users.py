@@ -46,7 +46,7 @@ def test_members_have_the_same_users_after_random_requests(tmp_path):
     members.start()
     with ExitStack() as opened:
         opened.callback(members.close)
-        wait_until(lambda: all(node.etcd_api_enabled for node in members.nodes.values()), "all serve etcd's API")
+        members.wait_until_settled()
         servers = {id: opened.enter_context(closing(Server(address))) for id, address in members.addresses.items()}
         stopped = members.followers()[0].membership.me
         was_enabled = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Collection
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from raftkv.api.listener import Listener
 from raftkv.config import NodeConfig
 from raftkv.node.node import NodeRuntime
 from raftkv.node.opening import listener_for
+from raftkv.protocol.versions import STATE_VERSION
 from raftkv.raft.member import Follower, PreCandidate
 from raftkv.replica.inputs import Unreachable
 from raftkv.storage import Storage
@@ -36,6 +38,20 @@ def metrics_of(node: NodeRuntime) -> dict[str, float]:
 def stalled(node: NodeRuntime) -> AbstractContextManager[object]:
     """Meanwhile the node's replica does nothing, as if its disk hung."""
     return node._replica_lock._lock
+
+
+def are_settled(nodes: Collection[NodeRuntime]) -> bool:
+    """Whether these voters have applied all that their leader writes by itself: their votes, version and settings.
+    Until then a leader that serves may hold writes back, and the cluster may not survive the loss of a member."""
+    leader = next((node for node in nodes if node.status().serving), None)
+    if leader is None or not leader.etcd_api_enabled:
+        return False
+    if not leader.state.cluster_version and leader.supports(STATE_VERSION) is not False:
+        return False
+    if any(leader.status().configuration.is_vacant(node.member_id) for node in nodes):
+        return False
+    expected = leader.member_id, leader.status().last_log_index
+    return all((node.status().leader_id, node.status().applied_index) == expected for node in nodes)
 
 
 class Members:
@@ -64,7 +80,7 @@ class Members:
             self.open(id).start()
 
     def elect(self, id: int) -> NodeRuntime:
-        """Let a node stand for election now, and wait until it serves as the leader."""
+        """Let a node stand for election now, and wait until it leads a settled cluster."""
         node = self.nodes[id]
         assert isinstance(node._replica.raft.role, Follower)
         again_at = 0.0
@@ -80,6 +96,7 @@ class Members:
             return node.status().serving
 
         wait_until(serves, f"node {id} serves")
+        self.wait_until_settled()
         return node
 
     def most_up_to_date(self) -> int:
@@ -108,15 +125,7 @@ class Members:
         return [node for node in self.nodes.values() if node is not leader]
 
     def wait_until_settled(self) -> None:
-        """Wait until a new leader has applied all that it writes by itself: votes, version and settings."""
-        leader = self.leader()
-
-        def is_settled() -> bool:
-            status = leader.status()
-            has_all = leader.etcd_api_enabled and leader.state.cluster_version
-            return bool(has_all) and status.applied_index == status.last_log_index
-
-        wait_until(is_settled, "the new leader has written its settings")
+        wait_until(lambda: are_settled(self.nodes.values()), "all have applied the votes and the settings")
 
     def wait_until_equal(self) -> None:
         """Wait until all nodes have applied the same log."""
@@ -128,11 +137,11 @@ class Members:
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 
-    def begin(self, node: NodeRuntime, request: str, timeout: float = 10.0) -> Any:
+    def begin(self, node: NodeRuntime, request: str, timeout: float = 60.0) -> Any:
         """Begin a call in the text form."""
         return self.begin_fields(node, timeout, request=request)
 
-    def begin_fields(self, node: NodeRuntime, timeout: float = 10.0, **fields: Any) -> Any:
+    def begin_fields(self, node: NodeRuntime, timeout: float = 60.0, **fields: Any) -> Any:
         call: Any = self.channel_to(node).unary_unary(
             "/RaftNode/ServeClient", wire.ServeClientRequest.SerializeToString, wire.ServeClientReply.FromString
         )

@@ -133,19 +133,27 @@ class Bench:
         self.notes: list[str] = []
         self.bugs: list[BaseException] = []
         self.needed_version = 0
+        self._stopped_at = 0.0
         self.ahead = 0.0
         """Seconds that the sender's clock is ahead of the real one."""
         self.sender = PeerSender(
             2,
             Membership(1, {1: "127.0.0.1:1", 2: self.address}),
             SendingLimits(timeout=timeout, max_backoff=max_backoff, max_message_bytes=1 << 20),
-            lambda: clock.now() + self.ahead,
+            self.now,
             self.take_reply,
             self.failures.append,
             self.notes.append,
             self.bugs.append,
             lambda: self.needed_version,
         )
+
+    def now(self) -> float:
+        return (self._stopped_at or clock.now()) + self.ahead
+
+    def stop_clock(self) -> None:
+        """From now on only `ahead` ends a pause."""
+        self._stopped_at = clock.now()
 
     def take_reply(self, reply: Reply) -> None:
         self.replies.append(reply)

@@ -169,17 +169,19 @@ def test_member_older_than_the_oldest_peer_release_is_shown_with_how_to_upgrade(
 
 def test_members_are_polled_only_while_a_page_is_open(members, monkeypatch):
     monkeypatch.setattr(observer, "INTERVAL_S", 0.01)
-    monkeypatch.setattr(observer, "ATTENTION_S", 0.05)
+    now = read_clock()
+    monkeypatch.setattr(observer, "read_clock", lambda: now)
     observed = Observer(members.addresses, members.ask)
     of_other_tests = set(threading.enumerate())
-    observed.moment()
+    observed.moment(timeout=20)
     assert members.asked.total()
+    now += observer.ATTENTION_S + 1
     for thread in set(threading.enumerate()) - of_other_tests:  # none if it has ended already
         if thread.name == "observer":
             thread.join(20)
             assert not thread.is_alive()
     asked = members.asked.total()
-    assert states(observed.moment()) == ["up"] * 3
+    assert states(observed.moment(timeout=20)) == ["up"] * 3
     assert members.asked.total() > asked
     observed.close()
 

@@ -44,6 +44,7 @@ def calls(members):
 
         def calls(user, at_follower=False):
             node = members.followers()[0] if at_follower else members.leader()
+            wait_until(lambda: node.state.auth == members.leader().state.auth, "the node knows the latest passwords")
             address = members.addresses[node.membership.me]
             return opened.enter_context(Calls(address, ("token", token_of(members, user))))
 

@@ -33,7 +33,7 @@ def test_open_streams_end_when_authentication_is_enabled(caplog):
     with members_with_users() as members:
         leader, addresses = members.leader(), [*members.addresses.values()]
         change_users(leader, DISABLE)
-        with Client(addresses, timeout=2) as unknown, Client(addresses, user="alice", password="alice") as alice:
+        with Client(addresses) as unknown, Client(addresses, user="alice", password="alice") as alice:
             with Calls(addresses[0]) as calls, Watching(calls) as watching:
                 unknown.set("a/1", "before")
                 alice.set("b", "before")

@@ -206,7 +206,6 @@ def new_node(size=1, **settings):
                 change_users(node, *STATE)
             else:
                 members.elect(1)
-                members.wait_until_settled()
                 members.stop(*range(2, size + 1))
             with Calls(members.addresses[1]) as calls:
                 yield node, calls

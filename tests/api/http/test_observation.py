@@ -65,10 +65,13 @@ def test_each_node_shows_all_members(cluster):
 
 def test_next_response_has_only_what_is_new(cluster):
     node = cluster.nodes[0]
+    wait_until(lambda: moment(node)["events"], "the first events")
     first = moment(node)
     known = f"?run={first['run']}&after={first['events'][-1]['number']}&since={first['time']}"
     wait_until(lambda: moment(node, known)["traffic"], "messages since then")
-    assert moment(node, known)["events"] == []
+    # A member may report an event at any time.
+    numbers, after = [event["number"] for event in moment(node, known)["events"]], first["events"][-1]["number"]
+    assert numbers == [*range(after + 1, after + 1 + len(numbers))]
 
 
 def test_killed_leader_is_replaced_on_the_page(cluster):
@@ -85,8 +88,8 @@ def test_killed_leader_is_replaced_on_the_page(cluster):
 def test_picture_shows_a_paused_member_as_unreachable(cluster):
     paused, node = cluster.followers()
     paused.pause()
-    wait_until(lambda: states(node)[paused.id - 1] == "unreachable", "the paused member")
-    assert states(node).count("up") == 2
+    expected = ["unreachable" if id == paused.id else "up" for id in (1, 2, 3)]
+    wait_until(lambda: states(node) == expected, "only the paused member is unreachable")
 
 
 def test_data_are_for_this_site_alone_and_the_page_runs_no_foreign_script(cluster):

@@ -72,7 +72,6 @@ def test_backup_has_every_write_that_was_acknowledged_before_it(members: Members
 def test_two_backups_without_a_write_between_them_are_equal(members: Members, tmp_path: Path) -> None:
     members.start()
     members.elect(1)
-    members.wait_until_settled()
     with Client(members.addresses.values()) as client:
         client.set("key", "value")
         first, second = (client.backup(tmp_path / name) for name in ("one", "two"))

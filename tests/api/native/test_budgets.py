@@ -627,9 +627,10 @@ def test_node_stops_while_a_client_does_not_read() -> None:
 
 
 def test_stuck_stream_is_disconnected_for_other_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "SLOWEST_BYTES_PER_S", 1 << 30)
+    monkeypatch.setattr(bounds, "SLOWEST_BYTES_PER_S", 1)
     with node_with(16 * MIB, call_timeout=0.3) as node:
         fill(node)
+        monkeypatch.setattr(bounds, "SLOWEST_BYTES_PER_S", 1 << 30)
         wait_until(lambda: not node.native.streams, "the stream has ended")
         wait_until_released(node)
         other = Client(node)
@@ -738,10 +739,11 @@ def test_call_that_lists_keys_needs_capacity() -> None:
 def test_stuck_call_is_disconnected_for_other_clients(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bounds, "SLOWEST_BYTES_PER_S", 1 << 30)
+    monkeypatch.setattr(bounds, "SLOWEST_BYTES_PER_S", 1)
     with node_with(8 * MIB, call_timeout=0.3) as node:
         shut = Shut(node, calls=4)
         wait_until(lambda: used(node.clients.response_budget) == 4 * MIB, "half of the budget")
+        monkeypatch.setattr(bounds, "SLOWEST_BYTES_PER_S", 1 << 30)
         wait_until(lambda: not node.clients.response_budget.is_short, "some calls have ended")
         assert len(node.serve(get=BIG).values[0]) == MIB
         shut.close()

@@ -318,9 +318,10 @@ def test_waiting_bytes_are_limited(node: FakeNode) -> None:
     node.host.submit_instead = hold
     data = batch(*[Operation(Code.SET, b"k", b"v" * 20)] * 3)
     assert len(data) <= 512, "so it counts as 512, of which two fit"
-    for _ in range(2):
-        code, _ = node.refusal(timeout=0.2, batch=data)
-        assert code is grpc.StatusCode.DEADLINE_EXCEEDED
+    calls = [node.begin("ServeClient", wire.ServeClientRequest(batch=data), wire.ServeClientReply) for _ in range(2)]
+    wait_until(lambda: len(waiting) == 2, "both writes wait")
+    assert all(call.cancel() for call in calls)
+    wait_until(lambda: node.server.calls.count == 0, "their clients have gone")
     code, details = node.refusal(batch=data)
     assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
     assert "nothing has been done" in details

@@ -29,8 +29,9 @@ class Resolver:
     def __call__(self, host, port, **options):
         if host != "kv" or options["flags"]:
             return self._system(host, port, **options)
+        may_respond = self.may_respond  # a test may replace it once this lookup is counted
         self.asked += 1
-        self.may_respond.wait(20)
+        may_respond.wait(20)
         if self.error:
             raise self.error
         return [place for address in self.addresses for place in self._system(address, port, **options)]
@@ -124,6 +125,7 @@ def test_hanging_resolver_has_few_threads_and_delays_no_other_name(resolver, ser
     for _ in range(8):
         with pytest.raises(socket.gaierror, match="the name server does not respond"):
             connect(("kv", servers), 0.02)
+    wait_until(lambda: resolver.asked >= 4, "the lookups have begun")
     assert resolver.asked == 4
     with connect(("127.0.0.2", servers), 5.0):
         pass
@@ -135,6 +137,7 @@ def test_name_is_looked_up_again_while_the_first_lookup_hangs(resolver, servers)
     lost, resolver.may_respond = resolver.may_respond, threading.Event()
     with pytest.raises(socket.gaierror):
         connect(("kv", servers), 0.02)
+    wait_until(lambda: resolver.asked, "the lookup has begun")
     hanging, resolver.may_respond = resolver.may_respond, lost
     resolver.addresses = ["127.0.0.2"]
     assert reached(servers) == "127.0.0.2"
@@ -142,13 +145,14 @@ def test_name_is_looked_up_again_while_the_first_lookup_hangs(resolver, servers)
 
 
 @needs_loopback_addresses
-def test_last_addresses_are_used_while_the_resolver_fails(resolver, servers):
+def test_last_addresses_are_used_while_the_resolver_fails(resolver, servers, monkeypatch):
     resolver.addresses = ["127.0.0.2"]
     assert reached(servers) == "127.0.0.2"
     resolver.error = socket.gaierror(socket.EAI_AGAIN, "try again")
     assert reached(servers) == "127.0.0.2"
     resolver.may_respond.clear()
-    assert reached(servers, 0.5) == "127.0.0.2"
+    monkeypatch.setattr(connecting, "_SLOW_LOOKUP_S", 0.05)
+    assert reached(servers) == "127.0.0.2"
 
 
 @needs_loopback_addresses
