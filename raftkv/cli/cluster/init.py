@@ -18,7 +18,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from raftkv.cli.arguments import Parser, WrongUsage, path
+from raftkv.cli.arguments import Parser, WrongUsage, path, seconds
 from raftkv.cli.cluster.folder import (
     ADMIN,
     ADMIN_USER,
@@ -67,7 +67,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     add = parser.add_argument
     add("addresses", nargs="*", metavar="ADDRESS", help="of any member, such as a forwarded port (default: all)")
     add("--profile", type=path, metavar="FOLDER", help=f"DIR/{ADMIN} (default: ${VARIABLE})")
-    add("--timeout", type=float, default=30.0, metavar="SECONDS", help="to wait for the members (default: 30)")
+    add("--timeout", type=seconds, default=30.0, metavar="SECONDS", help="to wait for the members (default: 30)")
     add("--abandon", default="", metavar="ID", help="give up the recorded cluster with this id, and all its data")
     arguments = parser.parse_intermixed_args(argv)
     arguments.profile = arguments.profile or os.environ.get(VARIABLE)
