@@ -17,7 +17,8 @@ forward() {
     command -v kubectl >/dev/null || { echo "forward.sh: install kubectl first" >&2 && exit 1; }
     namespace=$1 started=
     shift
-    trap 'kill $started 2>/dev/null; wait; exit' INT TERM HUP
+    # With $!, since the signal may come before the last one is in the list.
+    trap 'kill $started $! 2>/dev/null; wait; exit' INT TERM HUP
     for each; do
         forward_pod "$namespace" "${each%=*}" "${each#*=}" &
         started="$started $!"
