@@ -151,6 +151,7 @@ def test_link_gives_the_same_run_in_the_browser_and_in_this_process(page):
     teacher.play_at_random(seed=5, actions=60)
     page.run(f"location.hash = 'run={teacher.link()}'")
     page.wait_for(f"raft.cluster.time === {teacher.view()['time']}")
+    page.wait_for("!document.getElementById('notice').textContent.startsWith('Replaying')")  # actions take no time
     assert page.run("[...raft.cluster.members.values()]") == json.loads(json.dumps(teacher.view()["members"]))
     click(page, "Share", "#replay button")
     link = page.wait_for("document.activeElement.id === 'link' && document.activeElement.value")

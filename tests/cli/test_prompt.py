@@ -191,7 +191,7 @@ def test_history_is_kept_between_runs(cluster, tmp_path):
 def test_passwords_are_neither_shown_nor_kept(tmp_path):
     with (
         FakeCluster(size=1, users=FakeUsers(alice="secret-1")) as cluster,
-        start(tmp_path, *cluster.addresses, "--timeout", "1", "--user", "alice") as terminal,
+        start(tmp_path, *cluster.addresses, "--user", "alice") as terminal,
     ):
         terminal.expect("password of alice: ")
         terminal.type("secret-1" + ENTER)

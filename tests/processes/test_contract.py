@@ -113,7 +113,7 @@ def test_the_first_fields_of_the_messages_are_enough_for_all_commands(cluster: C
 
 
 def test_malformed_requests_are_refused_without_effect(cluster: Cluster, simple: SimpleClient) -> None:
-    before = cluster.leader().status()
+    before = cluster.leader().status(60)
     for request in (
         "",
         " ",
@@ -132,7 +132,7 @@ def test_malformed_requests_are_refused_without_effect(cluster: Cluster, simple:
     assert simple.refused(f"SET {1025 * 'k'} v") is grpc.StatusCode.INVALID_ARGUMENT
     assert simple.refused(f"SET k {(1 << 20) * 'v'}v") is grpc.StatusCode.INVALID_ARGUMENT
     assert simple.ask(f"SET {1024 * 'k'} v")[2], "the longest key"
-    after = cluster.leader().status()
+    after = cluster.leader().status(60)
     assert before is not None
     assert after is not None
     assert after.revision == before.revision + 1

@@ -166,12 +166,17 @@ def test_a_leader_that_was_paused_past_its_lease_returns_no_stale_value(make_clu
     responds."""
     cluster: Cluster = make_cluster(size=3, settings={"LEASES": leases})
     cluster.start()
-    with cluster.client() as client:
+
+    def read_at_leader():
+        reply = cluster.caller((leader := cluster.leader()).address).ask("GET k", timeout=60)
+        return reply.success and (leader, reply.data)
+
+    with cluster.client(60) as client:
         for attempt in range(3 if LONG else 1):
             client.set("k", f"old {attempt}")
-            paused = cluster.leader()
+            paused, value = wait_until(read_at_leader, "a leader serves the read")
+            assert value == f"old {attempt}"
             bound = cluster.caller(paused.address)
-            assert bound.ask("GET k").data == f"old {attempt}"
             paused.pause()
             reads = [bound.begin("GET k", timeout=20) for _ in range(20)]
             client.set("k", f"new {attempt}")

@@ -75,7 +75,7 @@ def test_two_new_clusters_with_a_common_address_do_not_mix(make_cluster: MakeClu
     first.wait_caught_up()
     nodes = (*first.nodes, second[2], second[3])
     wait_until(lambda: all((status := node.status()) and status.cluster_id for node in nodes), "all know their cluster")
-    replies = [node.status() for node in nodes]
+    replies = [node.status(60) for node in nodes]
     ids = [reply.cluster_id for reply in replies if reply]
     assert len(set(ids[:3])) == 1
     assert len(set(ids[3:])) == 1
@@ -134,7 +134,7 @@ def test_a_copy_of_another_members_directory_is_refused(make_cluster: MakeCluste
     cluster.start()
     with cluster.client() as client:
         client.set("k", "v")
-    cluster[3].kill()
+    cluster.kill([cluster[1], cluster[3]])  # a running node may rename a file during the copy
     shutil.rmtree(cluster[3].data_dir)
     shutil.copytree(cluster[1].data_dir, cluster[3].data_dir)
     cluster[3].start(wait=False)

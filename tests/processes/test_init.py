@@ -31,6 +31,7 @@ from tests.support.long_tests import long_test, slow_test
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import wait_until
 from tests.support.secured_cluster import SecuredCluster
+from tests.support.settings import FAIRLY_STEADY
 
 
 def host(number):
@@ -39,7 +40,7 @@ def host(number):
 
 @pytest.fixture
 def cluster(tmp_path):
-    with SecuredCluster(tmp_path, hosts=[*map(host, (1, 2, 3))]) as cluster:
+    with SecuredCluster(tmp_path, settings=FAIRLY_STEADY, hosts=[*map(host, (1, 2, 3))]) as cluster:
         yield cluster
         assert not [node for node in cluster.nodes if "Traceback" in node.log]
 
@@ -47,7 +48,7 @@ def cluster(tmp_path):
 @pytest.fixture
 def init(cluster, capfd):
     def init(*options, status=0):
-        found = command.main(["--profile", str(cluster.admin), "--timeout", "0.01" if status else "90", *options])
+        found = command.main(["--profile", str(cluster.admin), "--timeout", "10ms" if status else "90", *options])
         out, err = capfd.readouterr()
         assert (found, len(err.splitlines())) == (status, status == 1), out + err
         return out + err
@@ -62,6 +63,7 @@ def recorded(cluster):
 def with_shop(cluster, init):
     cluster.start()
     init()
+    cluster.wait_settled()
     with Client(profile=cluster.add_app("shop"), timeout=60) as shop:
         shop.set("shop/order", "1")
     cluster.wait_caught_up(60)
@@ -158,6 +160,7 @@ def test_nodes_wait_and_serve_only_the_administrator_until_an_interrupted_init_i
     cluster[2].start()
     assert re.search(r"member 3 \(.*\) does not respond", init(status=1))
     cluster[3].start()
+    wait_until(lambda: all(node.status(30).awaits_init for node in cluster.nodes), "all members wait")
     monitoring = cluster[1].machine.monitoring_address
     assert page(monitoring, "/livez")[0] == 200
     assert AWAITS_INIT in page(monitoring, "/readyz")[1]
@@ -311,6 +314,7 @@ def test_no_second_member_is_recovered_if_the_first_refuses_its_host(cluster, in
         node.settings = {"PEER_TLS_CA": cluster.ca, "PEER_TLS_CERT": file, "PEER_TLS_KEY": file.with_suffix(".key")}
     cluster.start()
     init()
+    cluster.wait_settled()
     cluster.wait_caught_up(60)
     cluster.kill()
     recover(cluster[1])

@@ -2,6 +2,7 @@
 
 import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
@@ -14,11 +15,15 @@ from tests.support.processes import ROOT
 
 @slow_test
 def test_more_clients_log_in_together_than_could_each_get_a_hash():
-    """A hash of this cost takes about a second."""
-    with RaftCluster(1, {"BCRYPT_COST": 14}, users={}) as cluster, ThreadPoolExecutor(150) as threads:
-        cluster.nodes[0].kill()
-        cluster.restore()
-        clients = [cluster.client(timeout=60) for _ in range(150)]
+    """A hash of this cost takes about a second, and on a busy machine more than `RaftCluster` allows for its users."""
+    with RaftCluster(1, {"BCRYPT_COST": 14}) as cluster, ThreadPoolExecutor(150) as threads, ExitStack() as opened:
+        users = cluster.client(120).users
+        users.add("root", "secret")
+        users.grant("root", "root")
+        users.enable()
+        login = {"user": "root", "password": "secret"}
+        first, *clients = (opened.enter_context(Client(cluster.addresses, 120, **login)) for _ in range(151))
+        first.set("count", "0")
         assert sorted(threads.map(lambda client: client.incr("count"), clients)) == [*range(1, 151)]
 
 

@@ -129,7 +129,7 @@ def test_added_members_restart_with_their_old_command_lines(make_cluster: MakeCl
 
 
 def test_a_member_moves_to_another_address(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3, settings=QUICK)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     with cluster.client() as client:
         moving = cluster.followers()[0]
@@ -156,7 +156,7 @@ def test_a_member_moves_to_another_address(make_cluster: MakeCluster) -> None:
 
 
 def test_a_member_that_was_down_when_its_address_changed_learns_the_new_one(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=3, settings=QUICK)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     with cluster.client() as client:
         moving = cluster.followers()[0]
@@ -180,7 +180,7 @@ def test_a_member_learns_its_new_address_from_a_snapshot(
     make_cluster: MakeCluster,
 ) -> None:
     forgetful = {"SNAPSHOT_LOG_ENTRIES": 20, "SNAPSHOT_LOG_BYTES": 1_000_000, "KEPT_LOG_BYTES": 1}
-    cluster: Cluster = make_cluster(size=3, settings={**QUICK, **forgetful, "SEGMENT_BYTES": 65536})
+    cluster: Cluster = make_cluster(size=3, settings={**STEADY, **forgetful, "SEGMENT_BYTES": 65536})
     cluster.start()
     with cluster.client() as client:
         moving = cluster.followers()[0]
@@ -196,7 +196,7 @@ def test_a_member_learns_its_new_address_from_a_snapshot(
 
 @pytest.mark.parametrize("is_alive", [False, True])
 def test_a_member_is_replaced_under_its_id_at_another_address(make_cluster: MakeCluster, is_alive: bool) -> None:
-    cluster: Cluster = make_cluster(size=3, settings=QUICK)
+    cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
     with cluster.client() as client:
         client.set("k", "v")
@@ -218,7 +218,7 @@ def program(cluster: Cluster, *commands: str) -> str:
 
 
 def test_the_client_program_adds_and_removes_members(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=1, settings=QUICK)
+    cluster: Cluster = make_cluster(size=1, settings=STEADY)
     cluster.start()
     node = Node(cluster, 2, *free_addresses(1))
     node.joins = True
@@ -316,7 +316,7 @@ def test_without_repair_a_wiped_member_has_no_vote_until_it_is_added_again(
         with Client(cluster.addresses, timeout=1.5) as short_timeout, pytest.raises(Error):
             short_timeout.set("k", "by one member alone")
         wait_until(lambda: "has an empty data directory, and no vote" in wiped.log, "it is told")
-        assert not any(node.status() and node.status().serving for node in (leader, wiped))  # type: ignore[union-attr]
+        assert not any((status := node.status()) and status.serving for node in (leader, wiped))
 
         other.start()
         client.remove_member(wiped.id)

@@ -11,6 +11,7 @@ from raftkv.storage.data_directory import read_identity
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
+from tests.support.settings import FAIRLY_STEADY
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
 
@@ -44,6 +45,7 @@ def force(source, target, *options):
 
 
 def test_all_members_keep_one_command_through_three_generations(stopped, run, tmp_path):
+    stopped.configure(FAIRLY_STEADY)
     first = read_identity(stopped[2].data_dir).cluster_id
     force(stopped[2].data_dir.rename(tmp_path / "old"), stopped[2].data_dir)
     shutil.rmtree(stopped[1].data_dir)

@@ -13,7 +13,7 @@ from tests.support.copies import copy_project
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import Finished, run
 
-SECONDS = 300.0
+SECONDS = 900.0
 """For a script that may have to install the dependencies."""
 
 

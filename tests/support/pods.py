@@ -8,6 +8,7 @@ import sys
 import yaml
 
 from tests.support.processes import ROOT, free_port
+from tests.support.settings import FAIRLY_STEADY
 from tests.support.standalone import tied_to_this_process
 
 DEPLOY = ROOT / "deploy"
@@ -50,7 +51,7 @@ def _result_of(process):
 
 
 class Pods:
-    """The StatefulSet in the namespace `staging`. Only its ports and the path of its volumes differ."""
+    """The StatefulSet in the namespace `staging`. Only its ports, its volumes' path and its election timeout differ."""
 
     def __init__(self, directory):
         self.directory = directory
@@ -99,7 +100,7 @@ class Pods:
         return environment_of(spec["containers"][0])
 
     def _run(self, pod, spec, module, words, output):
-        environment = self._environment_of(spec)
+        environment = self._environment_of(spec) | {f"RAFTKV_{key}": str(value) for key, value in FAIRLY_STEADY.items()}
         for name, value in environment.items():
             host, _, port = value.rpartition(":")
             if port in self._ports:

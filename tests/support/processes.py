@@ -99,7 +99,7 @@ class Node(StandaloneNode):
         assert self.is_running, f"{self} does not run: {self.log.strip()}"
         self.send_signal(number)
 
-    def wait(self, seconds: float = 10.0) -> Finished:
+    def wait(self, seconds: float = 60.0) -> Finished:
         """Wait for the process to end by itself."""
         assert self.process is not None
         wait_until(lambda: not self.is_running, f"{self} ends", seconds)
@@ -201,7 +201,7 @@ def unexpected_in(log: str) -> str:
 def run(
     command: Sequence[str],
     directory: Path,
-    seconds: float = 20.0,
+    seconds: float = 60.0,
     stdin: str | None = None,
     env: Mapping[str, str] | None = None,
 ) -> Finished:

@@ -19,8 +19,9 @@ from pathlib import Path
 from raftkv import Client
 from raftkv.cli.cluster.folder import read_description
 from raftkv.client.access.access import make_access
+from raftkv.testing.cluster import is_settled
 from tests.support.ports import free_ports_in_a_row
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, wait_until
 from tests.support.standalone import NODE, StandaloneCluster, StandaloneNode, tied_to_this_process
 
 
@@ -142,6 +143,10 @@ class SecuredCluster(StandaloneCluster):
 
     def init(self, *options, check=True):
         return self.raftkv("init", "--profile", self.admin, *options, check=check)
+
+    def wait_settled(self):
+        """`init` needs only a majority, so it may end before the other founders have their votes."""
+        wait_until(lambda: all(is_settled(node.status(30)) for node in self.nodes), "all founders have their votes")
 
     def add_app(self, name, quota="256MiB"):
         """Returns its profile."""

@@ -22,6 +22,7 @@ from tests.support.pages import write_programs
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import ROOT, unexpected_in, wait_until
 from tests.support.secured_cluster import plain_environment, unit_environment
+from tests.support.settings import FAIRLY_STEADY
 from tests.support.setup_folders import write_script
 from tests.support.standalone import tied_to_this_process
 
@@ -45,7 +46,8 @@ class Newcomer(ExitStack):
         self._nodes = {}
         write_script(directory / "bin/ssh", 'mkdir -p "$1/root" && cd "$1/root" && DESTDIR=${PWD%/*} sh -c "$2"')
         path = f"{directory}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}"
-        self._environment = plain_environment() | {"PATH": path}
+        settings = {f"RAFTKV_{key}": str(value) for key, value in FAIRLY_STEADY.items()}
+        self._environment = plain_environment() | settings | {"PATH": path}
 
     def root(self, number):
         return self.directory / f"root@127.0.0.1-{self.ports[number]}"

@@ -6,6 +6,7 @@ from raftkv import Client
 from tests.cli.test_client import PROGRAM, run
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, free_addresses, wait_until
+from tests.support.settings import STEADY
 from tests.support.terminal import ENTER, Terminal
 
 pytestmark = slow_test
@@ -13,7 +14,7 @@ pytestmark = slow_test
 
 @pytest.fixture
 def nodes(tmp_path):
-    with Cluster(tmp_path, is_forked=True) as nodes:
+    with Cluster(tmp_path, 3, STEADY, is_forked=True) as nodes:
         nodes.start()
         yield nodes
 

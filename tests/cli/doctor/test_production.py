@@ -121,6 +121,7 @@ def secured(tmp_path_factory):
     with SecuredCluster(tmp_path_factory.mktemp("secured"), settings=settings, options=["--memory", "1GiB"]) as nodes:
         nodes.start()
         nodes.init()
+        nodes.wait_settled()
         yield nodes
 
 
