@@ -104,7 +104,7 @@ class StandaloneCluster(RaftCluster):
         for node in chosen:
             node.launch()
         for node in chosen:
-            node.wait_ready()
+            node.wait_ready(120)  # a release that was just unpacked first compiles its modules
         if is_new and self.has_settings:
             wait_until(lambda: all(is_settled(n.status()) for n in chosen), "the settings are applied", START_SECONDS)
             if self.program == type(self).program:  # not that of a release
