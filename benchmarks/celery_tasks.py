@@ -116,6 +116,7 @@ def raftkv() -> Iterator[tuple[str, Cluster]]:
 @contextmanager
 def secured(quota: str) -> Iterator[SecuredCluster]:
     with tempfile.TemporaryDirectory() as directory, SecuredCluster(directory) as cluster:
+        cluster.has_own_sessions = True
         cluster.start()
         cluster.init()
         cluster.add_app(NAME, quota)

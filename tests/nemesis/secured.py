@@ -88,6 +88,8 @@ def _certificate_at(address: str, ca: Path, certificate: Path, key: Path) -> byt
 class InstalledCluster(SecuredCluster, Cluster):
     """The clients and callers that it hands out are the administrator's."""
 
+    has_own_sessions = True
+
     def __init__(self, directory: Path, hosts: Sequence[str]) -> None:
         """The last of the `hosts` is the spare."""
         super().__init__(directory, hosts=hosts[:-1])

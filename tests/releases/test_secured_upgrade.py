@@ -12,6 +12,7 @@ from tests.support.processes import ROOT, unexpected_in, wait_until
 from tests.support.releases import LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up, takes_over
 from tests.support.secured_cluster import SecuredCluster
+from tests.support.settings import STEADY
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]
 
@@ -22,6 +23,7 @@ def start_release(cluster, source):
         settings.write_text(settings.read_text().replace('RAFTKV_FOUNDING="init"\n', ""))  # 1.2.0 lacks this setting
         node.source = source
     cluster.start()
+    cluster.wait_settled()
     wait_until(lambda: all(node.status(60).state_version for node in cluster.nodes), "the version is recorded", 60)
 
 
@@ -50,7 +52,7 @@ def hash_of(node, revision):
 
 def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
     released = program_of(LAST_RELEASE, tmp_path / "released").parent
-    with SecuredCluster(tmp_path / "cluster", settings={"BCRYPT_COST": 4}) as cluster:
+    with SecuredCluster(tmp_path / "cluster", settings={**STEADY, "BCRYPT_COST": 4}) as cluster:
         start_release(cluster, released)
         [version] = {node.status(60).version for node in cluster.nodes}
         assert f'"{version}"' in (released / "raftkv/version.py").read_text()

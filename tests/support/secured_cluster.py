@@ -82,12 +82,11 @@ class SecuredNode(StandaloneNode):
     def _spawn(self, stdout, stderr):
         self.data_dir.mkdir(0o700, parents=True, exist_ok=True)
         streams = {"stdin": subprocess.DEVNULL, "stdout": stdout, "stderr": stderr}
-        # Linux shares the processors among sessions, as among services, so a test's clients can't starve the node.
         return subprocess.Popen(
             tied_to_this_process(self.command()),
             cwd=self.data_dir,
             env=self.environment,
-            start_new_session=True,
+            start_new_session=self._cluster.has_own_sessions,
             **streams,
         )
 
@@ -102,6 +101,9 @@ class SecuredNode(StandaloneNode):
 
 class SecuredCluster(StandaloneCluster):
     has_settings = False  # not before `init`
+    has_own_sessions = False
+    """Linux shares the processors among sessions, as among services. So hundreds of clients can't starve nodes that
+    have their own, but these nodes starve any other test."""
 
     def __init__(self, directory, size=3, settings=None, options=(), hosts=()):
         """No node runs yet. `settings` override those of the files. `options` and `hosts` are for `raftkv setup`."""

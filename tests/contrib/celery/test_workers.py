@@ -10,14 +10,14 @@ import pytest
 from celery import chord, group
 from kombu.exceptions import OperationalError
 
-from benchmarks.celery_tasks import fill, run_with_kills, run_with_restarts
+from benchmarks.celery_tasks import fill
 from raftkv import Client, Delete, Put
 from raftkv.testing import RaftCluster
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.conftest import replace_cluster
 from tests.contrib.programs.celery_app import TTL, make_app
 from tests.contrib.programs.gates import Gate
-from tests.support.long_tests import long_test, slow_test
+from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, free_addresses, wait_until
 from tests.support.releases import program_of
 from tests.support.rolling import has_caught_up
@@ -87,16 +87,6 @@ def test_task_that_ends_in_an_outage_keeps_its_result_and_runs_once(url, nodes, 
     wait_until(lambda: jobs(client, prefix).count() == 0, "all is acknowledged")
     assert gate.runs == 1
     assert app.control.ping(timeout=30, limit=1)
-
-
-@slow_test
-def test_no_task_is_lost_or_wrongly_repeated_by_kills_pauses_a_full_quota_and_maintenance():
-    assert run_with_kills(600, kills=1) == []
-
-
-@long_test
-def test_restart_of_all_nodes_under_200_processes_loses_and_repeats_no_task():
-    assert run_with_restarts() == []
 
 
 @slow_test

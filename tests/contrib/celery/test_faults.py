@@ -1,0 +1,14 @@
+"""Workers on a secured cluster under faults. These tests need both cores, so .ci/run runs them alone."""
+
+from benchmarks.celery_tasks import run_with_kills, run_with_restarts
+from tests.support.long_tests import long_test, slow_test
+
+
+@slow_test
+def test_no_task_is_lost_or_wrongly_repeated_by_kills_pauses_a_full_quota_and_maintenance():
+    assert run_with_kills(600, kills=1) == []
+
+
+@long_test
+def test_restart_of_all_nodes_under_200_processes_loses_and_repeats_no_task():
+    assert run_with_restarts() == []
