@@ -27,8 +27,9 @@ from django.views.debug import ExceptionReporter
 from raftkv import Error
 from raftkv.contrib.django import Cache, sessions
 from raftkv.testing import RaftCluster
+from tests.client.timeouts import times_out
 from tests.contrib.conftest import replace_cluster
-from tests.contrib.programs.django_site import INSTALLED_APPS, TTL, tasks_setting
+from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
 from tests.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import free_addresses, wait_until
@@ -200,8 +201,7 @@ def test_wrong_option_does_not_switch_tls_off(addresses):
 
 
 def test_cache_raises_without_a_cluster():
-    with pytest.raises(Error, match="connection refused"):
-        Cache(free_addresses(1), {"OPTIONS": {"timeout": 0.2}}).get("key")
+    times_out(lambda: Cache(free_addresses(1), {"OPTIONS": {"timeout": 0.2}}).get("key"), "connection refused")
 
 
 def test_ignore_exceptions_turns_an_outage_into_misses_but_not_a_wrong_setting():
@@ -392,6 +392,20 @@ def test_worker_refuses_wrong_arguments(jobs, arguments):
         call_command("raftkv_worker", *arguments)
 
 
+@slow_test
+def test_worker_names_the_package_that_django_5_needs_for_tasks(start):
+    program = """
+import sys, django
+from django.core.management import execute_from_command_line
+django.VERSION, sys.modules["django_tasks"] = (5, 2, 0, "final", 0), None
+execute_from_command_line(["manage.py", "raftkv_worker"])
+"""
+    running = start("-c", program, DJANGO_SETTINGS_MODULE="tests.contrib.programs.django_site")
+    assert running.process.wait(90) == 1
+    [line] = running.output().splitlines()
+    assert "pip install django-tasks" in line
+
+
 def open_when_read(fifo):
     def attempt():
         with suppress(OSError):
@@ -404,9 +418,9 @@ def open_when_read(fifo):
 def test_task_that_keeps_the_gil_keeps_its_job(jobs, worker, client, prefix, tmp_path):
     os.mkfifo(fifo := str(tmp_path / "fifo"))
     result = jobs.keep_gil.enqueue(fifo)
-    worker("default")
+    worker("default", TTL="5")
     with open_when_read(fifo) as file:
-        assert client.queue(f"{prefix}queues/default").take(2 * TTL) is None
+        assert client.queue(f"{prefix}queues/default").take(7) is None
         file.write(b"!")
     assert (finished(result).return_value, result.attempts) == (1, 1)
 

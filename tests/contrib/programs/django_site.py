@@ -8,7 +8,7 @@ SECRET_KEY = "for tests"
 
 
 def tasks_setting(url, prefix):
-    options = {"key_prefix": prefix, "ttl": TTL, "max_attempts": 2}
+    options = {"key_prefix": prefix, "ttl": int(os.environ.get("TTL", TTL)), "max_attempts": 2}
     backend = {"BACKEND": "raftkv.contrib.django.TaskBackend", "LOCATION": url, "QUEUES": ["default", "mails"]}
     return {"default": {**backend, "OPTIONS": options}}
 

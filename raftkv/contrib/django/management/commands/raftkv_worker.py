@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 from argparse import ArgumentParser
+from importlib.util import find_spec
 from typing import Any
 
+import django
 from django.core.management.base import BaseCommand, CommandError
 
 from raftkv.contrib.common import LOG
-from raftkv.contrib.django.task_backend import TaskBackend, signals, task_backends
-from raftkv.contrib.django.worker import Worker
 
 
 class Command(BaseCommand):
@@ -22,7 +22,16 @@ class Command(BaseCommand):
         parser.add_argument("--processes", type=int, default=1, help="for each queue (default: 1)")
         parser.add_argument("--threads", type=int, default=1, help="in each process (default: 1)")
 
+    def execute(self, *arguments: Any, **options: Any) -> Any:
+        # Before the system checks, which import the project's views, and with them its tasks.
+        if django.VERSION < (6,) and find_spec("django_tasks") is None:
+            raise CommandError("before Django 6, tasks need another package: pip install django-tasks")
+        return super().execute(*arguments, **options)
+
     def handle(self, *, queues: list[str], backend: str, processes: int, threads: int, **options: Any) -> None:
+        from raftkv.contrib.django.task_backend import TaskBackend, signals, task_backends  # these need that package
+        from raftkv.contrib.django.worker import Worker
+
         tasks = task_backends[backend] if backend in task_backends.settings else None
         if not isinstance(tasks, TaskBackend):
             raise CommandError(f'TASKS["{backend}"]["BACKEND"] must be "raftkv.contrib.django.TaskBackend"')
@@ -32,6 +41,7 @@ class Command(BaseCommand):
         if min(processes, threads) < 1:
             raise CommandError("--processes and --threads must be at least 1")
         _show_log(options["verbosity"])
+        signals.logger.addHandler(logging.NullHandler())  # or Python would print each traceback a second time
         self._say(f"runs the tasks of {', '.join(queues)}")
         if failure := Worker(tasks, threads, self._say).run(queues * processes):
             raise CommandError(failure)
@@ -49,4 +59,3 @@ def _show_log(verbosity: int) -> None:
         handler = logging.StreamHandler()
         handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
         LOG.addHandler(handler)
-    signals.logger.addHandler(logging.NullHandler())  # or Python would print each traceback a second time
