@@ -200,14 +200,14 @@ def fill_until_workers_wait(app: Application, client: Client) -> None:
     client.delete_prefix(prefix)
 
 
-def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
+def run_with_kills(count: int, kills: int = _KILLS, lease_s: int = _LEASE_S) -> list[int]:
     """Cause each kind of fault `kills` times. Return the tasks that ran again although they were not running on a
     killed or paused worker. Raises AssertionError if a task is lost."""
     stops: list[tuple[int, float, float]] = []  # the worker, and from when until when it stood still
     share = max(count // (10 * len(_FAULTS) * kills), 1) * 10
     with (
         secured(f"{2048 + 2 * count}KiB") as cluster,
-        Application(url := url_of(cluster.profile(NAME)), BACKEND=url, KEY_PREFIX=_PREFIX, LEASE=str(_LEASE_S)) as app,
+        Application(url := url_of(cluster.profile(NAME)), BACKEND=url, KEY_PREFIX=_PREFIX, LEASE=str(lease_s)) as app,
         Client(url) as client,
     ):
         workers = [app.worker("--queues=a,b,c") for _ in range(2)]
@@ -221,7 +221,7 @@ def run_with_kills(count: int, kills: int = _KILLS) -> list[int]:
                 workers.append(app.worker("--queues=a,b,c"))
             elif fault == "pause":
                 os.killpg(victim, signal.SIGSTOP)
-                time.sleep(_LEASE_S + 2)
+                time.sleep(lease_s + 2)
                 stops.append((victim, began, time.monotonic()))
                 os.killpg(victim, signal.SIGCONT)
             elif fault == "leader":

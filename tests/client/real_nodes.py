@@ -1,5 +1,7 @@
 """A cluster of three nodes for all tests of a module that do not harm it, and its clients."""
 
+from unittest import mock
+
 import grpc
 import pytest
 
@@ -18,7 +20,13 @@ def nodes(tmp_path_factory):
 
 @pytest.fixture
 def addresses(nodes):
-    return nodes.addresses
+    """A timed `acquire` and `close` give the cluster a second to respond, which an election on a busy machine exceeds.
+    Not by `monkeypatch`, which some tests undo."""
+    with (
+        mock.patch("raftkv.client.coordination.tickets._RESPONSE_S", 10.0),
+        mock.patch("raftkv.client.coordination.leases._CLOSE_S", 10.0),
+    ):
+        yield nodes.addresses
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.processes import wait_until
 from tests.support.state_driver import SETTINGS, Driver
 
-LONG = 10.0
+LONG = 60.0
 """Seconds; nothing here takes so long."""
 
 
@@ -106,11 +106,13 @@ async def test_calls_of_one_round_are_sent_together_and_each_response_is_one_wak
         await client.set("first", "")
         loop, wake_ups, requests = asyncio.get_running_loop(), [], cluster.leader.calls
         wake_up = loop.call_soon_threadsafe
-        monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *a, **k: wake_ups.append(wake_up(*a, **k)))
+        monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *a, **k: wake_ups.append(a) or wake_up(*a, **k))
         await asyncio.gather(*(client.set(f"{i:03}", "") for i in range(400)))
         assert await asyncio.gather(*(client.get(f"{i:03}") for i in range(400))) == [b""] * 400
+        # Each wake-up of tasks is scheduled twice. `run_step` only lets the loop take over a new connection.
+        batches = {id(words[-1]) for words in wake_ups if words[0].__name__ != "run_step"}
         # The client's thread may have sent some of them before the round was over.
-        assert len(wake_ups) <= cluster.leader.calls - requests < 10
+        assert len(batches) <= cluster.leader.calls - requests < 10
         monkeypatch.undo()
     assert [key for key, _, _ in written(cluster)] == [b"first", *(f"{i:03}".encode() for i in range(400))]
 

@@ -57,7 +57,7 @@ def calls(client: Client, rng: random.Random) -> list[Callable[[], object]]:
 @pytest.mark.timeout(60 + INTERRUPTS)
 @pytest.mark.parametrize("seed", range(-(-INTERRUPTS // 5000)))
 def test_client_works_after_exceptions_at_random_lines(cluster: FakeCluster, seed: int) -> None:
-    rng, interrupted = random.Random(seed), 0
+    rng, interrupted, of_other_tests = random.Random(seed), 0, {*threading.enumerate()}
     with Client(cluster.addresses) as client:
         client.set("count", "0")
         while interrupted < min(INTERRUPTS, 5000):
@@ -69,7 +69,7 @@ def test_client_works_after_exceptions_at_random_lines(cluster: FakeCluster, see
                 interrupted += 1
             if rng.random() < 0.1:
                 assert client.compare_and_set("count", client.get("count") or b"", str(interrupted)), f"seed {seed}"
-        threads = [thread for thread in threading.enumerate() if thread.name == "stream"]
+        threads = [thread for thread in {*threading.enumerate()} - of_other_tests if thread.name == "stream"]
     for thread in threads:
         thread.join(10)
         assert not thread.is_alive()

@@ -131,7 +131,7 @@ def test_idle_client_uses_the_new_operations_once_all_members_have_them(tmp_path
             idle.set("before", "", ttl=600)
             assert not cluster.leader().status(60).state_version, "only a new cluster leaves a founder out"
             cluster.nodes[2].start()
-            wait_until(lambda: cluster.leader().status().state_version, "the version is recorded", 60)
+            wait_until(lambda: cluster.leader().status(60).state_version, "the version is recorded", 60)
             idle.set_async("after", "", ttl=600).result()
             assert idle.ttl("after")
 

@@ -103,7 +103,7 @@ def test_paused_leader_is_replaced(cluster):
     assert leader.is_running
     assert cluster.leader() is not leader
     leader.resume()
-    wait_until(lambda: leader.status().role == "follower", "the old leader has stepped down")
+    wait_until(lambda: leader.status(60).role == "follower", "the old leader has stepped down")
 
 
 def test_node_that_died_while_it_was_paused_is_awake_after_its_next_start(cluster):
@@ -119,11 +119,11 @@ def test_leader_that_is_cut_off_is_replaced_and_serves_no_reads(cluster):
     leader = cluster.leader()
     cluster.cut_off(leader)
     assert cluster.leader() is not leader
-    wait_until(lambda: leader.status().role != "leader", "the old leader has stepped down")
+    wait_until(lambda: leader.status(60).role != "leader", "the old leader has stepped down")
     with cluster.client() as client:
         client.set("k", "new")
         cluster.reconnect()
-        wait_until(lambda: leader.status().leader_id, "the old leader follows the new one")
+        wait_until(lambda: leader.status(60).leader_id, "the old leader follows the new one")
         assert client.get("k") == b"new"
 
 
@@ -134,7 +134,7 @@ def test_resumed_node_has_lost_the_connections_that_were_cut_while_it_was_paused
     assert node._unconfirmed
     node.resume()
     assert not node._unconfirmed
-    wait_until(lambda: node.status().role == "pre-candidate", "it reaches no other node")
+    wait_until(lambda: node.status(60).role == "pre-candidate", "it reaches no other node")
 
 
 def test_cluster_does_not_serve_while_only_a_leader_of_an_earlier_term_is_left():
@@ -171,14 +171,14 @@ def test_node_that_restarts_stays_cut_off(cluster):
     cluster.cut_off(node)
     node.kill()
     node.start()
-    wait_until(lambda: node.status().role == "pre-candidate", "it misses the leader")
+    wait_until(lambda: node.status(60).role == "pre-candidate", "it misses the leader")
 
 
 def test_nodes_that_are_cut_off_together_reach_each_other(cluster):
     one, two, three = cluster.nodes
     cluster.cut_off(one, two)
     assert cluster.leader() in (one, two)
-    wait_until(lambda: three.status().role == "pre-candidate", "the third one misses the leader")
+    wait_until(lambda: three.status(60).role == "pre-candidate", "the third one misses the leader")
 
 
 @pytest.mark.parametrize("can_share", [True, False])

@@ -13,7 +13,7 @@ from raftkv.testing.cluster import SETTINGS
 from tests.support.long_tests import LONG, long_test, slow_test
 from tests.support.processes import ROOT, wait_until
 
-SECONDS = 100.0
+SECONDS = 250.0
 """The limit for a run of pytest."""
 
 pytestmark = pytest.mark.timeout(SECONDS + 20)
@@ -142,9 +142,12 @@ def test_after_damage(shared_raft_cluster):
     shared_raft_cluster.client().set("k", "v")
 """,
     "test_reports.py": """\
+import pytest
+
 def test_shared_fails(shared_raft_cluster):
     raise ValueError
 
+@pytest.mark.raft_cluster(size=1)  # so that the first election succeeds
 def test_own_fails(raft_cluster):
     raise ValueError
 

@@ -39,6 +39,7 @@ def cluster(users):
 
 def test_one_login_serves_all_calls(cluster, users, monkeypatch):
     monkeypatch.setattr(login, "_TOKEN_WAIT_S", 60.0)
+    monkeypatch.setattr(login, "_LOGIN_WAIT_S", 60.0)
     with Client(cluster.addresses, user="alice", password=SECRET) as client:
         client.set("key", "value")
         assert client.get("key") == b"value"

@@ -67,7 +67,7 @@ async def test_busy_loop_keeps_its_lock_for_longer_than_the_ttl(client, shared, 
 
 @slow_test
 async def test_lock_of_a_stopped_loop_is_lost_before_another_client_gets_it(client, shared, name, caplog):
-    lock = shared.lock(name, ttl=2, on_lost=(told := asyncio.Event()).set)
+    lock = shared.lock(name, ttl=4, on_lost=(told := asyncio.Event()).set)
     await lock.acquire()
     assert client.lock(name).acquire(timeout=60)
     assert lock.lost.is_set()

@@ -73,7 +73,7 @@ with Client(sys.argv[1:], transport="builtin") as client:
 @pytest.mark.parametrize("program", [BLOCKING, AWAITING], ids=["Client", "AsyncClient"])
 def test_connected_client_needs_no_thread(cluster, program):
     assert run(cluster, WITHOUT_THREADS + program).stdout == "b'2'\n"
-    assert not cluster.machine.session_count
+    wait_until(lambda: not cluster.machine.session_count, "the session has been closed")
 
 
 @lists_threads

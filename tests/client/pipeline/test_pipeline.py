@@ -362,12 +362,14 @@ def test_call_submitted_while_a_thread_holds_the_lock_is_sent_afterwards(cluster
     assert future.result(LONG) is None
 
 
-def test_client_that_was_idle_does_not_search_for_the_leader_again(cluster: FakeCluster, client: Client) -> None:
+def test_client_that_was_idle_does_not_search_for_the_leader_again(client: Client, monkeypatch) -> None:
+    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", LONG)  # a late response would be another reason
     client.set("key", "")
-    wait_until(lambda: client._cluster.search.trusted() is None, "the leader's last response is old")
-    asked = [member.status_calls for member in cluster.members.values()]
+    search = client._cluster.search
+    wait_until(lambda: search.trusted() is None, "the leader's last response is old")
+    asked_at = search.asked_at
     client.set("key", "")
-    assert [member.status_calls for member in cluster.members.values()] == asked
+    assert search.asked_at == asked_at
 
 
 def test_calls_end_though_a_callback_blocks() -> None:

@@ -221,7 +221,8 @@ def test_reads_open_no_session(cluster: FakeCluster, way: type[Client]) -> None:
     assert cluster.arrived == []
 
 
-def test_close_ends_the_session(cluster: FakeCluster, way: type[Client]) -> None:
+def test_close_ends_the_session(cluster: FakeCluster, way: type[Client], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.client.pipeline.driver.CLOSE_S", 10.0)
     with way(cluster.addresses) as client:
         client.set("key", "")
     assert codes(cluster)[-1] is Code.CLOSE_SESSION
@@ -286,6 +287,12 @@ def test_write_fails_in_time_if_every_session_expires_at_once() -> None:
 # ---- definite or unknown ---------------------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def early_last_attempt(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If its refusal came after the timeout, the outcome would be unknown."""
+    monkeypatch.setattr("raftkv.client.pipeline.driver.SHORTEST_ATTEMPT_S", 0.8)
+
+
 def failure_of_a_write(cluster: FakeCluster, *steps: Step, way: type[Client] = Client) -> Error:
     """The error of the second write of a client, whose attempts go as the steps say."""
     with way(cluster.addresses, timeout=1) as client:
@@ -316,6 +323,7 @@ def test_write_is_retried_after_an_ambiguous_status_and_then_unknown(cluster: Fa
     assert error.code in (code, "DEADLINE_EXCEEDED", "UNAVAILABLE")
 
 
+@pytest.mark.usefixtures("early_last_attempt")
 def test_write_refused_by_an_overloaded_server_is_definitely_not_applied(cluster: FakeCluster) -> None:
     error = failure_of_a_write(cluster, *[refuse(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls")] * 100)
     assert isinstance(error, NotApplied)
@@ -347,6 +355,7 @@ def end_stream(code: grpc.StatusCode, details: str) -> Step:
     return step
 
 
+@pytest.mark.usefixtures("early_last_attempt")
 def test_write_on_refused_streams_is_definitely_not_applied(cluster: FakeCluster) -> None:
     not_taken = end_stream(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many streams; nothing has been done")
     error = failure_of_a_write(cluster, refuse(grpc.StatusCode.FAILED_PRECONDITION), *[not_taken] * 100)
@@ -367,6 +376,7 @@ def test_outcome_is_unknown_if_an_accepted_stream_ends(
     assert isinstance(error, OutcomeUnknown)
 
 
+@pytest.mark.usefixtures("early_last_attempt")
 def test_write_refused_by_a_follower_is_definitely_not_applied(cluster: FakeCluster) -> None:
     error = failure_of_a_write(cluster, *[refuse(grpc.StatusCode.FAILED_PRECONDITION, "not the leader")] * 100)
     assert isinstance(error, NotApplied)

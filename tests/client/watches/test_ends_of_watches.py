@@ -64,9 +64,13 @@ def test_watch_and_mirror_fail_in_time_if_no_member_responds():
 
 
 def test_connection_ends_with_the_client(client):
+    of_other_tests = {*threading.enumerate()}
     client.watch("k")
     client.close()
-    wait_until(lambda: "stream" not in [thread.name for thread in threading.enumerate()], "the connections have ended")
+    wait_until(
+        lambda: "stream" not in [thread.name for thread in {*threading.enumerate()} - of_other_tests],
+        "the connections have ended",
+    )
 
 
 @slow_test

@@ -139,7 +139,8 @@ def test_mirror_equals_the_store_after_random_changes_reconnects_and_compactions
         expected = {key: client.get(key) for key in client.keys("r/")}
         assert mirror == expected
         wait_until(
-            lambda: {key: told[key] for key in told if told[key] is not None} == expected, "all changes are told"
+            lambda: {key: value for key, value in told.copy().items() if value is not None} == expected,
+            "all changes are told",
         )
 
 

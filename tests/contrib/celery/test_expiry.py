@@ -37,6 +37,7 @@ def test_outage_counts_neither_for_queues_nor_for_chords_nor_for_sent_successors
         wait_until(lambda: time.monotonic() > until, "a long outage")
         lone.start()
         lone.leader()
+        client.set("after", "")  # follows the entries with which the new leader counts the outage
         assert [key for key, old, new in zip(keys, before, leads(), strict=True) if new < old + 3] == []
         app.pool.force_close_all()
 

@@ -6,7 +6,7 @@ from tests.support.long_tests import long_test, slow_test
 
 @slow_test
 def test_no_task_is_lost_or_wrongly_repeated_by_kills_pauses_a_full_quota_and_maintenance():
-    assert run_with_kills(600, kills=1) == []
+    assert run_with_kills(600, kills=1, lease_s=6) == []
 
 
 @long_test

@@ -15,12 +15,15 @@ from raftkv import Client, Delete, Put
 from raftkv.testing import RaftCluster
 from tests.contrib.celery.conftest import jobs
 from tests.contrib.conftest import replace_cluster
-from tests.contrib.programs.celery_app import TTL, make_app
+from tests.contrib.programs.celery_app import make_app
 from tests.contrib.programs.gates import Gate
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, free_addresses, wait_until
 from tests.support.releases import program_of
 from tests.support.rolling import has_caught_up
+
+TTL = 4
+"""For the tests that wait as long as a lease lasts."""
 
 
 def ask(app, question):
@@ -57,11 +60,15 @@ def test_worker_does_all_kinds_of_work_and_stops_in_order(app, worker, pool, cli
 
 @slow_test
 def test_tasks_run_again_only_when_their_worker_dies(app, worker, client, prefix, tmp_path):
-    first, gate, later = worker(), Gate(tmp_path / "gate"), Gate(tmp_path / "later", is_open=True)
+    first, gate, later = worker(TTL=str(TTL)), Gate(tmp_path / "gate"), Gate(tmp_path / "later", is_open=True)
     result = app.tasks["wait"].delay(gate.name)
     app.tasks["wait"].apply_async([later.name], countdown=3600)
     wait_until(lambda: gate.runs and ask(app, "scheduled"), "the first worker has both tasks")
-    second = worker(name="two")
+    (tmp_path / "patient.py").write_text(  # Celery gives the other workers only a second to answer a new one
+        "from celery.app.control import Control, Inspect\n"
+        "Control.inspect = lambda self, **options: Inspect(**options | {'app': self.app, 'timeout': 30, 'limit': 1})\n"
+    )
+    second = worker(name="two", CELERY_CONFIG_MODULE="patient")
     client.set("longer than a lease", "", ttl=TTL + 1)
     wait_until(lambda: not client.exists("longer than a lease"), "a lease that is not renewed would have ended")
     assert (gate.runs, "received" in second.output(), "sync with 1 nodes" in second.output()) == (1, False, True)
@@ -73,7 +80,7 @@ def test_tasks_run_again_only_when_their_worker_dies(app, worker, client, prefix
 
 @slow_test
 def test_task_that_ends_in_an_outage_keeps_its_result_and_runs_once(url, nodes, prefix, app, worker, client, tmp_path):
-    running, gate = worker(RAFTKV_URL=f"{url}?timeout=2"), Gate(tmp_path / "gate")
+    running, gate = worker(RAFTKV_URL=f"{url}?timeout=2", TTL=str(TTL)), Gate(tmp_path / "gate")
     result = (app.tasks["wait"].si(gate.name) | app.tasks["total"].si([1, 2]))()
     wait_until(lambda: gate.runs, "the task runs")
     for node in nodes.nodes:
@@ -162,7 +169,7 @@ def test_paused_worker_begins_no_task_that_another_one_has_got(app, worker, clie
     for gate in (first, first, busy, busy, waiting, waiting):
         app.tasks["wait"].delay(gate.name)
     app.tasks["wait"].apply_async([waiting.name], countdown=2 * TTL)
-    running, queue = worker(pool), jobs(client, prefix)
+    running, queue = worker(pool, TTL=str(TTL)), jobs(client, prefix)
     wait_until(lambda: queue.stats().running == 7, "the worker has all tasks")
     first.open()
     wait_until(lambda: busy.runs == 2 and queue.count() == 5, "the pool is busy")
@@ -226,7 +233,7 @@ def test_workers_of_both_releases_share_all_work_during_a_rolling_upgrade(worker
 @slow_test
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_worker_follows_a_restore_and_exits_at_an_unrelated_cluster(lone, worker, prefix, tmp_path, pool):
-    running = worker("-P", pool, "-c1", "--without-mingle", RAFTKV_URL=f"{lone.url}?timeout=2")
+    running = worker("-P", pool, "-c1", "--without-mingle", RAFTKV_URL=f"{lone.url}?timeout=2", TTL=str(TTL))
     gate = Gate(tmp_path / "gate")
     with make_app(lone.url, prefix) as app:
         assert app.tasks["total"].delay([1, 2]).get(30) == 3

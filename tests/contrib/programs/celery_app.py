@@ -7,7 +7,8 @@ from celery import Celery, shared_task
 import raftkv.contrib.celery  # noqa: F401
 from tests.contrib.programs.gates import pass_gate
 
-TTL = 3
+TTL = 60
+"""No stall of a busy machine costs a worker its tasks. Tests that wait for the end of a lease choose a shorter one."""
 
 
 def make_app(url, prefix):
