@@ -1,9 +1,11 @@
 """Three nodes as a client outside their network sees them: the addresses that they advertise lead nowhere."""
 
 import socket
+import time
 from contextlib import ExitStack, contextmanager
 
 from raftkv import Client, Error
+from raftkv.testing.cluster import is_settled
 from tests.support.processes import Cluster, free_addresses, wait_until
 from tests.support.stalling_proxy import stalling_proxy
 
@@ -21,7 +23,7 @@ class HiddenCluster:
                 self.published[id] = nodes[id].address
                 del own["CLIENT_LISTEN"]
             nodes.config, nodes.program = directory / f"{id}.ini", programs.get(id, current)
-            nodes.configure({"ELECTION_TIMEOUT": 2, "BCRYPT_COST": 4, **own, **settings})
+            nodes.configure({"ELECTION_TIMEOUT": 3, "BCRYPT_COST": 4, **own, **settings})
             nodes[id].launch()
             if id == 2 and programs:  # two new nodes would found a cluster that an old one can't join
                 wait_until(lambda: "belongs to cluster" in nodes[1].log, "the first two have founded the cluster")
@@ -30,7 +32,13 @@ class HiddenCluster:
         with self.inside() as client:
             client.put("ready", "")
             wait_until(lambda: [m.address for m in client.members()] == addresses[6:], "the addresses are advertised")
+            wait_until(lambda: self._is_settled(client), "all have their votes, and know these addresses")
         self.lead(2)
+
+    def _is_settled(self, client):
+        replies = {reply.id: reply for _, reply in client._cluster.statuses(time.monotonic() + 60) if is_settled(reply)}
+        known = [{member.id: member.address for member in reply.members} for reply in replies.values()]
+        return known == [self.advertised] * 3
 
     def inside(self):
         """A client that reaches all members."""
@@ -39,14 +47,14 @@ class HiddenCluster:
     def lead(self, id):
         def leads():
             try:
-                return client.transfer_leadership(id) == id
+                client.transfer_leadership(id)
             except Error:  # on a busy machine, it may not be elected in time
                 return False
+            client.set("ready", "")
+            return all(row.leader_id == id for row in client.status())
 
         with self.inside() as client:
-            wait_until(leads, f"member {id} leads")
-            client.set("ready", "")
-            wait_until(lambda: all(row.leader_id == id for row in client.status()), "all follow it")
+            wait_until(leads, f"member {id} leads, and all follow it")
 
     def proxy(self, *ids, at=":0"):
         """A port-forward to one member, or a load balancer over several."""
