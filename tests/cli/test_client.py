@@ -179,6 +179,7 @@ def test_piped_lines_get_a_response_in_order_without_prompt_or_banner(cluster: F
     assert (done.status, done.out, done.errors) == (0, b"OK\nv\n(nil)\n", b"")
 
 
+@slow_test
 def test_response_comes_before_the_next_line_is_read(cluster: FakeCluster):
     with started(*cluster.addresses) as process:
         assert process.stdin is not None
@@ -365,6 +366,7 @@ def test_wrong_usage_gives_an_error_of_one_line_and_status_2(arguments, message:
     assert done.errors.count(b"\n") == 1
 
 
+@slow_test
 def test_closed_pipe_is_no_error(cluster: FakeCluster):
     with subprocess.Popen(
         [*PROGRAM, *cluster.addresses, *["-c", "HELP"] * 2000], stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -376,6 +378,7 @@ def test_closed_pipe_is_no_error(cluster: FakeCluster):
         assert process.stderr.read() == b""
 
 
+@slow_test
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="there is no /dev/full here")
 def test_full_disk_gives_an_error_of_one_line_and_status_1(cluster: FakeCluster):
     with open("/dev/full", "wb") as full:
@@ -392,6 +395,7 @@ def test_closed_standard_input_means_no_commands(cluster: FakeCluster):
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
 
 
+@slow_test
 def test_commands_run_without_standard_output(cluster: FakeCluster):
     command = [*PROGRAM, *cluster.addresses, "-c", "SET unheard 1", "-c", "STATUS"]
     done = subprocess.run(["sh", "-c", 'exec "$@" >&-', "sh", *command], capture_output=True, check=False)
@@ -431,6 +435,7 @@ def test_ctrl_c_before_a_write_is_sent_says_that_it_was_not_applied(cluster, tmp
     assert done.status == 130
 
 
+@slow_test
 @pytest.mark.parametrize("replies", [1, 20])
 def test_ctrl_c_ends_a_script_at_any_line(cluster, replies: int):
     """In the middle of gRPC an interruption could be lost, or leave a channel that can't be closed any more."""

@@ -13,6 +13,7 @@ from raftkv.cli.restore import read_backup
 from raftkv.wire.etcd import auth_pb2
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 from tests.etcd.snapshots import SAMPLES, unpacked
+from tests.support.long_tests import slow_test
 from tests.support.machines import decode_record
 
 FILES = unpacked(SAMPLES[-1])
@@ -151,6 +152,7 @@ def test_range_that_a_role_lists_twice_has_both_permissions(restore):
     assert read().auth.roles["r"].permissions == {(b"a", b""): auth_pb2.Permission.READWRITE}
 
 
+@slow_test
 def test_history_above_the_default_limit_is_kept_and_the_setting_is_named(restore):
     _, out, err = restore(database(key=[put(n, b"a", n - 1, value=bytes(1 << 20)) for n in range(2, 36)]))
     assert "changes in the history: 34" in out

@@ -16,6 +16,7 @@ from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
 from tests.client.timeouts import timeout_of
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
 from tests.support.fake_cluster import FakeCluster
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
 # ---- the end of the process ------------------------------------------------------------------------------------------
@@ -161,6 +162,7 @@ wait_until(lambda: resources() == before, "threads and descriptors have gone")
 """
 
 
+@slow_test
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="the system does not list threads as files")
 def test_forgotten_client_ends_its_calls_and_leaves_nothing_behind(cluster: FakeCluster) -> None:
     told = run(cluster, FORGOTTEN).stdout.splitlines()

@@ -156,6 +156,7 @@ def test_grpc_web_is_told_that_this_is_another_protocol(rpc: Serving) -> None:
     assert said == "HTTP 415\n"
 
 
+@slow_test
 def test_many_connections_and_calls_get_a_response(rpc: Serving, body: str) -> None:
     said = tool("h2load", "-n10000", "-c100", "-m50", "-d", body, *GRPC, f"http://{rpc.address}/Test/Single")
     assert re.search(r"10000 succeeded, 0 failed, 0 errored", said)

@@ -31,7 +31,7 @@ from tests.client.timeouts import times_out
 from tests.contrib.conftest import replace_cluster
 from tests.contrib.programs.django_site import INSTALLED_APPS, tasks_setting
 from tests.contrib.programs.gates import Gate
-from tests.support.long_tests import slow_test, slow_variants
+from tests.support.long_tests import slow_test
 from tests.support.processes import free_addresses, wait_until
 
 
@@ -100,6 +100,7 @@ def test_cache_works_while_it_may_not_set_its_quota_and_sets_it_later(url, prefi
     assert [quota.max_bytes for quota in client.usage(outer).quotas] == [5000]
 
 
+@slow_test
 def test_many_keys_are_read_deleted_and_cleared_in_steps(cache):
     cache.set_many({number: number for number in range(1800)})
     cache.delete_many(iter(range(600)))
@@ -269,8 +270,8 @@ def test_worker_runs_tasks_of_all_queues_and_records_their_results(jobs, worker,
     assert log.count("ZeroDivisionError: division by zero") == 1
 
 
+@slow_test
 @pytest.mark.parametrize("queues", [["default"], ["default", "mails"]])
-@slow_variants
 def test_task_uses_signals_and_child_processes_and_the_worker_still_stops(jobs, worker, queues):
     result, running = jobs.use_signals_and_children.enqueue(), worker(*queues)
     assert finished(result).return_value == [-signal.SIGTERM, 3, signal.SIGTERM]
@@ -297,6 +298,7 @@ def test_queues_run_side_by_side_and_a_crash_ends_the_worker_after_the_other_tas
     assert "queue mails has ended with status 7" in running.output()
 
 
+@slow_test
 def test_task_keeps_its_status_if_its_result_does_not_fit(jobs, worker, prefix):
     with RaftCluster(size=1, settings={"MAX_STATE_BYTES": "1 MiB"}) as cluster:
         url, client = f"raftkv://{cluster.addresses[0]}", cluster.client()

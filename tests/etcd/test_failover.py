@@ -79,6 +79,7 @@ def test_election_goes_on_after_the_leader_is_killed(cluster):
         assert next(observed) == b"2"
 
 
+@slow_test
 def test_waiting_for_a_lock_outlives_the_leader(cluster):
     leader, follower, other = cluster.leader_first()
     with Calls(follower.address) as calls, Calls(other.address) as second:
@@ -117,6 +118,7 @@ def test_client_that_requires_a_leader_is_told_that_there_is_none(cluster):
         waiting.cancel()
 
 
+@slow_test
 def test_removed_member_refuses_calls_until_it_is_added_again(cluster):
     removed, other = cluster.followers()
     with Calls(removed.address) as calls, Calls(other.address) as others, Watching(calls) as watching:
@@ -156,6 +158,7 @@ def assert_unavailable(call, text):
     assert (raised.value.code(), raised.value.details()) == (grpc.StatusCode.UNAVAILABLE, text)
 
 
+@slow_test
 def test_members_are_changed_though_the_leader_has_just_been_killed(cluster):
     leader, follower, _ = cluster.leader_first()
     with Calls(follower.address) as calls:

@@ -14,6 +14,7 @@ from tests.linearizability.checker import check
 from tests.linearizability.generated import Shape, correct
 from tests.linearizability.history import Kind, Operation, Outcome
 from tests.linearizability.timeline import draw
+from tests.support.long_tests import slow_test
 
 STALE_READ = [
     Operation("writer", Kind.SET, b"k", 0.0, 1.0, Outcome.OK, b"1"),
@@ -71,6 +72,7 @@ def test_every_dot_is_within_its_bar_or_after_the_client_gave_up() -> None:
             assert x < left + float(rect.attrib["width"]) or group.attrib["class"] == "unknown"
 
 
+@slow_test
 def test_only_the_end_of_a_long_history_is_drawn() -> None:
     history = correct(random.Random(1), Shape(operations=2000, clients=4, values=0))
     history.append(Operation("r", Kind.GET, b"k0", 1e6, 1e6 + 1, Outcome.OK, result=b"of nobody"))

@@ -13,6 +13,7 @@ import pytest
 from raftkv import Client
 from raftkv.local.calls import call
 from raftkv.wire.etcd import rpc_pb2 as rpc
+from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import ROOT, free_port
 
@@ -50,6 +51,7 @@ def test_node_listens_elsewhere_than_its_address_says(tmp_path):
             assert [member.address for member in client.members()] == ["127.0.0.2:1"]
 
 
+@slow_test
 @needs_ipv6
 @needs_loopback_addresses
 def test_port_alone_listens_on_all_addresses(tmp_path):
@@ -61,6 +63,7 @@ def test_port_alone_listens_on_all_addresses(tmp_path):
                 client.set("k", host)
 
 
+@slow_test
 @needs_ipv6
 def test_cluster_works_with_ipv6(steady):
     members = steady

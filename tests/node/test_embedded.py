@@ -30,6 +30,7 @@ def test_node_keeps_its_data_and_leaves_no_thread_behind(tmp_path):
     wait_until(lambda: set(threading.enumerate()) <= before, "the node's threads end", 30)
 
 
+@slow_test
 def test_three_nodes_in_one_process_survive_the_end_of_their_leader(tmp_path):
     addresses = free_addresses(3)
     with ExitStack() as stack:

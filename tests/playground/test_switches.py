@@ -9,7 +9,7 @@ from raftkv.playground.edited_code import COPIED, node_class
 from raftkv.playground.lessons.course import LESSONS
 from raftkv.playground.switches import SWITCHES
 from tests.playground.learner import BROKEN, Learner
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 LESSON_OF = {lesson.switch: id for id, lesson in LESSONS.items()}
@@ -53,6 +53,7 @@ def test_switches_change_no_imported_module():
     assert imported() == before
 
 
+@slow_test
 def test_copy_behaves_like_the_original_where_its_rule_plays_no_part():
     original, copy = Learner(), Learner()
     for lesson in LESSONS.keys() - {LESSON_OF["lease"]}:
@@ -71,6 +72,7 @@ def test_page_shows_the_real_lines(rule):
         assert (before + removed + after).split() == " ".join(lines).split()
 
 
+@slow_test
 @pytest.mark.parametrize("seed", range(10 if LONG else 1))
 def test_run_without_any_rule_can_still_be_shown_and_shared(learner, seed):
     for rule in SWITCHES:

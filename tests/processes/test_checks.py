@@ -130,6 +130,7 @@ def test_backup_is_not_made_of_a_damaged_snapshot(make_cluster):
     assert len([*cluster[1].data_dir.glob("damaged-1/snapshot-*")]) == 1
 
 
+@slow_test
 def test_node_finds_a_missing_segment_in_the_background_and_loses_nothing(make_cluster):
     cluster = make_cluster(size=1, settings={"FILE_CHECK_INTERVAL": 1})
     cluster.start()

@@ -14,6 +14,7 @@ import pytest
 from raftkv.storage import Storage
 from tests.processes.conftest import MakeCluster
 from tests.processes.test_bad_arguments import assert_one_line
+from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, Finished, Node, free_addresses
 
 
@@ -69,6 +70,7 @@ def test_the_directory_of_another_member_is_refused(make_cluster: MakeCluster) -
     assert contents(cluster[1].data_dir) == before
 
 
+@slow_test
 def test_the_directory_of_another_member_is_named_before_a_removal(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=2)
     cluster.start()
@@ -121,6 +123,7 @@ def test_a_read_only_directory_is_refused(used: Cluster) -> None:
     assert_one_line(finished, 1, str(node.data_dir))
 
 
+@slow_test
 def test_a_torn_end_of_the_log_is_cut_and_reported(used: Cluster) -> None:
     """A crash in the middle of the last write leaves this. The write was never acknowledged, so it may be lost."""
     node = used[1]
@@ -157,6 +160,7 @@ def test_damage_inside_the_log_is_refused_with_file_and_offset(used: Cluster) ->
     assert contents(node.data_dir) == before
 
 
+@slow_test
 def test_damaged_metadata_is_refused_with_the_file(used: Cluster) -> None:
     node = used[1]
     others = [path for path in node.data_dir.rglob("*") if path.is_file() and not path.name.startswith("log")]
@@ -170,6 +174,7 @@ def test_damaged_metadata_is_refused_with_the_file(used: Cluster) -> None:
     used.start()
 
 
+@slow_test
 def test_the_dump_shows_the_directory_of_a_stopped_node(used: Cluster) -> None:
     done = subprocess.run(
         [sys.executable, str(ROOT / "storage.py"), str(used[1].data_dir)], capture_output=True, text=True, check=False

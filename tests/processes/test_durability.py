@@ -142,6 +142,7 @@ def test_a_leader_with_a_disk_error_stops_and_the_others_continue(
         assert client.keys() == [b"after", b"before", b"during"]
 
 
+@slow_test
 def test_a_leader_with_a_hanging_disk_is_replaced(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster: Cluster = make_cluster(size=3)
     cluster.start()

@@ -33,6 +33,7 @@ def seconds_to_next_write(cluster: Cluster, client: Client, key: str) -> float:
     return time.monotonic() - began
 
 
+@slow_test
 def test_a_write_succeeds_within_three_seconds_after_the_leader_was_killed(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=5)
     cluster.start()
@@ -160,6 +161,7 @@ def test_a_cluster_works_without_a_minority_but_not_without_a_majority(make_clus
     assert four.is_running
 
 
+@slow_test
 @pytest.mark.parametrize("leases", ["on", "off"] if LONG else ["on"])
 def test_a_leader_that_was_paused_past_its_lease_returns_no_stale_value(make_cluster: MakeCluster, leases: str) -> None:
     """Some reads arrive while the leader is paused, so that it finds them when it resumes; others follow as fast as it
@@ -276,6 +278,7 @@ def test_a_new_leader_waits_for_the_old_ones_longer_lease(make_cluster: MakeClus
     assert "lease" in "".join(node.log for node in cluster.nodes), "nor has it said that it waits"
 
 
+@slow_test
 def test_status_and_doctor_say_how_long_a_new_leader_waits_for_the_old_lease(make_cluster: MakeCluster, capfd) -> None:
     cluster: Cluster = make_cluster(size=3, settings={"LEASE_DURATION": 600, "ELECTION_TIMEOUT": 3})
     cluster.start()

@@ -129,6 +129,7 @@ def test_two_used_clusters_with_the_same_addresses_do_not_mix(make_cluster: Make
         assert client.get("whose") == b"the second one's 4"
 
 
+@slow_test
 def test_a_copy_of_another_members_directory_is_refused(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3)
     cluster.start()

@@ -152,6 +152,7 @@ def test_an_impossible_transfer_is_refused_in_one_line(make_cluster: MakeCluster
     assert other.is_running
 
 
+@slow_test
 def test_the_library_returns_the_new_leader(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()

@@ -155,6 +155,7 @@ def test_a_member_moves_to_another_address(make_cluster: MakeCluster) -> None:
     check_logs(cluster)
 
 
+@slow_test
 def test_a_member_that_was_down_when_its_address_changed_learns_the_new_one(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=3, settings=STEADY)
     cluster.start()
@@ -194,6 +195,7 @@ def test_a_member_learns_its_new_address_from_a_snapshot(
         wait_until(lambda: f"has the new address {address}" in moving.log, "it is told to move")
 
 
+@slow_test
 @pytest.mark.parametrize("is_alive", [False, True])
 def test_a_member_is_replaced_under_its_id_at_another_address(make_cluster: MakeCluster, is_alive: bool) -> None:
     cluster: Cluster = make_cluster(size=3, settings=STEADY)
@@ -217,6 +219,7 @@ def program(cluster: Cluster, *commands: str) -> str:
     return run([sys.executable, str(ROOT / "client.py"), *cluster.addresses, *words], cluster.directory).stdout
 
 
+@slow_test
 def test_the_client_program_adds_and_removes_members(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=STEADY)
     cluster.start()
@@ -254,6 +257,7 @@ def test_a_node_that_was_not_added_can_not_join(make_cluster: MakeCluster) -> No
     )
 
 
+@slow_test
 def test_an_added_member_may_restart_with_the_list_of_members(make_cluster: MakeCluster) -> None:
     cluster: Cluster = make_cluster(size=1, settings=QUICK)
     cluster.start()

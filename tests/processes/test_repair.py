@@ -174,6 +174,7 @@ def test_damaged_member_without_a_leader_stays_as_it_is(cluster):
     assert f"start the members at {down.address}" in refusal(node)
 
 
+@slow_test
 def test_without_repair_a_damaged_member_stays_as_it_is(cluster):
     node = stopped_follower(cluster)
     flip_in_last_write(node)
@@ -181,6 +182,7 @@ def test_without_repair_a_damaged_member_stays_as_it_is(cluster):
     assert "REPAIR is off" in refusal(node)
 
 
+@slow_test
 def test_disk_that_is_damaged_again_and_again_is_not_repaired_for_ever(cluster):
     node = stopped_follower(cluster)
     flip_in_last_write(node)

@@ -10,7 +10,7 @@ import pytest
 from raftkv.cli.startup import install_command
 from tests.scripts.conftest import Clone, assert_one_line
 from tests.support.copies import ROOT
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import run
 
 
@@ -30,6 +30,7 @@ def test_a_module_names_its_own_command_if_dependencies_are_missing(untouched: P
     assert done.stderr.startswith(f"python -m {module}: the package g")
 
 
+@slow_test
 def test_missing_dependencies_are_also_found_in_the_environment_of_the_scripts(stopped: Clone) -> None:
     done = run([sys.executable, "-S", "raft_node.py"], stopped.directory)
     assert shlex.split(done.stderr.partition("; or use ")[2]) == [str(stopped.directory / ".venv/bin/python")]

@@ -18,6 +18,7 @@ def test_intact_majority_serves(seed):
     assert not report.violation, f"{report.violation}\nreplay with: {replay_command(seed, is_liveness=True)}"
 
 
+@slow_test
 def test_majority_that_elects_nobody_is_reported_with_the_command_that_replays_it(monkeypatch, capsys):
     monkeypatch.setattr(elections, "_may_start_election", lambda member: not member.committed_index)
     assert main(["--liveness", "--seed", "95"]) == 1

@@ -138,6 +138,7 @@ def test_an_endless_loop_in_a_member_is_noticed(monkeypatch: pytest.MonkeyPatch)
     assert simulate(5).violation.startswith("no end within 0.2 s of computing")
 
 
+@slow_test
 def test_a_history_that_is_not_linearizable_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only clients see a wrong read, so only the end of the run notices it."""
     monkeypatch.setattr(StateMachine, "get", lambda machine, key: b"of nobody")
@@ -177,6 +178,7 @@ def test_a_few_seeds_have_many_kinds_of_faults() -> None:
         assert len(kinds & set(EXPECTED[table])) >= least, table
 
 
+@slow_test
 def test_leaders_commit_groups_of_writes() -> None:
     assert simulated(267).counts["storage", "groups of writes"] > 0
 

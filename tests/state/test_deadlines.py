@@ -17,7 +17,7 @@ from raftkv.state.etcd.leases import encode_renewals
 from raftkv.state.store import DEADLINE_BYTES, NOT_DONE
 from raftkv.state.term_settings import encode_version
 from raftkv.wire.etcd import rpc_pb2 as rpc
-from tests.support.long_tests import slow_test, slow_variants
+from tests.support.long_tests import slow_test
 from tests.support.machines import digest_of, record_of
 from tests.support.workers import Workplace
 
@@ -164,8 +164,8 @@ def test_deadline_takes_no_more_memory_than_it_counts_even_on_a_long_key_that_ex
     assert memory(60) - memory(0) <= 1.25 * DEADLINE_BYTES
 
 
+@slow_test
 @pytest.mark.parametrize("seed", range(3))
-@slow_variants
 def test_batch_of_sets_has_the_outcome_of_their_effects(seed):
     draw = random.Random(seed)
     looped, single = Workplace(8, max_state_bytes=1000), Workplace(8, max_state_bytes=1000)

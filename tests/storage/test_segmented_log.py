@@ -12,7 +12,7 @@ import pytest
 from raftkv.raft.types import Entry, EntryKind, HardState, LogPosition
 from raftkv.storage.interface import StorageError
 from raftkv.storage.segment_format import FRAME_BYTES, HEADER_BYTES, SegmentHeader, encode_frame
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 from tests.support.memory_disk import SECTOR_BYTES, MemoryDisk
 from tests.support.storages import (
     DIRECTORY,
@@ -146,6 +146,7 @@ def assert_cut(disk, batches, end):
     assert_continues(disk)
 
 
+@slow_test
 @pytest.mark.parametrize("zeros", [0, 100])
 def test_truncated_log_without_padding_keeps_its_whole_batches(zeros):
     disk, ends = small_log(zeros)

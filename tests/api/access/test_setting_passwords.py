@@ -9,6 +9,7 @@ from bcrypt import gensalt, hashpw
 
 from tests.api.access.members import change_users, members_with_users, set_password, token_of
 from tests.support.etcd_calls import Calls
+from tests.support.long_tests import slow_test
 
 HASH = hashpw(b"hashed", gensalt(4, b"2a"))
 NAMES = (f"user-{number}" for number in count())
@@ -65,6 +66,7 @@ def test_hash_is_taken_as_the_password(auth, name, fields, after_adding, after_c
     assert (accepted(auth, f"new-{name}"), accepted(auth, name)) == ([after_adding], [after_changing])
 
 
+@slow_test
 def test_user_that_is_added_without_a_password_cannot_log_in_until_it_gets_one(members, auth):
     auth.UserAdd(name="waiting")
     assert accepted(auth, "waiting") == []

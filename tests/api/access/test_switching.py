@@ -24,7 +24,7 @@ from tests.api.access.test_guard import Call
 from tests.state.etcd.test_auth_changes import Machine
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.fake_host import UNCHECKED
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test
 from tests.support.nodes import stalled
 from tests.support.processes import free_port, wait_until
 
@@ -139,8 +139,8 @@ def test_change_of_users_by_a_lagging_member_fails_once_authentication_is_on(is_
     assert ([reply.kind for reply in replies if isinstance(reply, RpcError)] == [OLD_AUTH_REVISION]) == is_enabled
 
 
+@slow_test
 @pytest.mark.parametrize("user", ["", "alice"])
-@slow_variants
 def test_lagging_follower_changes_no_members_for_a_caller_who_may_not_any_more(user):
     """Authentication has been enabled, or alice has lost the role root, while the follower's disk was slow."""
     as_root = {"name": "alice", "role": "root"}

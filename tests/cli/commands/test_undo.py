@@ -235,6 +235,7 @@ def test_backup_is_received_while_its_reader_pauses(run, client, monkeypatch):
     assert done.errors.endswith(b" in %d bytes\n" % len(done.out))
 
 
+@slow_test
 def test_backup_fails_if_its_reader_has_gone(node):
     reader, writer = os.pipe()
     os.close(reader)

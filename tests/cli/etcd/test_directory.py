@@ -172,6 +172,7 @@ def test_tools_take_the_directory_that_the_flag_names(etcd):
     assert etcd(START).addresses == etcd("--data-dir=new").addresses == ["1=127.0.0.1:9"]
 
 
+@slow_test
 def test_replacement_survives_a_crash_at_each_step(etcd):
     old = earlier_directory()
     etcd(START)

@@ -72,6 +72,7 @@ def test_key_that_quits_is_recognized_among_others(keys, expected):
     assert is_quit(keys) == expected
 
 
+@slow_test
 def test_members_older_than_the_oldest_peer_release_are_shown_with_how_to_upgrade(cluster):
     assert TOO_OLD in run("top", "--once", *cluster.addresses).stdout
 
@@ -100,6 +101,7 @@ def test_members_are_asked_at_forwarded_ports(cluster, with_views, monkeypatch):
         wait_until(lambda: not observed.moment()["members"][1]["error"], "member 2 responds again")
 
 
+@slow_test
 def test_unreachable_cluster_is_an_error():
     done = run("top", *free_addresses(1))
     assert (done.returncode, done.stdout.partition(":")[0]) == (1, "ERROR UNAVAILABLE")

@@ -112,6 +112,7 @@ def test_tools_work_within_the_rights_of_a_user_and_survive_a_new_password(clust
     users.remove_role("jobs")
 
 
+@slow_test
 def test_client_goes_on_after_it_has_changed_its_own_password(cluster):
     cluster.client().users.add("carol", "first")
     with Client(cluster.addresses, ca=cluster.ca, user="carol", password="first") as carol:
@@ -138,6 +139,7 @@ def test_asyncio_client_manages_users(cluster):
     assert is_enabled
 
 
+@slow_test
 def test_commands_of_the_program_manage_users(cluster):
     replies = {
         "USER ADD erin:secret": "OK",

@@ -103,6 +103,7 @@ def test_ctrl_c_frees_the_lock_at_once(client, hold):
     assert client.lock("ctrl-c").acquire(timeout=20)
 
 
+@slow_test
 def test_ctrl_c_removes_a_waiter_from_the_queue(client, start, addresses):
     with client.lock("waiting"):
         waiter = start(sys.executable, "-c", HOLDER, "waiting", 600, *addresses)

@@ -39,8 +39,8 @@ def test_timeout_without_a_response_from_the_cluster_is_an_error(take):
     assert error.value.code == "UNAVAILABLE"
 
 
+@slow_test
 @pytest.mark.parametrize("take", [lambda c, t: c.lock("late").acquire(timeout=t), lambda c, t: c.queue("late").take(t)])
-@slow_variants
 def test_timed_attempt_gives_up_on_a_cluster_that_hangs(nodes, take):
     with nodes.client(timeout=3600) as client:
         with client.lock("late"):  # its lease is kept, so the next attempt sends its key at once
@@ -66,6 +66,7 @@ async def test_lock_that_another_task_has_only_asked_for_does_not_count_as_held(
         first.cancel()
 
 
+@slow_test
 def test_holder_keeps_its_lock_when_the_leader_dies(nodes):
     with nodes.client() as client, nodes.client() as other:
         lock = client.lock("kept", ttl=30)

@@ -51,6 +51,7 @@ async def test_closing_the_client_ends_the_waits_within_it(addresses, client, mo
             await task
 
 
+@slow_test
 def test_lease_that_the_user_may_not_renew_does_not_cost_it_the_others():
     with RaftCluster(1, users={"bob": "secret"}, tls=True) as cluster, cluster.client() as root:
         root.users.remove("bob"), root.users.add("bob", "secret")

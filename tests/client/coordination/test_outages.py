@@ -256,6 +256,7 @@ def test_idle_worker_logs_the_outage_and_its_end(lone, caplog):
         assert not taking.done()
 
 
+@slow_test
 def test_error_that_waiting_cannot_fix_ends_the_wait(lone):
     with lone.client(timeout=30) as client:
         client.users.add("root", "right")
@@ -296,6 +297,7 @@ def test_closing_the_client_ends_the_wait_for_a_cluster(caplog):
         assert acquiring.exception(30).code == "CANCELLED"
 
 
+@slow_test
 def test_acquire_outlasts_a_stall_right_after_its_grant(client, monkeypatch):
     begin, now, stalls = leases.KeptLease.begin_granted, leases.now, []
 

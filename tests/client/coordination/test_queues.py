@@ -351,6 +351,7 @@ def test_worker_that_shuts_down_returns_its_job_without_using_an_attempt(client,
     assert (queue.take(0).attempts, dict(queue.failed)) == (1, {})
 
 
+@slow_test
 async def test_large_jobs_that_are_returned_at_once_get_separate_log_entries(addresses, name, tmp_path):
     async with AsyncClient(addresses) as client:
         queue = client.queue(name, ttl=60, max_attempts=1)

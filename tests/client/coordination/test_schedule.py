@@ -71,6 +71,7 @@ def test_stall_during_a_claim_does_not_keep_a_successor_waiting(client, name, mo
     assert client.ttl(f"{name}/tick") < 120
 
 
+@slow_test
 def test_missed_runs_do_not_pile_up_and_exceptions_are_logged(client, name, caplog):
     runs = []
 

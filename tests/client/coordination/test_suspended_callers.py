@@ -10,6 +10,7 @@ import pytest
 from raftkv import Client
 from raftkv.client import worker
 from raftkv.client.coordination import leases
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
 
@@ -59,6 +60,7 @@ def test_signal_handler_that_closes_the_client_releases_its_locks(client, own, m
     handle_signal_in(method, own, handler)
 
 
+@slow_test
 def test_lease_is_renewed_and_revoked_if_no_thread_can_be_started(client, own, monkeypatch):
     """As in a container at its limit of processes."""
     monkeypatch.setattr(worker, "IDLE_TIMEOUT_S", 0.01)

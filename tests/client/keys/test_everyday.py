@@ -11,6 +11,7 @@ from raftkv import AsyncClient, Client, NotApplied, Put, WrongType, WrongValue
 from raftkv.client import arguments
 from raftkv.client.store import RemoteStore
 from tests.client.real_nodes import leases
+from tests.support.long_tests import slow_test
 
 
 @pytest.fixture
@@ -47,6 +48,7 @@ def test_counter_without_ttl_gets_one_but_other_values_stay(client, key):
     assert (client.get(key), client.ttl(key)) == (b"seven", None)
 
 
+@slow_test
 async def test_get_many_never_sees_a_part_of_a_transaction(addresses, key):
     keys = [f"{key}/{number}" for number in range(100)]
     async with AsyncClient(addresses) as client:

@@ -62,6 +62,7 @@ def test_increment_needs_the_rights_to_read_and_to_write(tmp_path):
             assert allowed.result() == 0
 
 
+@slow_test
 def test_first_increment_succeeds_after_the_leader_has_died(tmp_path):
     with Cluster(tmp_path, 3, is_forked=True) as nodes:
         nodes.start()

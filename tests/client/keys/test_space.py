@@ -41,6 +41,7 @@ def test_every_api_of_every_member_names_the_full_prefix(nodes, client):
     assert client.transaction(then=Put("full/a", value, ttl=60), reserve=1)
 
 
+@slow_test
 def test_idle_cluster_evicts_the_excess_of_a_new_quota_and_a_watch_sees_deletions(client):
     fill(client, "many/", 10_000)
     with client.watch(prefix="many/") as changes:
@@ -53,6 +54,7 @@ def test_idle_cluster_evicts_the_excess_of_a_new_quota_and_a_watch_sees_deletion
     assert client.keys("many") == [b"many0"]
 
 
+@slow_test
 async def test_clients_that_set_different_quotas_at_once_do_not_restart_the_count_for_ever(addresses, client):
     fill(client, "rivals/", 20_000)
     async with AsyncClient(addresses) as rival:

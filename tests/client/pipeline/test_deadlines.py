@@ -12,7 +12,7 @@ from raftkv.rpc.stream import Stream
 from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang, hang_undone, then
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import wait_until
 from tests.support.ways import PIPELINED
 
@@ -77,7 +77,7 @@ def test_call_in_flight_does_not_wait_for_the_other_members(cluster: FakeCluster
         assert isinstance(write.exception(LONG), OutcomeUnknown)
 
 
-@slow_variants
+@slow_test
 def test_read_times_out_after_the_whole_cluster_was_lost(cluster: FakeCluster, way: type[Client]) -> None:
     """Though another message's reads, which have more time, are lost with it."""
     with way(cluster.addresses, timeout=2 * ENDLESS) as client:

@@ -21,7 +21,7 @@ from tests.client.pipeline.together import in_one_message, script
 from tests.client.timeouts import timeout_of
 from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
 from tests.support.interrupts import Interrupted, at_line, interrupt
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 from tests.support.ways import PIPELINED
 
@@ -192,7 +192,7 @@ def test_ctrl_c_in_a_callback_of_a_finished_future_is_raised(cluster: FakeCluste
             future.add_done_callback(interrupted)
 
 
-@slow_variants
+@slow_test
 def test_futures_time_out_without_a_leader_or_a_response(cluster: FakeCluster, way: type[Client]) -> None:
     with way(cluster.addresses, timeout=1) as client:
         with timeout_of(client):
@@ -253,8 +253,8 @@ def test_too_many_waiting_bytes_are_refused_until_others_were_sent(cluster: Fake
         client.set("key", LARGE)
 
 
+@slow_test
 @pytest.mark.usefixtures("small_client")
-@slow_variants
 def test_finished_calls_make_capacity_for_others(cluster: FakeCluster, way: type[Client]) -> None:
     cluster.elect(0)
     with way(cluster.addresses, timeout=1) as client:

@@ -32,7 +32,7 @@ from tests.support.fake_cluster import (
     then,
     wait_for,
 )
-from tests.support.long_tests import slow_variants
+from tests.support.long_tests import slow_test, slow_variants
 from tests.support.machines import record_of
 from tests.support.processes import free_addresses, wait_until
 from tests.support.state_driver import SETTINGS, Driver
@@ -472,8 +472,8 @@ def test_outcome_is_unknown_after_a_response_that_can_not_be_decoded(cluster: Fa
     assert error.code == "INTERNAL"
 
 
+@slow_test
 @pytest.mark.parametrize("way", UNLIKE)
-@slow_variants
 def test_calls_that_time_out_do_not_disturb_the_others(cluster: FakeCluster, way: type[Client]) -> None:
     """Some requests hang for ever; the calls in them, and those that wait behind them, end in time."""
     with way(cluster.addresses, timeout=1) as client:

@@ -147,6 +147,7 @@ def test_inherited_mirror_of_asyncio_refuses_reads_until_it_is_awaited(addresses
     run(addresses, IMPORT, program)
 
 
+@slow_test
 def test_threads_of_a_child_may_all_be_the_first_to_use_the_client(addresses):
     program = """
         from concurrent.futures import ThreadPoolExecutor
@@ -372,6 +373,7 @@ def test_clients_work_while_the_clock_is_frozen_and_afterwards(addresses, librar
 # ---- macOS -----------------------------------------------------------------------------------------------------------
 
 
+@slow_test
 def test_clients_work_with_the_sockets_of_macos(addresses):
     run(addresses, MACOS, IMPORT, CREATE, EVERYTHING)
 
@@ -387,6 +389,7 @@ def test_library_needs_nothing_that_windows_lacks(addresses, tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["backup"]
 
 
+@slow_test
 def test_interactive_client_needs_nothing_that_windows_lacks(addresses):
     program = """
         from raftkv.cli.client import main

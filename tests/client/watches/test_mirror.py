@@ -12,7 +12,7 @@ from raftkv import AsyncClient, Delete, NotApplied, OutcomeUnknown, Put
 from raftkv.client.clock import now
 from raftkv.client.watches.hub import hub_of
 from tests.client.watches.compaction import compact
-from tests.support.long_tests import LONG
+from tests.support.long_tests import LONG, slow_test
 from tests.support.processes import wait_until
 
 
@@ -121,6 +121,7 @@ def change_at_random(nodes, seed):
                 client.set(key, number)
 
 
+@slow_test
 @pytest.mark.parametrize("seed", range(50 if LONG else 2))
 def test_mirror_equals_the_store_after_random_changes_reconnects_and_compactions(client, nodes, seed):
     rng = random.Random(seed)

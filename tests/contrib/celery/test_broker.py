@@ -172,6 +172,7 @@ def test_queues_can_be_served_in_their_order(url, prefix):
     assert [message.decode() for message in got] == [*"bbaa"]
 
 
+@slow_test
 @pytest.mark.parametrize("mebibytes", [2, pytest.param(16, marks=slow_test)])
 def test_large_message_and_result_arrive_and_leave_no_key(app, connection, client, prefix, mebibytes):
     text, queue = os.urandom(mebibytes << 19).hex(), Queue("large")(connection)

@@ -57,6 +57,7 @@ def let_expire(client, prefix):
     call_lease(client, "LeaseRevoke", ID=client.entry(f"{prefix}bindings//orders//alive").lease)
 
 
+@slow_test
 @pytest.mark.parametrize("is_consumed", [False, True])
 def test_expired_queue_is_logged_unless_a_consumer_that_declares_nothing_keeps_it(
     connection, client, prefix, caplog, is_consumed

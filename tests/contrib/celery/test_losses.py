@@ -106,6 +106,7 @@ def test_key_prefix_and_tls_in_the_form_of_redis_get_a_warning(url, caplog):
     assert ("its own key_prefix" in caplog.text, "?tls=true" in caplog.text) == (True, True)
 
 
+@slow_test
 def test_applications_with_different_prefixes_of_redis_cannot_share_a_queue(url, prefix, client):
     def send(owner, queue):
         with make_app(url, prefix) as app:

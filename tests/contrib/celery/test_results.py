@@ -120,6 +120,7 @@ def work(app, connection, times=1):
     return count
 
 
+@slow_test
 def test_task_that_runs_again_sends_its_retry_and_its_successor_once(app, connection):
     result = (app.tasks["retry"].si() | app.tasks["echo"].s() | app.tasks["echo"].s())()
     assert (work(app, connection, times=2), result.get(30)) == (5, 2)
@@ -139,6 +140,7 @@ def test_chord_keeps_the_order_of_parts_that_ignore_their_results(app, connectio
     assert not [key for key in client.keys(prefix) if b"chord" in key]
 
 
+@slow_test
 def test_chord_sends_the_parts_of_a_generator_as_they_come(app, connection, client, prefix):
     echo = app.tasks["echo"]
     result = chord((echo.s(jobs(client, prefix).count()) for _ in range(6)), echo.s())()
@@ -146,6 +148,7 @@ def test_chord_sends_the_parts_of_a_generator_as_they_come(app, connection, clie
     assert (len(result.get(30)), result.get(30)[-1] > 0) == (6, True)
 
 
+@slow_test
 def test_part_adds_to_its_chord(app, connection):
     result = chord([app.tasks["add_part"].s(n) for n in (1, 2)], app.tasks["total"].s())()
     assert (work(app, connection), result.get(30)) == (5, 33)

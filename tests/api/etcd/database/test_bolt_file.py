@@ -51,6 +51,7 @@ def sizes_up_to(limit):
     return st.integers(3, 40) | st.integers(3, PAGE_BYTES + 40) | st.integers(3, limit)
 
 
+@slow_test
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(st.tuples(sizes_up_to(MAX_KEY_BYTES), sizes_up_to(50_000)), st.integers(1, 20)), max_size=8))
 def test_mixed_sizes(runs):
