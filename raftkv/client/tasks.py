@@ -70,6 +70,17 @@ class Signal:
             await RUNNER.get().wait(self, NEVER if seconds is None else seconds)
         return self._is_set
 
+    def wait_blocking(self, seconds: float) -> bool:
+        """`wait` without a coroutine, of which Python would warn if an interrupt came before its first step."""
+        woken = Mailbox[None]()
+        self.wakers[wake := partial(woken.put, None)] = None
+        try:
+            if not self.is_set():
+                woken.take(monotonic() + seconds)
+        finally:
+            del self.wakers[wake]
+        return self._is_set
+
 
 async def sleep(seconds: float) -> None:
     await Signal().wait(seconds)
@@ -179,13 +190,7 @@ def _resolve(futures: list[asyncio.Future[None]]) -> None:
 
 class _CallersThread:
     async def wait(self, signal: Signal, seconds: float) -> None:
-        woken = Mailbox[None]()
-        signal.wakers[wake := partial(woken.put, None)] = None
-        try:
-            if not signal.is_set():
-                woken.take(monotonic() + seconds)
-        finally:
-            del signal.wakers[wake]
+        signal.wait_blocking(seconds)
 
 
 EVENT_LOOP: Final = _EventLoop()

@@ -2,6 +2,7 @@
 program, however that is interrupted or ends."""
 
 import _thread
+import gc
 import os
 import random
 import signal
@@ -158,6 +159,7 @@ def test_transactions_work_after_exceptions_at_random_lines(client, portal):
             revision = client.put("key", str(interrupted))
             assert client.entry("key")[1:3] == (str(interrupted).encode(), revision)
     wait_until(lambda: tasks_of(portal) == 0, "no coroutine goes on")
+    gc.collect()  # a coroutine that was never begun must not warn in a later test
 
 
 def test_ctrl_c_ends_a_call_that_waits(portal):

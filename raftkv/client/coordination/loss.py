@@ -11,7 +11,8 @@ import threading
 from collections.abc import Callable
 from typing import Literal
 
-from raftkv.client.tasks import Signal, run_blocking
+from raftkv.client.tasks import Signal
+from raftkv.client.waiting import NEVER
 
 
 class _LossEvent:
@@ -44,4 +45,4 @@ class AsyncLoss(_LossEvent, asyncio.Event):
 
 class Loss(_LossEvent, threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
-        return self.is_set() or run_blocking(self._signal.wait(timeout)) or self.is_set()
+        return self.is_set() or self._signal.wait_blocking(NEVER if timeout is None else timeout) or self.is_set()

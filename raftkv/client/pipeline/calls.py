@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from raftkv.client.errors import NOT_READ, Error, NotApplied, OutcomeUnknown, WrongValue
 from raftkv.client.failures import received_error
-from raftkv.client.tasks import Signal, run_blocking
+from raftkv.client.tasks import Signal
 from raftkv.wire import raft_pb2 as wire
 
 if TYPE_CHECKING:
@@ -123,7 +123,8 @@ class PendingCall:
         return self.outcome is not PENDING or await signal.wait(seconds) or self.outcome is not PENDING
 
     def wait(self, seconds: float) -> bool:
-        return run_blocking(self.ended(seconds))
+        self.callbacks.append((signal := Signal()).set)
+        return self.outcome is not PENDING or signal.wait_blocking(seconds) or self.outcome is not PENDING
 
     def result(self) -> Any:
         """Return the result of a call that has ended, or raise its Error."""

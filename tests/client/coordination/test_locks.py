@@ -1,6 +1,7 @@
 """Locks, with real nodes."""
 
 import asyncio
+import gc
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -505,6 +506,7 @@ def test_lock_is_free_after_an_interrupt_at_any_line(client, other, tickets):
                     lock.release()
         wait_until(lambda: tickets("interrupted") == [], f"nobody is left after an interrupt at line {number}")
     assert number > 20
+    gc.collect()  # a coroutine that was never begun must not warn in a later test
 
 
 async def test_task_that_is_cancelled_at_any_step_leaves_the_queue(addresses):

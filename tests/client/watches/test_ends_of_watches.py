@@ -1,6 +1,7 @@
 """However a watch or a mirror ends, it leaves no thread or connection behind, and blocks no caller."""
 
 import asyncio
+import gc
 import random
 import subprocess
 import sys
@@ -87,6 +88,7 @@ def test_interrupts_lose_and_repeat_no_event(client):
                 except Interrupted:
                     pass
     assert [int(event.value) for event in events] == list(range(200))
+    gc.collect()  # a coroutine that was never begun must not warn in a later test
 
 
 async def test_cancelled_task_loses_no_event(addresses):
