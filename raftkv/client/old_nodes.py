@@ -191,11 +191,12 @@ class _OldCall:
     async def lock(self, lease: int, ttl: int, waits: int) -> Applied:
         key = key_of(self.key, lease)
         while not waits:
-            tickets, revision = await read_first_ticket(self.store, self.key)
+            tickets, header = await read_first_ticket(self.store, self.key)
             if tickets:
                 return Applied(False, 0)
             await self._use(lease, ttl)
-            ttl, written = 0, await self._write([_none_created(self.key, revision)], Put(key, self.value, lease))
+            is_free = _none_created(self.key, header.revision)
+            ttl, written = 0, await self._write([is_free], Put(key, self.value, lease))
             if written.succeeded:
                 return Applied(True, written.header.revision)
         await self._use(lease, ttl)

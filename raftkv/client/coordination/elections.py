@@ -22,15 +22,15 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from raftkv.wire.etcd.kv_pb2 import KeyValue
 
 
-async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyValue], int]:
-    """Return a list with the oldest ticket of a name, if there is one, and the revision of the read."""
+async def read_first_ticket(store: RemoteStore, name: bytes) -> tuple[list[KeyValue], rpc.ResponseHeader]:
+    """Return a list with the oldest ticket of a name, if there is one, and the header of the response."""
     start, end = bounds(name)
     request = rpc.RangeRequest(key=start, range_end=end, sort_target="CREATE", sort_order="ASCEND", limit=1)
     while True:
         found = await store.range(request)
         tickets = [item for item in found.kvs if item.lease and item.key == key_of(name, item.lease)]
         if tickets or not found.more:
-            return tickets[:1], found.header.revision
+            return tickets[:1], found.header
         request.limit *= 16  # the program has keys of its own under this name
 
 
@@ -90,15 +90,15 @@ class AsyncElection(AsyncHolding):
     async def observe(self) -> AsyncIterator[bytes | None]:
         """Yield the leader's value, and again whenever it changes or another candidate leads; None while there is no
         leader. Changes between two steps of the iteration are combined into one."""
-        last_yielded: int | None = None
+        last_yielded: tuple[int, int] | None = None
         while True:
-            tickets, revision = await self._store.outage.outlast(lambda: read_first_ticket(self._store, self._name))
-            proclaimed = tickets[0].mod_revision if tickets else 0
+            tickets, header = await self._store.outage.outlast(lambda: read_first_ticket(self._store, self._name))
+            proclaimed = (header.cluster_id, tickets[0].mod_revision) if tickets else (0, 0)
             if proclaimed != last_yielded:
                 last_yielded = proclaimed
                 yield tickets[0].value if tickets else None
             start, end = (tickets[0].key, b"") if tickets else bounds(self._name)
-            await next_change(self._store, start, revision, end)
+            await next_change(self._store, start, header.revision, end, cluster_id=header.cluster_id)
 
     @property
     def is_leader(self) -> bool:

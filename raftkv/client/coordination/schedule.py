@@ -152,5 +152,6 @@ class Schedule:
         found = await self._store.range(RangeRequest(key=self._key))
         if not found.kvs or found.kvs[0].value == self._claim_id:
             return True
-        await next_change(self._store, self._key, found.header.revision, only_deletions=True)
+        header = found.header
+        await next_change(self._store, self._key, header.revision, only_deletions=True, cluster_id=header.cluster_id)
         return False

@@ -30,12 +30,18 @@ async def next_change(
     end: bytes = b"",
     only_deletions: bool = False,
     signal: Signal | None = None,
+    cluster_id: int = 0,
 ) -> None:
     """Wait in the background for the next change after `revision`, or until `signal` is set. If the history was
     compacted or replaced, this may return without a change, so the caller has to read the keys again. Raises NotApplied
-    if the watch fails. All waiters share one connection of the client."""
+    if the watch fails. All waiters share one connection of the client. `cluster_id` names the cluster that has reported
+    `revision`; a caller whose `signal` tells it of a restore does not need it."""
     hub = hub_of(store, prefers_leader=True)
-    hub.add(watcher := _ChangeWatcher(key, end, revision + 1, only_deletions, signal or Signal()))
+    if cluster_id not in (0, hub.cluster_id):
+        await hub.revision(key, retry_until_leader=True)  # tells the hub which cluster serves now
+    watcher = _ChangeWatcher(key, end, revision + 1, only_deletions, signal or Signal())
+    watcher.cluster_id = cluster_id
+    hub.add(watcher)
     try:
         await watcher.signal.wait()
     finally:

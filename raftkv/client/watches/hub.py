@@ -180,7 +180,7 @@ class RemoteWatchHub:
         if self._is_closed:
             watcher.fail(_closed())
             return
-        if watcher.cluster_id not in (0, self.cluster_id):  # it was paused during a restore
+        if watcher.cluster_id not in (0, self.cluster_id):  # a restore came while it was not served
             watcher.fail(_other_cluster())
             return
         self._last_id += 1

@@ -32,6 +32,14 @@ def lone(tmp_path):
         yield cluster
 
 
+def restore(node, backup):
+    node.kill()
+    shutil.rmtree(node.data_dir)
+    words = ["restore", str(backup), "1", node.address, "--data-dir", str(node.data_dir)]
+    assert run([sys.executable, "-m", "raftkv.admin", *words], ROOT, 60).status == 0
+    node.start()
+
+
 def waiters(client):
     stop = threading.Event()
     return [
@@ -89,17 +97,26 @@ def test_waiters_go_on_after_a_restore_but_holders_and_other_clients_do_not(lone
         holder.semaphore("semaphore", 1, 600).acquire(), holder.read_lock("shared", 600).acquire()
         calls = [threads.submit(call) for call in waiters(client)]
         wait_until(lambda: len(holder.keys()) == 11, "all wait", 60)
-        node.kill()
-        shutil.rmtree(node.data_dir)
-        words = ["restore", str(tmp_path / "backup"), "1", node.address, "--data-dir", str(node.data_dir)]
-        assert run([sys.executable, "-m", "raftkv.admin", *words], ROOT, 60).status == 0
-        node.start()
+        restore(node, tmp_path / "backup")
         with lone.client(timeout=30) as new:
             new.queue("queue").put("job")
         assert all(call.result(60) for call in calls)
         assert own.lost.is_set()
         with timeout_of(holder, 1), pytest.raises(NotApplied, match="another cluster"):
             holder.get("k")
+
+
+@slow_test
+def test_observer_sees_the_leader_of_a_cluster_that_was_restored_between_its_read_and_its_watch(lone, tmp_path):
+    with ThreadPoolExecutor(1) as threads, lone.client(timeout=30) as old, lone.client(timeout=2) as client:
+        old.backup(tmp_path / "backup")
+        old.election("election", 600).campaign("old")
+        leaders = client.election("election").observe()
+        assert next(leaders) == b"old"
+        restore(lone.nodes[0], tmp_path / "backup")
+        with lone.client(timeout=30) as new:
+            new.election("election", 600).campaign("new")
+            assert threads.submit(next, leaders).result(30) == b"new"
 
 
 @slow_test
