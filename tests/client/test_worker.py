@@ -86,6 +86,39 @@ def test_inherited_client_works_and_its_pending_writes_stay_with_the_parent(clus
     assert (in_child, in_parent) == ("b'2' b'2' 3", "3")
 
 
+FORK_DURING_COMPLETION = """
+import os, sys, threading, warnings
+from raftkv import Client
+from raftkv.client.pipeline.futures import CallFuture
+
+begun, forked = threading.Event(), threading.Event()
+
+def set_result(future, result):
+    del CallFuture.set_result
+    begun.set()
+    forked.wait()
+    future.set_result(result)
+
+warnings.simplefilter("ignore")
+CallFuture.set_result = set_result
+with Client(sys.argv[1:]) as client:
+    client.set("key", "1")
+    future = client.get_async("key")
+    begun.wait()
+    if not os.fork():
+        print(future.done() and future.result(), flush=True)
+        os._exit(0)
+    forked.set()
+    os.wait()
+    print(future.result())
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="the system has no fork")
+def test_future_that_is_being_completed_at_a_fork_has_its_result_in_both_processes(cluster: FakeCluster) -> None:
+    assert run(cluster, FORK_DURING_COMPLETION).stdout.split() == ["b'1'", "b'1'"]
+
+
 def test_client_can_be_sent_to_a_spawned_process(cluster: FakeCluster) -> None:
     with Client(cluster.addresses) as client:
         client.set("key", "parent")

@@ -91,6 +91,8 @@ class Futures:
         self._worker, self._timeout = worker, timeout
         self._current = 0
         """The `id` of the call whose future the thread is completing."""
+        self._completing: CallFuture | None = None
+        """That future. It leaves `pending` before it is done, so the child of a fork would miss it."""
         self._runs_callback = False
         self._seen = (0, False), 0.0
         _all.add(self)
@@ -99,9 +101,10 @@ class Futures:
         while self.ended and not thread.is_over:
             call = self.ended.popleft()
             self._current, self._runs_callback = id(call), False
+            self._completing = self.pending.get(call)
             self.complete(call)
         if not thread.is_over:
-            self._current = 0
+            self._current, self._completing = 0, None
 
     def complete(self, call: PendingCall) -> None:
         if (future := self.pending.pop(call, None)) is None:
@@ -142,6 +145,8 @@ class Futures:
 
     def fail_inherited(self) -> None:
         if loss := self._worker.loss():
+            if (unfinished := self._completing) is not None:
+                self.pending[unfinished._call], self._completing = unfinished, None
             for call, future in self.pending.copy().items():
                 Future.__init__(future)  # a thread of the parent may hold the lock, and the callbacks are the parent's
                 call.claim()
