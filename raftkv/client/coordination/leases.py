@@ -126,8 +126,8 @@ class KeptLease:
     # ---- for the holder ----------------------------------------------------------------------------------------------
 
     def reserve(self, id: int) -> None:
-        """A write may grant the lease with this id, so it has to be revoked if the holder gives up; 0: it has not."""
-        self._id = id
+        """A write may grant the lease with this id, so it has to be revoked if the holder gives up."""
+        self._id, self._renewer.reserved[id] = id, None
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
         """Keep a lease alive whose time to live counts from `sent`."""
@@ -172,6 +172,7 @@ class KeptLease:
 
     def end(self) -> bool:
         """Stop the renewals. Only the first call returns True."""
+        self._renewer.reserved.pop(self._id, None)
         self._renewer.new.pop(self, None)
         was_kept = self._renewer.kept.pop(self, False)
         if self.loop is not None and (monitor := self._renewer.monitors.get(self.loop)):
@@ -210,6 +211,8 @@ class LeaseRenewer:
         self._is_closed = False
         # Any thread adds and removes items.
         self.kept: dict[KeptLease, bool] = {}
+        self.reserved: dict[int, None] = {}
+        """The ids of leases that the cluster may have granted, and that are not kept yet."""
         self.new: dict[KeptLease, None] = {}
         """The kept leases that are not in `_timers` yet."""
         self.later: dict[Callable[[], Coroutine[Any, Any, None]], int] = {}
@@ -246,6 +249,7 @@ class LeaseRenewer:
 
     def keep(self, lease: KeptLease) -> None:
         self.kept[lease], self.new[lease] = True, None
+        self.reserved.pop(lease.id, None)
         self.check_open()  # only now, so that either `close` or the holder retires the lease
         self._start()
 
@@ -284,6 +288,8 @@ class LeaseRenewer:
     async def close(self) -> None:
         """Revoke all leases when the client is closed. They do not count as lost."""
         self._is_closed = True
+        for id in self.reserved.copy():
+            self.revoke(id)
         for lease in self.kept.copy():
             lease.retire()
         self._revoke_spares(float("inf"))

@@ -214,6 +214,18 @@ def test_closed_client_leaves_the_queue(client, addresses, tickets):
     assert errors == ["CANCELLED"] * 3
 
 
+def test_closed_client_frees_a_lock_whose_grant_its_thread_has_not_seen_yet(addresses, tickets, monkeypatch):
+    closed, begin = threading.Event(), leases.KeptLease.begin
+    monkeypatch.setattr(leases.KeptLease, "begin", lambda *arguments: closed.wait(60) and begin(*arguments))
+    with ThreadPoolExecutor() as threads:
+        with Client(addresses) as leaving:
+            acquired = threads.submit(leaving.lock("unseen", ttl=600).acquire)
+            wait_until(lambda: tickets("unseen"), "the cluster has granted the lock")
+        closed.set()
+        assert isinstance(acquired.exception(60), Error)
+    assert tickets("unseen") == []
+
+
 # ---- the lease is lost -----------------------------------------------------------------------------------------------
 
 
