@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
+from copy import copy
 from functools import cache, partial
 from typing import Any, Final
 
@@ -39,13 +40,21 @@ _CANDIDATES: Final = 8
 
 
 class StoreOfAnyRelease(RemoteStore):
+    _await_step: Callable[[StoreCall], Awaitable[None]] | None = None
+
     async def finish(self, call: StoreCall) -> Any:
+        if self._await_step is not None:
+            await self._await_step(call)
         try:
             return await super().finish(call)
         except NotApplied as error:
             if not replaces(call, error):
                 raise
-        return await carry_out(self, call)
+        store = self
+        if call.await_step is not None:
+            store = copy(self)  # other callers have other timeouts
+            store._await_step = call.await_step
+        return await carry_out(store, call)
 
     async def transact(self, request: rpc.TxnRequest, *arguments: Any, **options: Any) -> rpc.TxnResponse:
         """Below version 9, the key of a job's priority would have no effect, and nothing would delete it."""

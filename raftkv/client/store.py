@@ -49,6 +49,8 @@ class StoreCall(PendingCall):
 
     meaning = NOT_DONE
     """The end of the error text if the call certainly had no effect."""
+    await_step: Callable[[StoreCall], Awaitable[None]] | None = None
+    """Waits for each call that serves this one on old nodes (old_nodes.py), and raises if the caller gives up."""
 
     def error(self, code: str, text: str) -> Error:
         is_void = code == "FAILED_PRECONDITION" and self.is_void is not None and self.is_void()

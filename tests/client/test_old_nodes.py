@@ -66,6 +66,23 @@ def test_jobs_are_counted_and_put_once(client, name):  # noqa: F811
     assert replace(queue.stats(), oldest_age=0) == QueueStats(waiting=1, running=1, delayed=1)
 
 
+@pytest.mark.parametrize("take", [lambda c, n: c.lock(n).acquire(timeout=0.1), lambda c, n: c.queue(n).take(0.1)])
+def test_timed_attempt_gives_up_on_a_cluster_that_hangs(tmp_path, nodes, name, take):
+    with Cluster(tmp_path, 3, is_forked=True) as cluster:
+        cluster.program, running = nodes.program, cluster.nodes[:2]
+        cluster.start(running)
+        with cluster.client(timeout=3600) as patient:
+            with patient.lock(name):  # its lease is kept, so the next attempt sends its key at once
+                pass
+            for node in running:
+                node.pause()
+            with pytest.raises(NotApplied):
+                take(patient, name)
+            for node in running:
+                node.resume()
+            assert patient.lock(name).acquire(timeout=60)
+
+
 def test_call_that_these_nodes_cannot_serve_says_so(client, key):  # noqa: F811
     with pytest.raises(NotApplied, match="upgrade it"):
         client.set_async(key, "", ttl=60).result()

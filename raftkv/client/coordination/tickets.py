@@ -267,7 +267,18 @@ class Ticket:
             raise
         finally:
             self._call = None
+        if seconds is not None:
+            call.await_step = self._await_step
         return await self._store.finish(call)
+
+    async def _await_step(self, call: StoreCall) -> None:
+        """On old nodes an attempt has several steps. Only silence ends it among them, since it may be taking a job."""
+        try:
+            while not await self._store.wait_for(call, _SENT_S):
+                self._time_left()
+        except BaseException:
+            self._store.abandon(call)
+            raise
 
     def _time_left(self) -> float | None:
         """Return how long the attempt may wait before it calls this again. Raises if it has to end."""
