@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
+from time import monotonic
 from typing import Final
 
 from raftkv.api.listener import ListenerLimits
@@ -23,6 +25,8 @@ from raftkv.state.term_settings import TermSettings, encode_settings, encode_ver
 _ENTRY_OVERHEAD: Final = 10
 """The highest ratio of an entry's size on the wire to its payload. The shortest payload has 5 bytes, and such an entry
 takes less than 50."""
+_REPORTS_S: Final = 1.0
+"""How long a new cluster holds etcd's API back for the version of a founder that has voted, and may have died since."""
 
 
 def full_settings(config: NodeConfig, cluster_id: bytes) -> TermSettings:
@@ -56,6 +60,7 @@ class SettingsProposer:
         self._host = host
         self._settings = full_settings(config, cluster_id or bytes(16))
         self._last_proposal: BlockingCaller | None = None
+        self._waiting_since = math.inf
 
     def propose(self, peer_versions: Callable[[], dict[int, int]], saw_founding: bool) -> None:
         """On the leader: propose the limits of the history, which etcd's API needs, and the version of the state
@@ -67,6 +72,10 @@ class SettingsProposer:
         machine, settings = self._host.state, self._settings
         is_new = not machine.cluster_version and (saw_founding or not machine.revision)
         version = self._common_version(peer_versions(), is_new)
+        if is_new and not version:  # without a version, clients would use their fallbacks for old releases
+            self._waiting_since = min(self._waiting_since, monotonic())
+            if monotonic() - self._waiting_since < _REPORTS_S:
+                return
         if version > machine.cluster_version and version >= DEADLINES_VERSION:
             self._submit(encode_version(version), lambda: self._common_version(peer_versions(), is_new) >= version)
         if machine.history_limits != (settings.max_history_changes, settings.max_history_bytes):

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv import Client, NotApplied
+from raftkv.peers.registry import PeerRegistry
 from raftkv.protocol.operations import OPERATIONS, Code
 from raftkv.protocol.versions import OLDEST_VERSION, STATE_VERSION
 from tests.support.compiled import plain_only
@@ -30,3 +31,26 @@ def test_only_the_new_operation_is_refused_until_the_members_are_upgraded(steady
         monkeypatch.setattr("raftkv.peers.conversion.STATE_VERSION", STATE_VERSION)
         wait_until(lambda: leader.supports(STATE_VERSION), "all members have reported the new version")
         assert client.incr("n") == 1
+
+
+@pytest.mark.parametrize("reports", [True, False])
+def test_new_cluster_records_its_version_before_it_serves_etcds_api(steady, monkeypatch, reports):
+    """A founder's vote comes before its version. Clients would take the cluster for an old one in between."""
+    asked = []
+    monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 3600)
+    monkeypatch.setattr(steady, "wait_until_settled", lambda: None)
+    with monkeypatch.context() as silence:
+        silence.setattr(PeerRegistry, "reported_versions", lambda _: {})
+        steady.start()
+        leader = steady.elect(1)
+        propose = leader.propose_settings
+        monkeypatch.setattr(leader, "propose_settings", lambda: asked.append(propose()))
+        wait_until(lambda: asked, "the leader has considered its settings")
+        assert steady.ask(leader, "SET k v").success
+        assert not leader.etcd_api_enabled
+        if reports:
+            silence.undo()
+        else:
+            monkeypatch.setattr("raftkv.node.settings._REPORTS_S", 0)
+        wait_until(lambda: leader.etcd_api_enabled, "etcd's API is served")
+        assert leader.state.cluster_version == (STATE_VERSION if reports else 0)

@@ -16,6 +16,7 @@ from raftkv.local.calls import LocalMember
 from raftkv.local.ports import ReservedPort
 from raftkv.local.process import START_SECONDS, Process, wait_until
 from raftkv.testing.cluster import RaftCluster, is_settled, write_config
+from raftkv.version import __version__
 
 NODE: Final = ("-c", "import sys; from raftkv.cli.node import main; sys.exit(main())")
 """Arguments for Python that run a node."""
@@ -107,7 +108,7 @@ class StandaloneCluster(RaftCluster):
             node.wait_ready(120)  # a release that was just unpacked first compiles its modules
         if is_new and self.has_settings:
             wait_until(lambda: all(is_settled(n.status()) for n in chosen), "the settings are applied", START_SECONDS)
-            if self.program == type(self).program:  # not that of a release
+            if all(n.status(60).version == __version__ for n in chosen):
                 wait_until(lambda: all(n.status(60).state_version for n in chosen), "the version is recorded", 60)
 
     def kill(self, nodes: Iterable[StandaloneNode] = ()) -> None:
