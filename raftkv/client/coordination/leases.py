@@ -125,9 +125,9 @@ class KeptLease:
 
     # ---- for the holder ----------------------------------------------------------------------------------------------
 
-    def reserve(self, id: int) -> None:
+    def reserve(self, id: int, undo: Undo | None) -> None:
         """A write may grant the lease with this id, so it has to be revoked if the holder gives up."""
-        self._id, self._renewer.reserved[id] = id, None
+        self._id, self._renewer.reserved[id] = id, undo
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
         """Keep a lease alive whose time to live counts from `sent`."""
@@ -211,7 +211,7 @@ class LeaseRenewer:
         self._is_closed = False
         # Any thread adds and removes items.
         self.kept: dict[KeptLease, bool] = {}
-        self.reserved: dict[int, None] = {}
+        self.reserved: dict[int, Undo | None] = {}
         """The ids of leases that the cluster may have granted, and that are not kept yet."""
         self.new: dict[KeptLease, None] = {}
         """The kept leases that are not in `_timers` yet."""
@@ -288,8 +288,8 @@ class LeaseRenewer:
     async def close(self) -> None:
         """Revoke all leases when the client is closed. They do not count as lost."""
         self._is_closed = True
-        for id in self.reserved.copy():
-            self.revoke(id)
+        for id, undo in self.reserved.copy().items():
+            self.revoke(id, undo)
         for lease in self.kept.copy():
             lease.retire()
         self._revoke_spares(float("inf"))

@@ -193,7 +193,7 @@ class Ticket:
         if not lease.id:
             self._renewer.reuse(lease, ttl, sent)
         if is_new := not lease.id:
-            lease.reserve(new_lease_id())
+            lease.reserve(new_lease_id(), self._undo)
         arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
         call = store.new_call(*encode_arguments(arguments))
         call.is_void, self._has_key = lease.has_run_out, True

@@ -27,11 +27,12 @@ from raftkv import (
     WrongValue,
 )
 from raftkv.client.coordination import tickets
+from raftkv.client.coordination.leases import KeptLease
 from raftkv.client.coordination.once import Once
 from raftkv.protocol.operations import Code
 from tests.client.real_nodes import call_lease, leases
 from tests.support.long_tests import slow_test, slow_variants
-from tests.support.processes import ROOT, Cluster
+from tests.support.processes import ROOT, Cluster, wait_until
 
 
 @pytest.fixture
@@ -307,6 +308,19 @@ async def test_stop_does_not_use_up_an_attempt(addresses, name, monkeypatch):
         delay_response_to_take(client, monkeypatch, stop.set)
         job = await queue.take(stop=stop)
         assert (job.value, job.attempts) == ("job", 1)
+
+
+def test_closed_client_returns_an_unseen_job_without_using_an_attempt(addresses, client, name, monkeypatch):
+    queue, closed, begin = client.queue(name), threading.Event(), KeptLease.begin
+    monkeypatch.setattr(KeptLease, "begin", lambda *arguments: closed.wait(60) and begin(*arguments))
+    queue.put("job")
+    with ThreadPoolExecutor() as threads:
+        with Client(addresses) as leaving:
+            taken = threads.submit(leaving.queue(name, ttl=600).take)
+            wait_until(lambda: queue.stats().running, "the cluster has handed out the job")
+        closed.set()
+        assert taken.exception(60) is not None
+    assert queue.take(60).attempts == 1
 
 
 def test_stop_ends_the_wait_for_a_job_and_takes_none(client, name):
