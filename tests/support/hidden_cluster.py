@@ -38,7 +38,7 @@ class HiddenCluster:
     def _is_settled(self, client):
         replies = {reply.id: reply for _, reply in client._cluster.statuses(time.monotonic() + 60) if is_settled(reply)}
         known = [{member.id: member.address for member in reply.members} for reply in replies.values()]
-        return known == [self.advertised] * 3
+        return known == [self.advertised] * 3 and all(reply.state_version for reply in replies.values())
 
     def inside(self):
         """A client that reaches all members."""

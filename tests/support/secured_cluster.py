@@ -149,6 +149,7 @@ class SecuredCluster(StandaloneCluster):
     def wait_settled(self):
         """`init` needs only a majority, so it may end before the other founders have their votes."""
         wait_until(lambda: all(is_settled(node.status(30)) for node in self.nodes), "all founders have their votes")
+        wait_until(lambda: all((s := n.status(30)) and s.state_version for n in self.nodes), "the version is recorded")
 
     def add_app(self, name, quota="256MiB"):
         """Returns its profile."""
