@@ -106,7 +106,8 @@ def compare(is_chosen: Callable[[str], bool], callers: int, seconds: float) -> i
             for name, (ours, theirs) in _rows(client, rivals, redis).items():
                 if is_chosen(name):
                     order = ours, theirs, theirs, ours
-                    columns = [[await repeat(call, count, seconds) for call in order] for count in (1, callers)]
+                    alone = [await repeat(call, 1, seconds) for call in order]
+                    columns = [alone, [await repeat(call, callers, seconds) for call in order]]
                     failed += sum(turn.failed for turns in columns for turn in turns)
                     print(f"| {name} | {' | '.join(map(cell, columns))} |", flush=True)
             return failed
