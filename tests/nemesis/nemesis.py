@@ -13,6 +13,7 @@ import argparse
 import heapq
 import itertools
 import random
+import shlex
 import shutil
 import signal
 import sys
@@ -423,6 +424,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     nodes += f" --lasting {arguments.lasting}" if arguments.lasting else ""
     nodes += " --users" if arguments.users else ""
     nodes += " --service" * arguments.service + " --sick" * arguments.sick + " --secured" * arguments.secured
+    nodes += f" --network {arguments.network}" if arguments.network in ("proxy", "namespaces") else ""
+    nodes += f" --only {shlex.join(arguments.only)}" if arguments.only else ""
     tell(f"seed {seed}: scripts/nemesis.py --seed {seed} --minutes {arguments.minutes:g} {nodes}")
     run = _kind_of_run(arguments)(
         seed,

@@ -102,7 +102,7 @@ class Sickness:
             self._clock.wait(1.0)
             return math.inf
         with Client(leader.address, timeout=30.0) as client:
-            client.set("sickness", "opens a session")
+            client.set("sickness", f"opens a session at {time.monotonic()}")  # the final checks need unique values
             began = time.monotonic()
             client.set("sickness", f"at {began}")
             return time.monotonic() - began
