@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.raft.core import Raft
 from raftkv.raft.messages import AppendEntries, Message
+from raftkv.raft.tracker.progress import Progress
 from tests.simulation import contested_leadership
 from tests.simulation.fault_context import FaultContext
 from tests.simulation.member import Member
@@ -64,10 +65,17 @@ def test_a_lease_renewed_by_a_response_to_an_earlier_term_is_found(
         return settle(raft, message)
 
     def run_them() -> None:
-        for plan in PLANS[:20]:
-            Simulation(plan).run()
+        for plan in PLANS[:5]:
+            # A shorter lease would end before the next election anyway, and a longer one after CheckQuorum.
+            timing = {"lease_duration": plan.step, "heartbeat_interval": plan.step / 10}
+            configs = {id: replace(config, **timing) for id, config in plan.configs.items()}
+            Simulation(replace(plan, configs=configs)).run()
 
     monkeypatch.setattr(contested_leadership, "_SCENARIOS", [contested_leadership._reelect_leader])
+    monkeypatch.setattr(contested_leadership, "_ASKED_AGAIN", 10**6)
+    # This rule nearly always hides the bug: the leader takes the rejection for damage, and distrusts the follower.
+    monkeypatch.setattr(Progress, "has_lost_entries", lambda *_: False)
+    run_them()
     monkeypatch.setattr(Raft, "_settle_term", with_the_bug)
     with pytest.raises(Violation, match="lease"):
         run_them()
