@@ -125,7 +125,7 @@ class KeptLease:
 
     # ---- for the holder ----------------------------------------------------------------------------------------------
 
-    def reserve(self, id: int, undo: Undo | None) -> None:
+    def reserve(self, id: int, undo: Undo | None = None) -> None:
         """A write may grant the lease with this id, so it has to be revoked if the holder gives up."""
         self._id, self._renewer.reserved[id] = id, undo
 
