@@ -31,6 +31,10 @@ _START = (
 """Chromium reads commands from descriptor 3, and writes to 4."""
 
 
+class ScriptError(AssertionError):
+    """A JavaScript expression has thrown an exception."""
+
+
 class Browser:
     """A browser with a profile of its own. A context manager."""
 
@@ -162,6 +166,7 @@ class Page:
         }
         features = [{"name": name, "value": value} for name, value in wishes.items()]
         self.call("Emulation.setEmulatedMedia", features=features)
+        self.wait_for_frame()
 
     def open(self, address: str) -> None:
         """Returns when the scripts of the document have run."""
@@ -172,18 +177,27 @@ class Page:
     def run(self, expression: str) -> Any:
         """The JSON value of a JavaScript expression, or of what its promise gives."""
         response = self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
-        assert "exceptionDetails" not in response, response["exceptionDetails"]
+        if "exceptionDetails" in response:
+            raise ScriptError(response["exceptionDetails"])
         return response["result"].get("value")
 
     def wait_for(self, expression: str, seconds: float = _SECONDS_MAX) -> Any:
-        """The value of the expression as soon as it is true."""
+        """The value of the expression as soon as it is true. Until then it may throw, as for a missing element."""
         deadline = time.monotonic() + seconds
-        while not (value := self.run(expression)):
+        while True:
+            try:
+                if outcome := self.run(expression):
+                    return outcome
+            except ScriptError as error:
+                outcome = error
             assert time.monotonic() < deadline, (
-                f"not within {seconds} s: {expression}\n{self.run('document.body.innerText')}"
+                f"after {seconds} s, {expression} gives {outcome!r}\n{self.run('document.body.innerText')}"
             )
             time.sleep(0.01)
-        return value
+
+    def wait_for_frame(self) -> None:
+        """Parts of a page are drawn, or adapt to a new size, only when the browser renders the next frame."""
+        self.run("new Promise(requestAnimationFrame).then(() => new Promise(requestAnimationFrame))")
 
     def press(self, key: str, modifiers: int = 0) -> None:
         """Presses a key such as Tab, Enter or ArrowDown."""

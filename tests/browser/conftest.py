@@ -43,6 +43,7 @@ def show(new_page, tmp_path):
         page.open(path.as_uri())
         for moment in moments:
             accept(page, moment)
+        page.wait_for_frame()
         return page
 
     return open_with

@@ -32,13 +32,14 @@ def page(cluster, new_page):
     return page
 
 
-def delay_of_change(page, cluster, old):
+def delay_of_change(page, cluster, old, fault):
     """How long after the cluster has its new leader the page names it."""
     page.run(
         f"""new MutationObserver(() => {{
             if (/^Node (?!{old.id} )\\d+ leads/.test({HEADLINE})) window.shown ??= Date.now();
         }}).observe(document.getElementById('headline'), {{childList: true, characterData: true, subtree: true}})"""
     )
+    fault()
     new = next(node for node in iter(cluster.leader, None) if node is not old)
     elected = time.time()
     page.wait_for("window.shown")
@@ -48,15 +49,13 @@ def delay_of_change(page, cluster, old):
 
 def test_page_shows_a_new_leader_within_a_second_after_a_kill(page, cluster):
     old = cluster.leader()
-    old.kill()
-    assert delay_of_change(page, cluster, old) < 1
+    assert delay_of_change(page, cluster, old, old.kill) < 1
     page.wait_for(f"raft.cluster.members.get({old.id}).state === 'unreachable'")
 
 
 def test_page_shows_a_cut_and_its_healing(page, cluster):
     old = cluster.leader()
-    cluster.cut_off(old)
-    assert delay_of_change(page, cluster, old) < 1
+    assert delay_of_change(page, cluster, old, lambda: cluster.cut_off(old)) < 1
     page.wait_for(f"document.getElementById('summary').textContent.includes('node {old.id} unreachable')")
     cluster.reconnect()
     page.wait_for("/^3 members · (all up|\\d+ warnings?)$/.test(document.getElementById('summary').textContent)")

@@ -218,7 +218,7 @@ def test_setting_for_reduced_motion_stops_animations(show):
         if not is_still:
             page.wait_for("dots > 0")  # the first frame may be older than the message
             continue
-        page.run("new Promise(requestAnimationFrame).then(() => new Promise(requestAnimationFrame)).then(() => 0)")
+        page.wait_for_frame()
         assert page.run("dots") == 0
 
 

@@ -109,10 +109,12 @@ def test_page_loads_nothing_from_other_hosts_and_has_a_policy(page, address):
 def test_step_and_logs_fit_the_screen_of_a_phone_together(page):
     page.emulate(width=390, height=700)
     page.run("raft.act({do: 'begin', lesson: 0})")
+    page.wait_for_frame()
     box = "document.querySelector('{}').getBoundingClientRect()".format
     assert 0 < page.run(f"{box('#logs table')}.bottom - {box('#lessons .open')}.top") < 700
     assert page.run("document.documentElement.scrollWidth") == 390
     page.run("raft.act({do: 'explore'})")
+    page.wait_for_frame()
     assert page.run("document.documentElement.scrollWidth") == 390
 
 

@@ -90,4 +90,5 @@ def test_page_begins_at_the_violation(recording, new_page, tmp_path):
     assert "two members <b>lead</b> term 1" in page.run("document.querySelector('#explanation h2').textContent")
     assert page.run("raft.replay.step() === raft.replay.steps.length - 1")
     page.wait_for(f"{MARKED}.includes('VIOLATION')")
+    page.wait_for_frame()
     assert page.run("document.documentElement.scrollWidth <= innerWidth")

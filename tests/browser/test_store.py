@@ -65,6 +65,12 @@ def wait_for_rows(page, rows):
     page.wait_for(f"JSON.stringify({ROWS}) === JSON.stringify({json.dumps(rows)})")
 
 
+def wait_for_finding(page, level, text):
+    """A busy machine adds findings of its own, such as a slow disk."""
+    findings = f"[...document.querySelectorAll('#health .{level}')]"
+    page.wait_for(f"{findings}.some((finding) => finding.innerText.includes({json.dumps(text)}))")
+
+
 def search(page, prefix):
     page.wait_for("!document.getElementById('store').hidden")
     page.run("document.querySelector('.keys input').select()")
@@ -294,9 +300,9 @@ def test_doctor_names_a_stopped_member_and_keys_are_shown_without_a_majority(cli
     wait_for_rows(page, ["kept"])
     wait_for_text(page, "#health", "3 of 3 members respond")
     others[0].kill()
-    wait_for_text(page, "#health .warning", f"member 2 ({others[0].address}) does not respond: connection refused")
+    wait_for_finding(page, "warning", f"member 2 ({others[0].address}) does not respond: connection refused")
     others[1].kill()
-    wait_for_text(page, "#health .critical", "the cluster serves nothing")
+    wait_for_finding(page, "critical", "the cluster serves nothing")
     click(page, "kept")
     wait_for_text(page, ".value pre", "1")
 
