@@ -52,6 +52,8 @@ def decode_link(text: str) -> SharedRun:
     """Raises ActionError."""
     if len(text) > MAX_LETTERS:
         raise ActionError(_TOO_LARGE)
+    if "+" in text or "/" in text:  # the decoder of Python 3.15 would warn
+        raise ActionError(_DAMAGED)
     try:
         stream = zlib.decompressobj()
         data = stream.decompress(base64.urlsafe_b64decode(text + "=="), _MAX_BYTES)

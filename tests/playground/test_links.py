@@ -44,7 +44,7 @@ def test_link_of_format_1_still_opens():
 
 BAD = {
     "damaged": [
-        *("", "ü", link()[:-6], link()[:20] + "AA" + link()[22:]),
+        *("", "ü", link()[:-6], link()[:20] + "AA" + link()[22:], link() + "+", link() + "/"),
         *map(packed, (b"[" * 50_000, b"\xff", b"7", b"{}")),
         *(link(size=0), link(size=10), link(seed="1"), link(lesson=99), link(lesson=0, size=3), link(lesson=[])),
         *(link(off=["gravity"]), link(off=[[]]), link(time=float("nan")), link(time=-1), link([1])),
