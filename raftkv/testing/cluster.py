@@ -284,9 +284,7 @@ class RaftCluster:
         for node in self.nodes:
             if not node.is_running:
                 raise node.ended()
-        replies = [
-            reply for node in self.nodes if (reply := node.status()) and is_settled(reply) and reply.state_version
-        ]
+        replies = [reply for node in self.nodes if (reply := node.status()) and has_all_features(reply)]
         # A leader of an earlier term may not know yet that an election is going on.
         return len(replies) == len(self.nodes) and max((reply.term, reply.serving) for reply in replies)[1]
 
@@ -323,6 +321,11 @@ def is_settled(reply: StatusReply | None) -> bool:
     return (
         reply is not None and reply.serves_requests and all(member.disk != NO_INCARNATION for member in reply.members)
     )
+
+
+def has_all_features(reply: StatusReply | None) -> bool:
+    """Whether the node is settled, and knows the cluster's version. Until then, clients take it for an old release."""
+    return reply is not None and is_settled(reply) and reply.state_version > 0
 
 
 def write_config(path: Path, settings: Mapping[str, object]) -> None:

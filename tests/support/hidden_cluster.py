@@ -5,7 +5,7 @@ import time
 from contextlib import ExitStack, contextmanager
 
 from raftkv import Client, Error
-from raftkv.testing.cluster import is_settled
+from raftkv.testing.cluster import has_all_features
 from tests.support.processes import Cluster, free_addresses, wait_until
 from tests.support.stalling_proxy import stalling_proxy
 
@@ -36,9 +36,10 @@ class HiddenCluster:
         self.lead(2)
 
     def _is_settled(self, client):
-        replies = {reply.id: reply for _, reply in client._cluster.statuses(time.monotonic() + 60) if is_settled(reply)}
+        statuses = client._cluster.statuses(time.monotonic() + 60)
+        replies = {reply.id: reply for _, reply in statuses if has_all_features(reply)}
         known = [{member.id: member.address for member in reply.members} for reply in replies.values()]
-        return known == [self.advertised] * 3 and all(reply.state_version for reply in replies.values())
+        return known == [self.advertised] * 3
 
     def inside(self):
         """A client that reaches all members."""

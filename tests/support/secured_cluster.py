@@ -19,7 +19,7 @@ from pathlib import Path
 from raftkv import Client
 from raftkv.cli.cluster.folder import read_description
 from raftkv.client.access.access import make_access
-from raftkv.testing.cluster import is_settled
+from raftkv.testing.cluster import has_all_features
 from tests.support.ports import free_ports_in_a_row
 from tests.support.processes import ROOT, wait_until
 from tests.support.standalone import NODE, StandaloneCluster, StandaloneNode, tied_to_this_process
@@ -148,8 +148,7 @@ class SecuredCluster(StandaloneCluster):
 
     def wait_settled(self):
         """`init` needs only a majority, so it may end before the other founders have their votes."""
-        wait_until(lambda: all(is_settled(node.status(30)) for node in self.nodes), "all founders have their votes")
-        wait_until(lambda: all((s := n.status(30)) and s.state_version for n in self.nodes), "the version is recorded")
+        wait_until(lambda: all(has_all_features(node.status(30)) for node in self.nodes), "all founders are settled")
 
     def add_app(self, name, quota="256MiB"):
         """Returns its profile."""

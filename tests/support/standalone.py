@@ -15,7 +15,7 @@ from raftkv.client.client import Client
 from raftkv.local.calls import LocalMember
 from raftkv.local.ports import ReservedPort
 from raftkv.local.process import START_SECONDS, Process, wait_until
-from raftkv.testing.cluster import RaftCluster, is_settled, write_config
+from raftkv.testing.cluster import RaftCluster, has_all_features, is_settled, write_config
 from raftkv.version import __version__
 
 NODE: Final = ("-c", "import sys; from raftkv.cli.node import main; sys.exit(main())")
@@ -109,7 +109,7 @@ class StandaloneCluster(RaftCluster):
         if is_new and self.has_settings:
             wait_until(lambda: all(is_settled(n.status()) for n in chosen), "the settings are applied", START_SECONDS)
             if all(n.status(60).version == __version__ for n in chosen):
-                wait_until(lambda: all(n.status(60).state_version for n in chosen), "the version is recorded", 60)
+                wait_until(lambda: all(has_all_features(n.status(60)) for n in chosen), "the version is recorded", 60)
 
     def kill(self, nodes: Iterable[StandaloneNode] = ()) -> None:
         """kill -9 for these nodes at the same moment, by default for all."""
