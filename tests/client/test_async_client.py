@@ -23,7 +23,7 @@ from raftkv.protocol.cluster_ids import with_origin
 from raftkv.protocol.operations import Code
 from tests.client.pipeline.together import script
 from tests.client.timeouts import timeout_of
-from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
+from tests.support.fake_cluster import FakeCluster, hang_undone, respond, then, wait_for
 from tests.support.processes import wait_until
 from tests.support.state_driver import SETTINGS, Driver
 
@@ -122,7 +122,7 @@ async def test_writes_of_tasks_are_applied_in_the_order_of_their_calls(cluster: 
     release = threading.Event()
     async with AsyncClient(cluster.addresses) as client:
         await client.set("first", "")
-        cluster.next_calls(wait_for(release), wait_for(release))
+        cluster.next_calls(then(lambda: release.wait(LONG), respond))  # `wait_for` would let later requests overtake
         tasks = [asyncio.create_task(client.set("held", ""))]
         for i in range(200):
             tasks.append(asyncio.create_task(client.set("key", str(i))))

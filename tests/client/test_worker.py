@@ -15,7 +15,7 @@ import pytest
 from raftkv import AsyncClient, Client, NotApplied, OutcomeUnknown
 from tests.client.timeouts import timeout_of
 from tests.support.client_programs import calls_in_finalizer, calls_in_thread, run, write_at_exit
-from tests.support.fake_cluster import FakeCluster
+from tests.support.fake_cluster import FakeCluster, respond
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
 
@@ -55,7 +55,7 @@ warnings.simplefilter("ignore")  # newer Pythons warn of forks beside threads
 with Client(sys.argv[1:]) as client:
     client.set("key", "1")
     other = asyncio.run(begin())
-    under_way = [client.set_async("other", "1") for _ in range(5000)]
+    under_way = [client.set_async(key, "1") for key in ["other"] * 4998 + ["pending"] * 2]
     if not os.fork():
         assert not under_way[-2].cancel(), "the other process sends it"
         ended = []
@@ -81,6 +81,12 @@ with Client(sys.argv[1:]) as client:
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="the system has no fork")
 def test_inherited_client_works_and_its_pending_writes_stay_with_the_parent(cluster: FakeCluster) -> None:
+    def respond_after_the_fork(member, request, stream):
+        if b"pending" in request.batch:
+            wait_until(lambda: cluster.machine.get(b"key") == b"2", "the child has written")
+        return respond(member, request, stream)
+
+    cluster.next_calls(*[respond_after_the_fork] * 10_000)
     pending, in_child, in_parent = run(cluster, FORK).stdout.splitlines()
     assert pending.startswith("OutcomeUnknown it was begun before a fork, and stays with the parent process")
     assert (in_child, in_parent) == ("b'2' b'2' 3", "3")
@@ -286,7 +292,7 @@ def test_finalizer_that_runs_in_the_clients_thread_never_waits_for_it(cluster: F
     assert [refusals.get(timeout=10) for _ in range(5)] == ["FAILED_PRECONDITION"] * 4 + ["done"]
     client._cluster.worker.post(client.close)
     wait_until(lambda: not client._cluster.worker.is_running, "the client has ended")
-    assert not cluster.machine.session_count
+    wait_until(lambda: not cluster.machine.session_count, "the session has been closed")
 
 
 def test_close_ends_the_connection(cluster: FakeCluster) -> None:

@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import partial
@@ -300,8 +299,7 @@ def test_a_fault_without_effect_does_not_count(tmp_path: Path) -> None:
         yield 0.0
 
     context: Any = SimpleNamespace(rng=random.Random(1))
-    schedule = FaultSchedule(context, {"one": [in_vain], "other": [done]}, seconds=5.0)
-    schedule._ends_at = time.monotonic() + 1.0
+    schedule = FaultSchedule(context, {"one": [in_vain], "other": [done]}, seconds=0.0, first=[in_vain, done])
     workload: Any = SimpleNamespace(trouble=[])
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("tests.nemesis.nemesis._PAUSE_SECONDS", (0.0, 0.1))

@@ -109,9 +109,13 @@ def main(directory: Path) -> None:
                 return rows[number].role != "unreachable" and rows[number].applied_index == newest
             return False
 
+        def all_vote() -> bool:
+            return not any(row.role == "unreachable" or row.lacks_vote for row in client.status())
+
         client.set("k", "first")
         assert {each.id: each.address for each in client.members()} == {n: f"kv-{n - 1}.kv:7001" for n in (1, 2, 3)}
-        wait_until(lambda: has_all(3), "node 3 has the write", SECONDS)
+        wait_until(all_vote, "a node that has started late has its vote", SECONDS)
+        wait_until(lambda: all(map(has_all, (1, 2, 3))), "all nodes have the write", SECONDS)
 
         print("node 3 goes, and a node of another cluster gets its address", flush=True)
         nodes["kv-2"].terminate()
@@ -129,7 +133,9 @@ def main(directory: Path) -> None:
             assert other.get("k") == b"of the other cluster"
         foreign.terminate()
 
-        leader = next(row.id for row in client.status() if row.role == "leader")
+        leader, *_ = wait_until(
+            lambda: [row.id for row in client.status() if row.role == "leader"], "a leader", SECONDS
+        )
         print(f"the leader, node {leader}, gets another address while it runs", flush=True)
         network.give_address(f"kv-{leader - 1}", 7)
         network.name(names)

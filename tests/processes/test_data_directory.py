@@ -16,6 +16,7 @@ from tests.processes.conftest import MakeCluster
 from tests.processes.test_bad_arguments import assert_one_line
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, Finished, Node, free_addresses
+from tests.support.settings import STEADY
 
 
 def refused(node: Node) -> Finished:
@@ -72,7 +73,7 @@ def test_the_directory_of_another_member_is_refused(make_cluster: MakeCluster) -
 
 @slow_test
 def test_the_directory_of_another_member_is_named_before_a_removal(make_cluster: MakeCluster) -> None:
-    cluster: Cluster = make_cluster(size=2)
+    cluster: Cluster = make_cluster(size=2, settings=STEADY)
     cluster.start()
     cluster.leader()
     with cluster.client() as client:

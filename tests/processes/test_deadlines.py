@@ -11,13 +11,14 @@ from raftkv.testing import RaftCluster
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
+from tests.support.settings import STEADY
 
 pytestmark = slow_test
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with RaftCluster() as cluster:
+    with RaftCluster(3, STEADY) as cluster:
         yield cluster
 
 

@@ -11,6 +11,7 @@ from raftkv.storage.data_directory import read_identity
 from tests.support.etcd_calls import Calls
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, wait_until
+from tests.support.settings import STEADY
 
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "PEER_BACKOFF": 0.1}
 REMOVED = "is no member of the cluster any more"
@@ -142,7 +143,9 @@ def test_node_with_join_does_not_stand_in_the_unused_directory_of_a_founding_mem
 
 
 @slow_test
-def test_member_that_was_removed_while_it_was_down_learns_of_it_from_a_follower_with_users_on(cluster):
+def test_member_that_was_removed_while_it_was_down_learns_of_it_from_a_follower_with_users_on(make_cluster):
+    cluster = make_cluster(settings=SETTINGS | STEADY)
+    cluster.start()
     leader, other, removed = cluster.leader_first()
     with Calls(leader.address) as calls:
         calls.Auth.UserAdd(name="root", password="secret")
@@ -152,6 +155,7 @@ def test_member_that_was_removed_while_it_was_down_learns_of_it_from_a_follower_
         calls.Cluster.MemberRemove(ID=removed.id)
         calls.Auth.AuthEnable()
     leader.kill()
+    cluster.configure(SETTINGS)
     removed.start()
     wait_until(lambda: f"{REMOVED}: node {other.id} has committed" in removed.log, "it has learned of its removal")
     assert read_identity(removed.data_dir).removed_by

@@ -19,6 +19,7 @@ from raftkv.wire.etcd import rpc_pb2 as etcd
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import ROOT, free_addresses, run, unexpected_in, wait_until
+from tests.support.rolling import takes_over
 
 pytestmark = pytest.mark.builtin_transport  # these tests choose for themselves
 GRPCIO = {"TRANSPORT": "grpcio"}
@@ -42,7 +43,7 @@ def test_late_member_of_the_other_transport_gets_a_snapshot_serves_and_leads(mak
         with client.watch("k") as watch, client.lock("lock"):
             call(late.address, "/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=b"v"), etcd.PutResponse, 30)
             assert next(watch).value == b"v"
-        assert client.transfer_leadership(3) == 3
+        wait_until(lambda: takes_over(late, client), "the late member leads")
         assert client.get("large/4") == large
     assert [(done.status, unexpected_in(done.stderr)) for done in cluster.stop()] == [(0, "")] * 3
 

@@ -2,11 +2,13 @@
 
 import pytest
 
+from raftkv.testing.cluster import is_settled
 from tests.support.certificates import Authority
 from tests.support.long_tests import slow_test
 from tests.support.platforms import needs_loopback_addresses
 from tests.support.processes import Node, free_port, wait_until
-from tests.support.rolling import Writers, has_caught_up
+from tests.support.rolling import Writers, has_caught_up, takes_over
+from tests.support.settings import STEADY
 
 pytestmark = pytest.mark.builtin_transport  # TLS between members
 
@@ -33,6 +35,13 @@ def start(cluster, tmp_path):
     return start
 
 
+def found(cluster, start):
+    """The first two may elect a leader without the third. Until that has its vote, they can't lose a member."""
+    for node in cluster.nodes:
+        start(node, **STEADY)
+    wait_until(lambda: all(is_settled(node.status(60)) for node in cluster.nodes), "all founders have their votes")
+
+
 @needs_loopback_addresses
 def test_node_does_not_start_with_the_certificate_of_another_host(cluster, start):
     start(cluster[1], "127.0.0.12", wait=False)
@@ -47,9 +56,7 @@ def test_node_does_not_start_with_the_certificate_of_another_host(cluster, start
 @slow_test
 @needs_loopback_addresses
 def test_member_that_was_down_follows_a_leader_that_was_added_meanwhile(cluster, start):
-    for node in cluster.nodes:
-        start(node)
-    cluster.leader()
+    found(cluster, start)
     absent = cluster.followers()[0]
     absent.stop()
     new = Node(cluster, 4, address_of(4))
@@ -59,9 +66,9 @@ def test_member_that_was_down_follows_a_leader_that_was_added_meanwhile(cluster,
     cluster.nodes.append(new)
     with cluster.client(30) as client:
         client.add_member(new.id, new.address)
-        start(new)
+        start(new, **STEADY)
         cluster.wait_voter(client, new)
-        client.transfer_leadership(new.id)
+        wait_until(lambda: takes_over(new, client), "the new member leads")
         client.set("k", "v")
         start(absent)
         wait_until(lambda: (status := absent.status()) and status.keys, "it has caught up", 60)
@@ -70,8 +77,7 @@ def test_member_that_was_down_follows_a_leader_that_was_added_meanwhile(cluster,
 @slow_test
 @needs_loopback_addresses
 def test_member_that_was_removed_while_it_was_down_learns_of_it_though_its_certificate_is_refused(cluster, start):
-    for node in cluster.nodes:
-        start(node)
+    found(cluster, start)
     leader, _, removed = cluster.leader_first()
     cluster.wait_caught_up()
     removed.stop()

@@ -11,6 +11,7 @@ from raftkv.storage.data_directory import read_identity
 from raftkv.storage.quarantine import MAX_FOLDERS
 from tests.support.long_tests import slow_test, slow_variants
 from tests.support.processes import Cluster, Node, free_addresses, run, wait_until
+from tests.support.rolling import takes_over
 
 SETTINGS = {"ELECTION_TIMEOUT": 0.5, "PEER_BACKOFF": 0.1}
 
@@ -120,7 +121,7 @@ def test_member_that_joined_repairs_a_founder_and_is_repaired(cluster):
     with cluster.client() as client:
         added = cluster.join(client)
         wait_until(lambda: has_vote(cluster, added), f"{added} has its vote", 30)
-        client.transfer_leadership(added.id)
+        wait_until(lambda: takes_over(added, client), f"{added} leads")
     for node in cluster[1], added:
         node.kill()
         shutil.rmtree(node.data_dir)
@@ -232,7 +233,9 @@ def test_member_with_the_only_copy_of_a_lost_write_stops_and_names_the_command_t
     cluster.wait_caught_up()
     behind.kill()
     older = cluster.directory / "older"
+    rolled_back.pause()  # or it may rename a file during the copy
     shutil.copytree(rolled_back.data_dir, older)
+    rolled_back.resume()
     with cluster.client() as client:
         client.set("k", "acknowledged")
         wait_until(lambda: intact.status(60).applied_index == intact.status(60).last_log_index, "it has applied it")

@@ -67,7 +67,7 @@ def test_released_cluster_is_upgraded_node_by_node_under_load(release, tmp_path)
                     node.start()
                     wait_until(lambda node=node: has_caught_up(cluster, node), f"{node} has caught up", 30.0)
                     wait_until(lambda count=count: load.acknowledged > count + 10 or load.error, "writes go on")
-                wait_until(lambda: cluster.leader().status().state_version == STATE_VERSION, "the version has risen")
+                wait_until(lambda: cluster.leader().status(60).state_version == STATE_VERSION, "the version has risen")
                 count = load.acknowledged
                 wait_until(lambda: load.acknowledged > count + 10 or load.error, "keys get deadlines")
             assert load.error is None

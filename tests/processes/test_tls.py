@@ -24,6 +24,7 @@ from tests.support.certificates import LOCAL, Authority, Files
 from tests.support.long_tests import slow_test
 from tests.support.processes import Cluster, Finished, Node, run, wait_until
 from tests.support.rolling import Writers, restart_each
+from tests.support.settings import STEADY
 
 pytestmark = [pytest.mark.builtin_transport, slow_test]  # TLS between members; all tests need the fixture `cluster`
 
@@ -44,15 +45,15 @@ def member(authority: Authority) -> Files:
 def cluster(tmp_path_factory: pytest.TempPathFactory, authority: Authority, member: Files) -> Iterator[Cluster]:
     """It has begun without TLS, and clients have written while it changed to TLS."""
     settings = {"TLS_CERT": member.cert, "TLS_KEY": member.key, "TLS_CA": authority.ca, "PEER_TLS_NAME": NAME}
-    with Cluster(tmp_path_factory.mktemp("cluster"), is_forked=True) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster"), settings=STEADY, is_forked=True) as cluster:
         cluster.start()
         with Writers(cluster.addresses) as noticed:
-            cluster.configure(settings | {"PLAIN": "on"})
+            cluster.configure(STEADY | settings | {"PLAIN": "on"})
             restart_each(cluster)
         assert noticed.failed == []
         cluster.ca = authority.ca
         with Writers(cluster.addresses, ca=authority.ca) as noticed:
-            cluster.configure(settings)
+            cluster.configure(STEADY | settings)
             restart_each(cluster)
         assert noticed.failed == []
         yield cluster

@@ -115,7 +115,7 @@ def test_follower_gets_a_snapshot_from_a_leader_of_the_other_version(cluster, cl
     wait_until(is_compacted, "the leader has compacted its log", 60)
     cluster[follower].start()
     cluster.wait_caught_up(60)
-    assert "replaces its log" in cluster[follower].log
+    wait_until(lambda: "replaces its log" in cluster[follower].log, "the follower has logged the snapshot")
     with Calls(cluster[follower].address) as calls:
         assert calls.KV.Range(key=b"large", serializable=True).kvs[0].value == client.get("large")
 

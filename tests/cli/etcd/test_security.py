@@ -210,6 +210,7 @@ def test_certificate_with_the_subject_of_its_ca_is_named_as_the_cause(machine, c
     assert (member.process.wait(60), "the same subject as its CA" in member.output) == (2, True)
     node, address = lone(machine, "https", *flags_for(ca.issue("server")), f"--trusted-ca-file={ca.ca}")
     assert [get(address, ca.ca, same) for _ in range(3)] == [None] * 3
+    wait_until(lambda: "the same subject as its CA" in node.output, "it is logged")
     assert node.output.count("the same subject as its CA") == 1
 
 

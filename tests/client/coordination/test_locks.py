@@ -231,7 +231,7 @@ def test_closed_client_frees_a_lock_whose_grant_its_thread_has_not_seen_yet(addr
 
 def test_holder_is_notified_when_its_lease_is_revoked(client, other):
     told = threading.Event()
-    lock = client.lock("revoked", ttl=2, on_lost=told.set)
+    lock = client.lock("revoked", ttl=10, on_lost=told.set)
     lock.acquire()
     (ticket,) = client.keys("revoked/")
     call_lease(other, "LeaseRevoke", ID=int(ticket.rpartition(b"/")[2], 16))

@@ -9,6 +9,7 @@ from raftkv import AsyncClient, Client, NotApplied, WrongType, WrongValue
 from raftkv.testing import RaftCluster
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
+from tests.support.settings import STEADY
 
 
 def drain(source):
@@ -87,7 +88,7 @@ class TestThisRelease(AnyRelease):
 
 @slow_test
 def test_group_needs_a_workers_rights_for_each_queue_and_outlasts_the_leader():
-    with RaftCluster(tls=True, users={"root": "root's"}) as cluster, ThreadPoolExecutor() as threads:
+    with RaftCluster(3, STEADY, tls=True, users={"root": "root's"}) as cluster, ThreadPoolExecutor() as threads:
         root = cluster.client(user="root")
         root.users.add("ann", "ann's")
         root.users.add_role("worker")

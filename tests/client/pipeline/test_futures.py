@@ -19,7 +19,7 @@ from raftkv.client.client import Client, NotApplied, OutcomeUnknown
 from raftkv.protocol.operations import Code
 from tests.client.pipeline.together import in_one_message, script
 from tests.client.timeouts import timeout_of
-from tests.support.fake_cluster import FakeCluster, hang_undone, wait_for
+from tests.support.fake_cluster import FakeCluster, hang_undone, respond, then, wait_for
 from tests.support.interrupts import Interrupted, at_line, interrupt
 from tests.support.long_tests import slow_test
 from tests.support.processes import wait_until
@@ -38,7 +38,7 @@ def way(request: pytest.FixtureRequest) -> type[Client]:
 def test_waiting_futures_are_sent_together_and_in_order(cluster: FakeCluster, client: Client) -> None:
     client.set("first", "")
     release = threading.Event()
-    cluster.next_calls(wait_for(release), wait_for(release))
+    cluster.next_calls(then(lambda: release.wait(LONG), respond))  # `wait_for` would let later requests overtake
     held = [client.set_async("a", ""), client.set_async("b", "")]
     futures = [client.set_async("key", str(i)) for i in range(500)]
     requests = cluster.leader.calls

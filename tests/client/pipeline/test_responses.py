@@ -167,7 +167,8 @@ def test_write_that_was_given_up_no_longer_counts_as_pending(
     assert [(sequence, mark) for _, sequence, mark in writes(cluster)] == [(1, 1), (3, 3)]
 
 
-def test_late_copy_of_a_write_that_was_given_up_is_refused(cluster: FakeCluster) -> None:
+def test_late_copy_of_a_write_that_was_given_up_is_refused(cluster: FakeCluster, monkeypatch) -> None:
+    monkeypatch.setattr("raftkv.client.pipeline.connection.SLOW_S", 60.0)  # else the later write may go out twice
     release, arrived = threading.Event(), threading.Event()
     with Client(cluster.addresses, timeout=1) as client:
         with timeout_of(client):
@@ -277,6 +278,7 @@ def test_write_is_repeated_if_the_session_expires_after_attempts_that_did_nothin
     assert version(cluster) == 2
 
 
+@pytest.mark.usefixtures("early_last_attempt")
 def test_write_fails_in_time_if_every_session_expires_at_once() -> None:
     with FakeCluster(driver=Driver(settings=None)) as cluster, Client(cluster.addresses, timeout=1) as client:
         with pytest.raises(NotApplied, match="; the write was not applied"):
