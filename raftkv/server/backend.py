@@ -78,7 +78,7 @@ class Backend:
         self._deadlines: deque[tuple[float, int, int]] = deque()
         """In order: the end of a timeout, its call, and the bytes for which the call gets further timeouts."""
         self._last_read = 0
-        """The number of the latest call that was a read."""
+        """The number of the latest read that had a caller."""
         self._early: deque[PendingWrite] = deque()
         """Writes that arrived before `host.etcd_api_enabled` was true."""
         self._collected: deque[PendingWrite] = deque()
@@ -89,8 +89,9 @@ class Backend:
 
     @property
     def wants_commits(self) -> bool:
-        """Whether there has been a read in the last `timeout` seconds. A write tells the leader itself that this member
-        waits for it."""
+        """Whether a caller has read in the last `timeout` seconds, so that more reads are likely. A write or a
+        linearizable read tells the leader itself that this member waits for it. That is enough for health probes and
+        logins, which have no caller, and would otherwise cost each write of the cluster further messages."""
         try:
             oldest = self._deadlines[0][1]
         except IndexError:  # a test before would not do: `tick` may remove the last one in between
@@ -162,7 +163,9 @@ class Backend:
         this call; if `serializable`, it is this member's current state. `read` runs under the replica's lock, and may
         raise RpcError. It fails if the caller is unchecked and that state needs users. `caller` is None if anyone may
         see the result. `keys` is as in `Query`."""
-        number = self._last_read = self._begin(done)
+        number = self._begin(done)
+        if caller is not None:
+            self._last_read = number
         guarded = _guarded(read, caller is not None and caller.is_unchecked)
         if serializable:
             self.host.enqueue(LocalQuery(guarded, _PendingRead(self, number)))

@@ -106,3 +106,19 @@ def test_writes_of_an_entry_go_to_the_next_leader_unless_their_time_is_over(monk
     assert write.caller.is_waiting()
     write.caller.respond(NotLeader(2))
     assert link.keys == [b"late"]
+
+
+@plain_only
+def test_follower_wants_commits_after_a_callers_read_but_not_after_a_probe(monkeypatch):
+    host, now = Leader(), 0.0
+    host.is_leader = False
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    backend = Backend(host, SimpleNamespace(read_index=lambda *_: None), 10.0)
+    for serializable in (True, False):
+        backend.read(lambda _: None, None, lambda _: None, serializable)
+        assert not backend.wants_commits
+        backend.read(lambda _: None, SimpleNamespace(is_unchecked=False), lambda _: None, serializable)
+        assert backend.wants_commits
+        now += 10.0
+        backend.tick()
+        assert not backend.wants_commits
