@@ -220,24 +220,18 @@ class Stream(Channel):
         on one thread at a time has to `read`, and to `finish` after `cancel`."""
         self._successor = successor
 
-    def wait(self, seconds: float) -> bool:
-        """Wait until there is something to `read`, or the call has ended. Any thread may call this."""
-        try:
-            return self._poll(seconds)
-        except (OSError, ValueError):
-            if not self.is_broken:  # else another thread has closed the socket
-                raise
-            return True
-
-    def _poll(self, seconds: float, to_write: bool = False) -> bool:
+    def wait(self, seconds: float, to_write: bool = False) -> bool:
+        """Wait until the socket can be read (or written), or the call has ended. Any thread may call this."""
         poll = object()
         try:
             self._polls.add(poll)
             descriptor = self._plain.fileno()
             is_ready = self._is_finished or descriptor < 0 or bool(wait_for((descriptor,), seconds, to_write))
             self._end_poll(poll)
-        except BaseException:
+        except BaseException as error:
             self._end_poll(poll)
+            if self.is_broken and isinstance(error, (OSError, ValueError)):  # another thread has closed the socket
+                return True
             raise
         return is_ready
 
@@ -296,7 +290,7 @@ class Stream(Channel):
                 if self.is_broken or not self.out.is_blocked:
                     self._has_writer = False
                     return
-            if self._poll(self._listen_s, to_write=True) and not self.is_broken:
+            if self.wait(self._listen_s, to_write=True) and not self.is_broken:
                 self._asked_at = monotonic()  # the server reads, so it is alive
                 self.resume()
 
