@@ -102,6 +102,8 @@ class SegmentedLog:
         """The encoded last batch of the last segment. Set only from `recover` until `repair`."""
         self._writer: File | None = None
         self._reader: tuple[int, File] | None = None
+        self._partly_read: tuple[tuple[int, int], list[Entry]] | None = None
+        """The segment and offset of a large batch, which no other batch ever has, and its entries."""
         self.last_read = 0
         """The segment that `read` has used last."""
 
@@ -330,16 +332,33 @@ class SegmentedLog:
     def read(self, first: int, last: int, chunk_bytes: int = READ_BYTES) -> Iterator[Entry]:
         """The entries first..last, read in chunks of about `chunk_bytes`. The log must not change meanwhile."""
         for chunk in _chunks(self.index.places(first, last), chunk_bytes):
-            number, start = chunk[0].segment, chunk[0].offset
-            with disk_errors(self.path(number)):
-                data = self._open(number).read(start, chunk[-1].end - start)
-            segment = self._segments[number - self.first_segment]
-            for place in chunk:
-                frame = decode_frame(data, segment, place.offset, place.offset - start)
-                if frame is None:
-                    raise damaged(self.path(number), place.offset, f"entry {place.first} can't be read any more")
-                skipped = place.first - frame[0].first_index
-                yield from decode_entries(*frame)[skipped : skipped + place.last - place.first + 1]
+            if chunk[0].frame_bytes > chunk_bytes:
+                yield from self._read_large_batch(chunk[0])
+            else:
+                for place, entries in zip(chunk, self._read_batches(chunk), strict=True):
+                    yield from _part_of(entries, place)
+
+    def _read_large_batch(self, place: EntryLocation) -> Iterator[Entry]:
+        """A follower that catches up writes batches of many megabytes, and applies them in small parts. The checksum
+        covers a whole batch, so the batch stays in memory until its last entry has been read."""
+        where = place.segment, place.offset
+        if self._partly_read is None or self._partly_read[0] != where:
+            self._partly_read = where, next(self._read_batches([place]))
+        entries = self._partly_read[1]
+        yield from _part_of(entries, place)
+        if place.last == entries[-1].index:
+            self._partly_read = None
+
+    def _read_batches(self, chunk: list[EntryLocation]) -> Iterator[list[Entry]]:
+        number, start = chunk[0].segment, chunk[0].offset
+        with disk_errors(self.path(number)):
+            data = self._open(number).read(start, chunk[-1].end - start)
+        segment = self._segments[number - self.first_segment]
+        for place in chunk:
+            frame = decode_frame(data, segment, place.offset, place.offset - start)
+            if frame is None:
+                raise damaged(self.path(number), place.offset, f"entry {place.first} can't be read any more")
+            yield decode_entries(*frame)
 
     def _open(self, number: int) -> File:
         self.last_read = number
@@ -357,6 +376,7 @@ class SegmentedLog:
             self._reader = None
 
     def close(self) -> None:
+        self._partly_read = None
         self._close_reader()
         if self._writer is not None:
             self._writer.close()
@@ -367,6 +387,11 @@ def _announced_bytes(data: bytes, segment: SegmentHeader, offset: int) -> int:
     """The size of the frame at this offset, according to its header; 0 if there is no valid header."""
     header = decode_frame_header(data, segment, offset, offset)
     return 0 if header is None else header.frame_bytes
+
+
+def _part_of(batch: list[Entry], place: EntryLocation) -> list[Entry]:
+    first = batch[0].index
+    return batch[place.first - first : place.last - first + 1]
 
 
 def _chunks(places: Iterable[EntryLocation], chunk_bytes: int) -> Iterator[list[EntryLocation]]:

@@ -100,6 +100,32 @@ def test_only_one_old_segment_is_open_at_a_time():
     assert opened - closed == 1
 
 
+# ---- reading ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("at_once", [1, 3, 10])
+def test_batch_that_is_applied_in_parts_is_read_from_the_disk_once(at_once):
+    disk, written, found = MemoryDisk(), entries(1, 100, payload=bytes(10)), []
+    storage = open_storage(disk, cache_bytes=0)
+    append(storage, written[:50], written[50:])
+    disk.operations.clear()
+    while len(found) < 100:
+        found += storage.entries(len(found) + 1, 100, max_bytes=10 * at_once)
+    assert found == written
+    assert disk.operations == [("read", LOG)] * 2
+
+
+@pytest.mark.parametrize("segment_bytes", [100, 1 << 20])
+@pytest.mark.parametrize("kept", [0, 5])
+def test_replaced_entries_of_a_partly_read_batch_do_not_return(kept, segment_bytes):
+    storage = open_storage(MemoryDisk(), cache_bytes=0, segment_bytes=segment_bytes)
+    append(storage, entries(1, 10))
+    assert storage.entries(1, 10, max_bytes=1) == entries(1, 1)
+    append(storage, entries(kept + 1, 10, term=2), term=2)
+    found = [storage.entries(index, 10, max_bytes=1)[0] for index in range(1, 11)]
+    assert found == entries(1, kept) + entries(kept + 1, 10, term=2)
+
+
 # ---- one damaged segment ---------------------------------------------------------------------------------------------
 
 BATCHES = [entries(1, 2), entries(3, 3), entries(4, 7), entries(6, 8, term=2), entries(9, 9, term=2)]
