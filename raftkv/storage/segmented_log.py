@@ -325,6 +325,7 @@ class SegmentedLog:
         self.first_segment = number
         if self._reader is not None and self._reader[0] < number:
             self._close_reader()
+        self._partly_read = None
         return dropped
 
     # Reading
