@@ -12,7 +12,7 @@ from raftkv.protocol.checks import ENCODING_BYTES
 from raftkv.protocol.operations import Operation
 from raftkv.protocol.requests import RequestKind, request_operation
 from raftkv.protocol.revisions import to_etcd
-from raftkv.replica.inputs import LocalQuery, Served
+from raftkv.replica.inputs import FollowerWaits, LocalQuery, Served
 from raftkv.rpc.errors import RpcError
 from raftkv.rpc.transports import OpenedStream
 from raftkv.server.access.callers import Callers
@@ -117,6 +117,7 @@ class Server:
         self.directory = Directory(host, profile)
         self._revision = -1
         """The last revision for which the watches were notified."""
+        self._announced_auth = machine.auth
         self._stopping = threading.Event()
 
     def start(self) -> None:
@@ -177,6 +178,15 @@ class Server:
             self.waits.follow(self._machine)
             self.watches.follow(self._machine, self._revision)
             self._revision = revision
+        if self._machine.auth is not self._announced_auth:
+            self._announce_auth()
+
+    def _announce_auth(self) -> None:
+        """Followers check rights against their own state, so a change must not wait for the next heartbeat."""
+        self._announced_auth, host = self._machine.auth, self.host
+        if host.is_leader:
+            for peer in host.membership.addresses.keys() - {host.member_id}:
+                host.delegate(FollowerWaits(peer))
 
     def tick(self) -> None:
         """Repeat what has failed, and end what has timed out. Called every TICK_S seconds."""

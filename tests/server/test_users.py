@@ -1,4 +1,4 @@
-"""Random changes of users and roles, through all members of a cluster at once."""
+"""Changes of users and roles reach all members of a cluster."""
 
 import random
 from contextlib import ExitStack, closing
@@ -8,7 +8,7 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.etcd.comparison import Server
 from tests.support.auth_requests import random_auth_request
 from tests.support.long_tests import slow_test
-from tests.support.nodes import QUICK, Members
+from tests.support.nodes import QUICK, STEADY, Members, stalled
 from tests.support.processes import wait_until
 
 ROOT = [rpc.AuthUserAddRequest(name="root", password="p"), rpc.AuthUserGrantRoleRequest(user="root", role="root")]
@@ -37,6 +37,18 @@ def ask_as_root(server, request):
             server.token = server.token if isinstance(found, tuple) else found.token
         response = ask(server, request)
     return response
+
+
+def test_followers_apply_a_change_of_users_without_waiting_for_a_heartbeat(tmp_path):
+    with closing(Members(tmp_path, 3, replace(STEADY, election_timeout=60.0, bcrypt_cost=4))) as members:
+        members.start()
+        leader = members.elect(1)
+        with stalled(leader):
+            leader._replica.raft.role.heartbeat_due += 3600
+        with closing(Server(members.addresses[1])) as server:
+            ask(server, ROOT[0])
+        nodes = members.nodes.values()
+        wait_until(lambda: all("root" in node.state.auth.users for node in nodes), "all have the user", seconds=20)
 
 
 @slow_test
