@@ -80,6 +80,7 @@ _ADVICE: Final = {
     "permission denied: user": "none of the user's roles allows this",
     "who is no user": "root can add this user (USER ADD), or give a name and a password (user and password, --user)",
     "permission denied": "the cluster has no such user, or none of the user's roles allows this",
+    "wrong name or password": "check the name and the password, or let root set a new one (USER PASSWORD)",
     "root user does not exist": "add the user root first (users.add, USER ADD root)",
     "user name is empty": "authentication is on: give a name and a password (user and password, --user)",
 }

@@ -76,6 +76,13 @@ def test_client_without_tls_gets_the_reason_and_the_advice_apart():
     assert "--cacert" not in finding.problem
 
 
+def test_wrong_password_is_not_taken_for_a_lost_majority():
+    with RaftCluster(1, users={"ann": "right"}) as cluster, Client(cluster.addresses, user="ann", password="x") as ann:
+        [finding] = diagnose(ann).findings
+    assert finding.name == "refused"
+    assert "password" in finding.mend
+
+
 def test_member_that_is_too_old_to_be_examined_is_refused_with_how_to_upgrade():
     with FakeCluster() as cluster, Client(cluster.addresses) as client:
         [finding] = diagnose(client).findings
