@@ -5,7 +5,7 @@
 Starts three nodes with a state of this size. Then it removes one member, deletes its data, and adds it again. Meanwhile
 a client writes as fast as it gets responses. The new member needs a core, which in production is on its own machine. So
 the baseline is the rate of the other two beside a process that only keeps a core busy. The exit status is 0 if the
-client completes at least 70% of that.
+client completes at least 70% of that, from the moment when the member is added until it has applied its log.
 """
 
 from __future__ import annotations
@@ -163,15 +163,15 @@ def _measure(cluster: StandaloneCluster, load: Load) -> bool:
         load.rate(before, away),
         load.rate(away, busy),
         load.rate(busy, began),
-        load.rate(began, ended),
+        load.rate(began, applied),
         load.rate(applied, time.monotonic()),
     ]
     print(f"the snapshot was there after {installed - began:.1f} s, and it had its vote after {ended - began:.1f} s")
     print(f"it had applied its log after {applied - began:.1f} s")
-    names = ["with all three", "with two", "with two beside a busy process", "until its vote", "after it had applied"]
+    names = ["with all three", "with two", "with two beside a busy process", "until it had applied", "afterwards"]
     for name, rate in zip(names, rates, strict=True):
         print(f"    {rate:8.0f} writes a second {name}")
-    print(f"    longest time without a write meanwhile: less than {load.slowest(began, ended) + 0.5:.1f} s")
+    print(f"    longest time without a write meanwhile: less than {load.slowest(began, applied) + 0.5:.1f} s")
     print(f"    {rates[3] / rates[2]:.0%} of the baseline went on, and {rates[3] / rates[0]:.0%} of the first rate")
     for line in sorted(line for each in cluster.nodes for line in each.log.splitlines()):
         print(line, file=sys.stderr)

@@ -2,7 +2,7 @@
 
 python -m benchmarks.tls [--seconds S]
 
-Prints a table in Markdown: calls per second, and the median latency of single calls, each in the best round.
+Prints a table in Markdown: calls per second, and the median latency of single calls, each as the median of all rounds.
 """
 
 from __future__ import annotations
@@ -91,9 +91,8 @@ def rows(clusters: dict[str, dict[str, Work]], seconds: float) -> Iterator[str]:
         for number in range(_ROUNDS):
             for kind in sorted(clusters, reverse=bool(number % 2)):
                 found[kind].append(measure(clusters[kind][name], seconds))
-        # Other programs can only make a round slower.
-        rates = [max(rate for rate, _ in found[kind]) for kind in ("plain", "tls")]
-        latencies = [min(latency for _, latency in found[kind]) for kind in ("plain", "tls")]
+        rates = [statistics.median(rate for rate, _ in found[kind]) for kind in ("plain", "tls")]
+        latencies = [statistics.median(latency for _, latency in found[kind]) for kind in ("plain", "tls")]
         is_single = str(_IN_FLIGHT) not in name
         times = [f"{latency:.2f} ms" if is_single else "" for latency in latencies]
         yield f"| {name} | {rates[0]:,.0f} | {rates[1]:,.0f} | {times[0]} | {times[1]} |"
