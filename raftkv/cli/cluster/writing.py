@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftkv.cli.cluster import kubernetes, machines
+from raftkv.cli.cluster import kubernetes
 from raftkv.cli.cluster.folder import (
     ADMIN,
     ADMIN_USER,
@@ -33,6 +32,7 @@ from raftkv.cli.cluster.folder import (
     write_profile,
 )
 from raftkv.cli.cluster.node_settings import BACKUP_PROFILE, TLS_FILES
+from raftkv.cli.cluster.texts import Texts
 from raftkv.cli.program import Failed
 from raftkv.node.certificates import CertifiedKey, new_ca
 
@@ -50,7 +50,7 @@ class _NodeFolder(NamedTuple):
 def write_folder(directory: Path, cluster: Description, before: Description | None, days: int | None) -> list[str]:
     """With `days`, all certificates are renewed. Returns notes for the user."""
     admin = directory / ADMIN
-    texts, former_texts = _texts(cluster), _texts(before or cluster)
+    texts = Texts(cluster, before)
     if before is None:
         write_description(admin, cluster)  # first, so that a repeated command recognizes the folder
     client_ca, peer_ca = (_ca(directory, name) for name in (CLIENT_CA, PEER_CA))
@@ -68,7 +68,7 @@ def write_folder(directory: Path, cluster: Description, before: Description | No
             write_file(folder / "secrets.yaml", kubernetes.secrets(cluster, folder).encode(), SECRET)
     for folder in app_folders(directory):
         write_profile(folder, folder.name, cluster.client_addresses, client_ca, days)
-    notes = [note for name, text in texts.items() for note in _update(directory / name, text, former_texts.get(name))]
+    notes = texts.write(directory)
     notes += [
         f"Warning: {folder} is left as it is, since it is a profile of {owner}."
         for folder, owner in _other_owners(directory).items()
@@ -91,10 +91,6 @@ def _other_owners(directory: Path) -> dict[Path, str]:
     return {each: other_owner(each, ca) for each in named}
 
 
-def _texts(cluster: Description) -> dict[str, str]:
-    return kubernetes.files(cluster) if cluster.form == "kubernetes" else machines.files(cluster)
-
-
 def _node_folders(cluster: Description) -> list[_NodeFolder]:
     if cluster.form == "kubernetes":
         hosts = kubernetes.peer_hosts(cluster), kubernetes.server_hosts(cluster)
@@ -112,18 +108,3 @@ def _ca(directory: Path, name: str) -> CertifiedKey:
         key = read_key(path.with_suffix(".key"))
         write_pair(path, new_ca(f"raftkv {name} {os.urandom(4).hex()}", CA_DAYS, key=key))
     return read_ca(admin, name)
-
-
-def _update(path: Path, text: str, former_text: str | None) -> Iterator[str]:
-    """The user may have edited the file, so it is rewritten only if the description changes it. Yields notes."""
-    content = text.encode()
-    if path.exists():
-        if text == former_text:
-            return
-        found = read_file(path)
-        generated, line, own = found.replace(b"\r\n", b"\n").partition(f"{machines.OWN_SETTINGS}\n".encode())
-        if generated + line not in (content, (former_text or "").encode()):
-            write_file(path.with_name(f"{path.name}.old"), found)
-            yield f"{path} had other contents, which are now in {path.name}.old. Repeat any changes of your own."
-        content += own
-    write_file(path, content, 0o755 if path.suffix == ".sh" else 0o644)
