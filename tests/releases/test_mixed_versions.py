@@ -12,7 +12,14 @@ from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.support.etcd_calls import Calls, Watching
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, unexpected_in, wait_until
-from tests.support.releases import BEFORE_DEADLINES, LAST_RELEASE, OLDER_RELEASES, PEER_RELEASES, program_of
+from tests.support.releases import (
+    BEFORE_DEADLINES,
+    BEFORE_SETUP,
+    LAST_RELEASE,
+    OLDER_RELEASES,
+    PEER_RELEASES,
+    program_of,
+)
 from tests.support.settings import STEADY
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -61,7 +68,7 @@ def client(cluster, leader):
 def use_library(source, cluster, key, user="", password=""):
     program = [sys.executable, str(Path(__file__).with_name("client_program.py"))]
     environment = {**os.environ, "PYTHONPATH": str(source)}
-    if source == ROOT and cluster.release not in (BEFORE_DEADLINES, LAST_RELEASE):
+    if source == ROOT and cluster.release not in (BEFORE_DEADLINES, BEFORE_SETUP, LAST_RELEASE):
         environment["LEADER_LACKS_LOCKS"] = "1"  # this library's locks need a leader of 1.1.0 or later
     finished = run([*program, key, user, password, *cluster.addresses], cluster.directory, 120, env=environment)
     assert (finished.stderr, finished.stdout) == ("", f"{source / 'raftkv/__init__.py'}\n")

@@ -10,7 +10,7 @@ from tests.releases.workers import Workers
 from tests.storage.test_released_data import SAMPLES, unpack
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, Cluster, run, wait_until
-from tests.support.releases import BEFORE_DEADLINES, LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_DEADLINES, BEFORE_SETUP, LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up
 
 pytestmark = [slow_test, pytest.mark.builtin_transport]  # the release has no other
@@ -36,7 +36,7 @@ def test_stored_jobs_keep_their_order_attempts_and_delays(tmp_path):
             assert queue.take(30).value == "tomorrow"
 
 
-@pytest.mark.parametrize("commit", [LAST_RELEASE, BEFORE_DEADLINES])
+@pytest.mark.parametrize("commit", [LAST_RELEASE, BEFORE_SETUP, BEFORE_DEADLINES])
 def test_workers_of_both_releases_share_everything_during_a_rolling_upgrade(commit, tmp_path):
     released = program_of(commit, tmp_path / "released")
     older = program_of(RELEASE, tmp_path / "older")

@@ -1,4 +1,4 @@
-"""A cluster of the last release with TLS, users and a quota is upgraded member by member while it serves."""
+"""A cluster of an earlier release with TLS, users and a quota is upgraded member by member while it serves."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from raftkv.wire.etcd.rpc_pb2 import HashKVRequest, HashKVResponse
 from tests.releases.workers import PREFIXES, Workers
 from tests.support.long_tests import slow_test
 from tests.support.processes import ROOT, unexpected_in, wait_until
-from tests.support.releases import LAST_RELEASE, program_of
+from tests.support.releases import BEFORE_SETUP, LAST_RELEASE, program_of
 from tests.support.rolling import has_caught_up, takes_over
 from tests.support.secured_cluster import SecuredCluster
 from tests.support.settings import STEADY
@@ -50,8 +50,9 @@ def hash_of(node, revision):
     return node.call("/etcdserverpb.Maintenance/HashKV", HashKVRequest(revision=revision), HashKVResponse, 60).hash
 
 
-def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(tmp_path):
-    released = program_of(LAST_RELEASE, tmp_path / "released").parent
+@pytest.mark.parametrize("release", [LAST_RELEASE, BEFORE_SETUP])
+def test_secured_cluster_is_upgraded_under_load_and_keeps_its_rights(release, tmp_path):
+    released = program_of(release, tmp_path / "released").parent
     with SecuredCluster(tmp_path / "cluster", settings={**STEADY, "BCRYPT_COST": 4}) as cluster:
         start_release(cluster, released)
         [version] = {node.status(60).version for node in cluster.nodes}
