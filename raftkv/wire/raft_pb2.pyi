@@ -80,7 +80,7 @@ class AppendEntriesRequest(_message.Message):
     def __init__(self, term: _Optional[int] = ..., leader_id: _Optional[int] = ..., prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., leader_commit: _Optional[int] = ..., lease_duration: _Optional[int] = ..., round: _Optional[int] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., rank: _Optional[int] = ...) -> None: ...
 
 class AppendEntriesReply(_message.Message):
-    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms", "priority", "has_resigned")
+    __slots__ = ("term", "success", "conflicting_term", "conflicting_index", "match_index", "rejected_index", "round", "incarnation", "joined", "wants_commits", "state_version", "own_delay_ms", "wall_clock_ms", "priority", "has_resigned", "backlog_ms")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     CONFLICTING_TERM_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +96,7 @@ class AppendEntriesReply(_message.Message):
     WALL_CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     HAS_RESIGNED_FIELD_NUMBER: _ClassVar[int]
+    BACKLOG_MS_FIELD_NUMBER: _ClassVar[int]
     term: int
     success: bool
     conflicting_term: int
@@ -111,7 +112,8 @@ class AppendEntriesReply(_message.Message):
     wall_clock_ms: int
     priority: int
     has_resigned: bool
-    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ...) -> None: ...
+    backlog_ms: int
+    def __init__(self, term: _Optional[int] = ..., success: bool = ..., conflicting_term: _Optional[int] = ..., conflicting_index: _Optional[int] = ..., match_index: _Optional[int] = ..., rejected_index: _Optional[int] = ..., round: _Optional[int] = ..., incarnation: _Optional[bytes] = ..., joined: _Optional[int] = ..., wants_commits: bool = ..., state_version: _Optional[int] = ..., own_delay_ms: _Optional[int] = ..., wall_clock_ms: _Optional[int] = ..., priority: _Optional[int] = ..., has_resigned: bool = ..., backlog_ms: _Optional[int] = ...) -> None: ...
 
 class RequestVoteRequest(_message.Message):
     __slots__ = ("term", "candidate_id", "last_log_index", "last_log_term", "pre_vote", "identity", "released_leader", "released_term", "voter_incarnation", "address", "process", "rank")
