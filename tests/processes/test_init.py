@@ -7,6 +7,7 @@ import re
 import socket
 import ssl
 from contextlib import closing, contextmanager
+from dataclasses import replace
 
 import grpc
 import pytest
@@ -15,7 +16,7 @@ from raftkv import Client, Error, NotApplied
 from raftkv.api.admission import KINDS
 from raftkv.api.http.gateway import PATHS
 from raftkv.cli.cluster import init as command
-from raftkv.cli.cluster.folder import read_ca, read_description, write_certificate, write_profile
+from raftkv.cli.cluster.folder import read_ca, read_description, write_certificate, write_description, write_profile
 from raftkv.cli.cluster.survey import Surveyor
 from raftkv.config import load_config
 from raftkv.node.joining import RemotePeers
@@ -23,6 +24,7 @@ from raftkv.node.tls import server_tls
 from raftkv.protocol import relay
 from raftkv.protocol.founding import AWAITS_INIT, AWAITS_USERS
 from raftkv.server.states import Kind
+from raftkv.testing import RaftCluster
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import rpc_pb2 as rpc
 from tests.api.access.members import outcome_of
@@ -359,3 +361,37 @@ def test_machines_join_and_recover_after_the_other_founders_were_replaced(cluste
         cluster[1].start()
     wait_for_votes(cluster)
     check_shop(cluster)
+
+
+@slow_test
+def test_moved_cluster_gets_a_backup_user_but_no_existing_user_becomes_root(cluster, init):
+    with RaftCluster(1, users={"raftkv.backup": "a known password"}) as former:
+        backup = former.client().backup(cluster.directory).path
+    recover(cluster[1], "--backup", backup)
+    cluster[1].start()
+    root = cluster.client(60)
+    for role in root.users.all()["raftkv.backup"]:
+        root.users.revoke("raftkv.backup", role)
+    assert "lacks the role root" in init("--timeout", "90", status=1)
+    assert root.users.all()["raftkv.backup"] == []
+
+    root.users.remove("raftkv.backup")
+    with interrupted_after(Surveyor, "call", lambda _, __, method, ___: method.endswith("UserAdd")):
+        init("--timeout", "90", status=130)
+    assert "added the user raftkv.backup" in init()
+    assert "nothing to do" in init()
+    cluster.raftkv("BACKUP", "hourly", "--profile", cluster[1].root / "etc/raftkv/backup")
+
+    root.users.revoke("raftkv.backup", "root")
+    root.users.disable()
+    assert "lacks the role root" in init("--timeout", "90", status=1)
+    assert root.users.all()["raftkv.backup"] == []
+
+
+@slow_test
+def test_removed_founder_is_not_asked_for(cluster, init):
+    before = read_description(cluster.admin)
+    after = replace(before, members=before.members[:1], removed=before.members[1:], cluster_id="ab" * 16)
+    write_description(cluster.admin, after)
+    cluster[1].start()
+    assert "of which no member has data" in init("--timeout", "20", status=1)

@@ -35,7 +35,7 @@ from raftkv.client.access.profile import VARIABLE, choose_target
 from raftkv.client.errors import WrongValue
 from raftkv.protocol.addresses import check_address
 from raftkv.protocol.cluster_ids import is_derived, is_marked_as_copy, share_origin
-from raftkv.protocol.errors import USER_EXISTS
+from raftkv.protocol.errors import USER_EXISTS, USER_NOT_FOUND
 from raftkv.rpc.errors import RpcError
 from raftkv.wire import raft_pb2 as wire
 from raftkv.wire.etcd import auth_pb2
@@ -51,6 +51,7 @@ _PAUSE_S: Final = 0.2
 _FOLLOWERS_S: Final = 2.0
 """How long followers get to learn that users are on. Until then they refuse applications."""
 _SHORT_ID: Final = 8
+_NO_PASSWORD: Final = auth_pb2.UserAddOptions(no_password=True)
 
 
 class _NotYet(Exception):
@@ -107,6 +108,7 @@ class _Founding:
         self._abandoned = abandoned.lower()
         self._description = read_description(admin)
         self._has_permitted = False
+        self._adds_backup_user = False
         self._done: list[str] = []
 
     @property
@@ -118,7 +120,7 @@ class _Founding:
     def advance(self) -> list[str]:
         """Take the steps that are possible now. Returns the report, or raises _NotYet or Failed."""
         try:
-            found = self._surveyor.survey(each.id for each in self._description.members)
+            found = self._survey()
         except NoResponse as error:
             if error.is_final:
                 raise Failed(f"no member accepts this command: {error}") from None
@@ -128,13 +130,21 @@ class _Founding:
             self._permit(found)
             raise _NotYet("the members have elected no leader; look at their logs, and repeat the command")
         self._record(leader.status.cluster_id)
+        address = self._address_in(found, leader.status)
+        self._provide_backup_user(address)
         if not leader.has_users:
-            self._switch_users_on(found, leader.status)
+            self._switch_users_on(address)
+        elif self._adds_backup_user:
+            self._done.append(f"added the user {BACKUP_USER}, which makes the hourly backups")
         silent = [each.id for each in leader.status.members if each.id in found.errors]
         return [
             *(self._done or [f"cluster {leader.status.cluster_id.hex()} serves with users; there is nothing to do"]),
             *(f"warning: {self._name(member)} does not respond: {found.errors[member]}" for member in silent),
         ]
+
+    def _survey(self) -> Survey:
+        members, removed = self._description.members, self._description.removed
+        return self._surveyor.survey((each.id for each in members), {each.id for each in removed})
 
     def _leader(self, found: Survey) -> wire.FoundReply | None:
         leaders = [reply for reply in found.replies.values() if reply.status.serving and reply.status.cluster_id]
@@ -200,23 +210,53 @@ class _Founding:
         verb, origin = "founded" if self._has_permitted else "reached", f", the successor of {before}" if before else ""
         self._done.append(f"{verb} cluster {id}{origin}, and recorded it in {file}: keep a copy of that folder")
 
-    def _switch_users_on(self, found: Survey, leader: wire.StatusReply) -> None:
-        """Neither user has a password: they are known by their certificates. BACKUP needs the role root."""
+    def _address_in(self, found: Survey, leader: wire.StatusReply) -> str:
         ours = [each for each in found.direct if found.replies[each].status.cluster_id == leader.cluster_id]
         if not ours:
             raise _NotYet(f"no member of the cluster responds directly; give the address of {self._name(leader.id)}")
-        address = found.direct[leader.id if leader.id in ours else ours[0]]
-        options = auth_pb2.UserAddOptions(no_password=True)
-        for user in (ADMIN_USER, BACKUP_USER):
-            self._change(address, "UserAdd", rpc.AuthUserAddRequest(name=user, options=options))
-            self._change(address, "UserGrantRole", rpc.AuthUserGrantRoleRequest(user=user, role=ADMIN_USER))
+        return found.direct[leader.id if leader.id in ours else ours[0]]
+
+    def _provide_backup_user(self, address: str) -> None:
+        """BACKUP needs the role root. Recovered data may have a user of that name whose password someone knows, so
+        only a user that this command has added gets the role. A file tells that to the run after an interruption."""
+        mark = self._admin / f".adding-backup-user-{self._description.cluster_id}"
+        roles = self._roles(address, BACKUP_USER)
+        if roles is None or (not roles and (self._adds_backup_user or mark.exists())):
+            self._adds_backup_user = True
+            with suppress(OSError):  # the folder may be read-only
+                mark.touch()
+            self._add_as_root(address, BACKUP_USER)
+        elif ADMIN_USER not in roles:
+            raise Failed(
+                f"the hourly backups would fail: the user {BACKUP_USER} exists, but lacks the role {ADMIN_USER}; run "
+                f"`USER REMOVE {BACKUP_USER}` in the client, or `USER GRANT {BACKUP_USER} {ADMIN_USER}` if all who can "
+                "log in as that user may have every right, and repeat the command"
+            )
+        with suppress(OSError):
+            mark.unlink()
+
+    def _roles(self, address: str, user: str) -> Sequence[str] | None:
+        """None if there is no such user."""
+        try:
+            response = self._surveyor.call(address, "/etcdserverpb.Auth/UserGet", rpc.AuthUserGetRequest(name=user))
+        except RpcError as error:
+            if error.details == USER_NOT_FOUND.details:
+                return None
+            raise _NotYet(f"the user {user} can't be checked: {address}: {error.details}; repeat the command") from None
+        return rpc.AuthUserGetResponse.FromString(response).roles
+
+    def _add_as_root(self, address: str, user: str) -> None:
+        """The user is known by its certificate."""
+        self._change(address, "UserAdd", rpc.AuthUserAddRequest(name=user, options=_NO_PASSWORD))
+        self._change(address, "UserGrantRole", rpc.AuthUserGrantRoleRequest(user=user, role=ADMIN_USER))
+
+    def _switch_users_on(self, address: str) -> None:
+        self._add_as_root(address, ADMIN_USER)
         self._change(address, "AuthEnable", rpc.AuthEnableRequest())
         self._done.append("switched users on; `raftkv app add NAME` now gives an application access")
         deadline = time.monotonic() + _FOLLOWERS_S
         with suppress(NoResponse):
-            while time.monotonic() < deadline and not all(
-                r.has_users for r in self._surveyor.survey(()).replies.values()
-            ):
+            while time.monotonic() < deadline and not all(r.has_users for r in self._survey().replies.values()):
                 time.sleep(_PAUSE_S / 4)
 
     def _change(self, address: str, method: str, request: Message) -> None:
@@ -224,7 +264,7 @@ class _Founding:
             self._surveyor.call(address, f"/etcdserverpb.Auth/{method}", request)
         except RpcError as error:
             if error.details != USER_EXISTS.details:  # etcd's errors are defined by their texts
-                raise _NotYet(f"users are still off: {address}: {error.details}; repeat the command") from None
+                raise _NotYet(f"the users are not set up: {address}: {error.details}; repeat the command") from None
 
     def _name(self, member: int) -> str:
         machines = (*self._description.members, *self._description.removed)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -44,8 +44,9 @@ class Surveyor:
         self._cluster = Cluster(addresses, _CALL_S, access)
         self.close = self._cluster.close
 
-    def survey(self, members: Iterable[int]) -> Survey:
-        """Ask these members, and all that the responses list. Raises NoResponse."""
+    def survey(self, members: Iterable[int], removed: Container[int] = ()) -> Survey:
+        """Ask these members, and all that the responses list. An empty node lists all founders, so one of `removed` is
+        asked only if a member that has a leader still lists it. Raises NoResponse."""
         found, errors, began = Survey(), {}, monotonic()
         for address, call in [(each, start(self._ask, each)) for each in self._addresses]:
             if isinstance(reply := call.result(), RpcError):
@@ -57,7 +58,12 @@ class Surveyor:
             raise NoResponse(errors)
         if monotonic() - began > _CALL_S / 2:  # an address behind a firewall would delay each survey
             self._addresses = [*found.direct.values()]
-        listed = {member.id for reply in found.replies.values() for member in reply.status.members}
+        listed = {
+            member.id
+            for reply in found.replies.values()
+            for member in reply.status.members
+            if reply.status.leader_id or member.id not in removed
+        }
         missing, relay = sorted({*members, *listed} - found.replies.keys()), _relay(found)
         for member, call in [(each, start(self._ask, relay, each)) for each in missing]:
             if isinstance(reply := call.result(), RpcError):
