@@ -91,8 +91,8 @@ class KeptLease:
     def __init__(self, renewer: LeaseRenewer, ttl: int, report_loss: Callable[[], None]) -> None:
         self._renewer, self._ttl, self._epoch = renewer, ttl, renewer.epoch
         self.report_loss: Callable[[], None] | None = report_loss
-        self._retirements: list[bool] = []
-        """Whether the lease had keys, for each call of `retire`. The first call decides."""
+        self._retirements: list[tuple[bool, Undo | None]] = []
+        """The arguments of each call of `retire`. The first call decides, so no revocation overtakes its undo."""
 
     @property
     def id(self) -> int:
@@ -120,14 +120,18 @@ class KeptLease:
             self._is_lost = True
         return self._is_lost
 
+    def may_get_no_key(self) -> bool:
+        """Once the client is being closed, a write that is not sent yet could follow the undo that is meant for it."""
+        return self._renewer._is_closed or self.has_run_out()
+
     def _until(self) -> float:
         return self._sent + self._ttl * (1 - _DRIFT) - _NOTICE_S
 
     # ---- for the holder ----------------------------------------------------------------------------------------------
 
     def reserve(self, id: int, undo: Undo | None = None) -> None:
-        """A write may grant the lease with this id, so it has to be revoked if the holder gives up."""
-        self._id, self._renewer.reserved[id] = id, undo
+        """The lease with this id, which may be new, may get a key that the program does not hold."""
+        self._id, self._renewer.reserved[self] = id, undo
 
     def begin(self, id: int, ttl: int, sent: float) -> None:
         """Keep a lease alive whose time to live counts from `sent`."""
@@ -149,12 +153,14 @@ class KeptLease:
             return
         if self.has_run_out():
             self.lose()
-        self._retirements.append(has_keys or self._is_lost)
+        self._retirements.append((True, undo) if has_keys or self._is_lost else (False, None))
         was_kept = self.end()
-        if self._retirements[0]:
+        has_keys, undo = self._retirements[0]
+        if has_keys:
             self._renewer.revoke(self._id, undo)
         elif was_kept:
             self._renewer.keep_spare(self._id, self._ttl, self._sent)
+        self._renewer.reserved.pop(self, None)  # only now, so that `close` finds the lease or its revocation
 
     # ---- for the background ------------------------------------------------------------------------------------------
 
@@ -172,7 +178,6 @@ class KeptLease:
 
     def end(self) -> bool:
         """Stop the renewals. Only the first call returns True."""
-        self._renewer.reserved.pop(self._id, None)
         self._renewer.new.pop(self, None)
         was_kept = self._renewer.kept.pop(self, False)
         if self.loop is not None and (monitor := self._renewer.monitors.get(self.loop)):
@@ -211,8 +216,9 @@ class LeaseRenewer:
         self._is_closed = False
         # Any thread adds and removes items.
         self.kept: dict[KeptLease, bool] = {}
-        self.reserved: dict[int, Undo | None] = {}
-        """The ids of leases that the cluster may have granted, and that are not kept yet."""
+        self.reserved: dict[KeptLease, Undo | None] = {}
+        """The leases that may have a key which the program does not hold. `Ticket.hold` and `close` claim one by
+        removing it: the first hands the key out, the second undoes it."""
         self.new: dict[KeptLease, None] = {}
         """The kept leases that are not in `_timers` yet."""
         self.later: dict[Callable[[], Coroutine[Any, Any, None]], int] = {}
@@ -249,7 +255,6 @@ class LeaseRenewer:
 
     def keep(self, lease: KeptLease) -> None:
         self.kept[lease], self.new[lease] = True, None
-        self.reserved.pop(lease.id, None)
         self.check_open()  # only now, so that either `close` or the holder retires the lease
         self._start()
 
@@ -288,10 +293,8 @@ class LeaseRenewer:
     async def close(self) -> None:
         """Revoke all leases when the client is closed. They do not count as lost."""
         self._is_closed = True
-        for id, undo in self.reserved.copy().items():
-            self.revoke(id, undo)
-        for lease in self.kept.copy():
-            lease.retire()
+        for lease in self.reserved.copy() | self.kept.copy():
+            lease.retire(undo=self.reserved.pop(lease, None))
         self._revoke_spares(float("inf"))
         for signal in self.sleepers.copy():
             signal.set()

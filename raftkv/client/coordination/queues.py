@@ -220,9 +220,11 @@ class _JobTicket(Ticket):
 
     async def _return_untried(self, lease: KeptLease) -> None:
         """Return any job that the lease has got. The end of the lease alone would cost the job an attempt."""
-        for name in self._jobs.names:
-            if await self._store.apply(*encode_arguments(ops.ReturnJob(name, lease.id))):
-                return
+
+        async def return_to(name: bytes) -> None:
+            await self._store.apply(*encode_arguments(ops.ReturnJob(name, lease.id)))
+
+        await self._store.gather(map(return_to, self._jobs.names))  # `close` has no time for a round trip for each
 
     async def ack(self) -> None:
         self.depth, self._undo = 0, None
@@ -250,6 +252,8 @@ class _JobTicket(Ticket):
         sets_aside = counts and 0 < self._jobs.max_attempts <= self.job.attempts
         self._jobs.seems_empty = False
         operation = ops.ReturnJob(self._name, self.lease.id, self.revision, delay or 0, counts, sets_aside, self.job.id)
+        if not counts:
+            self.lease.reserve(self.lease.id, partial(self._store.apply, *encode_arguments(operation)))
         is_costly = (sets_aside or not counts) and len(self.job.value) >= _LARGE_JOB_BYTES
         if await (self._leave_in_turn if is_costly else self._leave)(operation) and sets_aside:
             self._log_set_aside(self.job)

@@ -192,15 +192,16 @@ class Ticket:
         ttl, sent = max(self._ttl, store.min_ttl), now()
         if not lease.id:
             self._renewer.reuse(lease, ttl, sent)
-        if is_new := not lease.id:
-            lease.reserve(new_lease_id(), self._undo)
+        is_new = not lease.id
+        lease.reserve(lease.id or new_lease_id(), self._undo)
         arguments = operation(lease=lease.id, ttl=ttl, process=this_process()) if is_new else operation(lease=lease.id)
         call = store.new_call(*encode_arguments(arguments))
-        call.is_void, self._has_key = lease.has_run_out, True
+        call.is_void, self._has_key = lease.may_get_no_key, True
         try:
             applied: Applied = await self._finish(call)
         except NotApplied as refusal:
             self._has_key = had_key
+            self._renewer.check_open()
             if is_new or not (refusal.code == "NOT_FOUND" or isinstance(refusal, NotHeld)):
                 raise
             lease.lose()
@@ -313,6 +314,9 @@ class Ticket:
     # ---- holding -----------------------------------------------------------------------------------------------------
 
     def hold(self, owner: object, report_loss: Callable[[], None]) -> None:
+        """Hand the key to the program. Raises NotApplied if the client's `close` has claimed it first."""
+        if self._renewer.reserved.pop(self.lease, False) is False:
+            self._renewer.check_open()
         self.owner, self.report_loss, self.depth = owner, report_loss, 1
         self._renewer.later[self._guard] = self._renewer.ticks
         if self.lease not in self._renewer.kept and self.lease.has_run_out():  # the background has just lost it
