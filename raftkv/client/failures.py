@@ -16,8 +16,8 @@ from raftkv.rpc import StatusCode
 from raftkv.rpc.errors import reason_and_advice
 
 CERTAIN: Final = 3
-"""If a member ends this many connections in a row during the TLS handshake, it does not speak TLS. A single one may
-have ended because the member was just being stopped."""
+"""If a member ends this many connections in a row during the TLS handshake, no node with TLS is there. A single one
+may have ended because the member was just being stopped."""
 REFUSALS: Final = StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED
 NO_EFFECT: Final = ("INVALID_ARGUMENT", "FAILED_PRECONDITION", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED")
 """With these statuses, the leader has done nothing. FAILED_PRECONDITION may mean that it no longer leads."""
@@ -25,7 +25,7 @@ CONNECTION_REFUSED: Final = "connection refused"
 """The error of a member (`NodeStatus.error`) if no program listens at its address."""
 NOT_ASKED: Final = "not asked yet"
 UNRESOLVED: Final = "cannot resolve {host}"
-_NOT_TLS: Final = "during the TLS handshake"
+_HANDSHAKE_ENDED: Final = "during the TLS handshake"
 
 
 def plain(text: str) -> str:
@@ -50,7 +50,7 @@ class FailureKind(Enum):
     """The leader is too old for the operation."""
     OUTDATED_MEMBER = ("a member of the cluster is ",)  # `OUTDATED`, which each release ends with other words
     """Another member is."""
-    NOT_TLS = (_NOT_TLS,)
+    HANDSHAKE_ENDED = (_HANDSHAKE_ENDED,)
 
 
 class MemberFailure(NamedTuple):
@@ -75,7 +75,7 @@ _ADVICE: Final = {
     "handshake failure": "it may ask for a client's certificate (cert and key, --cert and --key)",
     "unknown ca": "give a client's certificate that was signed by a CA in the server's TLS_CA",
     "needs TLS": "give the CA certificate that signed the server's certificate (ca, --cacert)",
-    _NOT_TLS: "perhaps it does not speak TLS at all: then leave out ca, cert, key and https://",
+    _HANDSHAKE_ENDED: "check that this address, and any tunnel or proxy there, leads to a running node with TLS",
     "speak TLS correctly": "perhaps it does not speak TLS at all: then leave out ca, cert, key and https://",
     "permission denied: user": "none of the user's roles allows this",
     "who is no user": "root can add this user (USER ADD), or give a name and a password (user and password, --user)",
@@ -144,4 +144,4 @@ def count_refusals(code: StatusCode, details: str, has_user: bool, before: int) 
     is the result for the attempt before."""
     if code in REFUSALS and not (has_user and is_token_refused(details)):
         return CERTAIN
-    return before + 1 if kind_of(details) is FailureKind.NOT_TLS else 0
+    return before + 1 if kind_of(details) is FailureKind.HANDSHAKE_ENDED else 0

@@ -42,6 +42,7 @@ _MAX_PIPELINED_BYTES: Final = 1 << 20
 """How much an HTTP/1.1 client may send while it waits for a response. The server keeps this data in memory until it
 has responded."""
 _TOO_MANY: Final = "429 Too Many Requests"
+_TLS_HANDSHAKE: Final = b"\x16\x03"
 _HTTP1: Final = tuple(f"{method} ".encode() for method in ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH"))
 """How a request of HTTP/1.1 begins."""
 PROBES: Final = {path: f"RAFTKV PROBE {path}\n".encode() for path in ("/livez", "/readyz")}
@@ -423,6 +424,9 @@ class ServerConnection(Http2Connection):
             self._beginning = beginning
         elif beginning.startswith(_HTTP1):
             self._speak_http1(beginning, "" if tls is None else tls.refusal(self.socket, self.port).reason)
+        elif beginning.startswith(_TLS_HANDSHAKE) and self.port.is_for_clients:
+            # A client can't tell a closed connection from that of a proxy which has lost its node.
+            self._speak_http1(beginning, "this port has no TLS")
         else:
             self.end()
 

@@ -1,5 +1,7 @@
 """A client with TLS, and what it says if that fails."""
 
+import socketserver
+import threading
 from contextlib import contextmanager
 
 import grpc
@@ -103,3 +105,14 @@ def test_errors_name_the_cause_and_what_to_do(authority, tmp_path):
         assert "use an address that the certificate names" in failure(address, ca=authority.ca)
     with serving() as plain:
         assert "does not speak TLS at all" in failure([plain.address], ca=authority.ca)
+
+
+def test_tunnel_that_has_lost_its_node_is_no_reason_to_drop_tls(authority):
+    with socketserver.TCPServer(("127.0.0.1", 0), lambda connection, *_: connection.recv(1 << 16)) as tunnel:
+        threading.Thread(target=tunnel.serve_forever, daemon=True).start()
+        try:
+            text = failure([f"127.0.0.1:{tunnel.server_address[1]}"], ca=authority.ca)
+        finally:
+            tunnel.shutdown()
+    assert "any tunnel or proxy there" in text
+    assert "leave out" not in text

@@ -172,7 +172,7 @@ def test_plain_and_secure_clients_are_served_during_a_change(own: Files, authori
 def test_client_learns_that_a_server_does_not_speak_tls(authority: Authority) -> None:
     with serving() as server:
         found = failure(server.address, ClientTls(authority.ca))
-    assert found == "UNAVAILABLE: the server has closed the connection during the TLS handshake"
+    assert found.startswith("PERMISSION_DENIED: the server does not speak TLS correctly")
 
 
 def test_stalled_and_broken_handshakes_hold_no_thread(server: Serving, authority: Authority) -> None:
