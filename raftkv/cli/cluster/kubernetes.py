@@ -43,7 +43,14 @@ def files(cluster: Description) -> dict[str, str]:
         f"{FOLDER}/backup.yaml": _backup(cluster),
         f"{ADMIN}/recover.yaml": _recover(cluster),
         f"{ADMIN}/forward.sh": template("forward.sh") + shlex.join(["forward", cluster.namespace, *forwards]) + "\n",
+        f"{ADMIN}/backups": _job_script(cluster, "backups"),
+        f"{ADMIN}/recover": _job_script(cluster, "recover"),
     }
+
+
+def _job_script(cluster: Description, command: str) -> str:
+    functions = template("jobs.sh").rpartition("\nmain ")[0]
+    return f'{functions}\nmain {cluster.namespace} recover.yaml {command} "$@"\n'
 
 
 def secrets(cluster: Description, folder: Path) -> str:

@@ -110,7 +110,8 @@ def test_job_recovers_from_a_backup_and_a_fourth_pod_joins(pods):
 
 def test_script_forwards_the_ports_of_the_profile_until_it_is_stopped(tmp_path):
     set_up(tmp_path, *HOSTS, "--for", "kubernetes")
-    write_script(tmp_path / "bin/kubectl", 'echo "$@" >&2; exec sleep 600')
+    pods = "printf 'kv-%s containerd://1\\n' 0 1 2"
+    write_script(tmp_path / "bin/kubectl", f'[ "$3" != get ] || exec {pods}; echo "$@" >&2; exec sleep 600')
     environment = {"PATH": f"{tmp_path}/bin:{os.defpath}"}
     with subprocess.Popen(
         [tmp_path / "admin/forward.sh"], env=environment, stderr=subprocess.PIPE, text=True

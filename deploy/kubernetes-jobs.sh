@@ -1,0 +1,1 @@
+../raftkv/cli/cluster/jobs.sh
