@@ -1,0 +1,1 @@
+"""The clusters of `raftkv setup` on hosts with a real systemd, Docker and ssh."""
